@@ -162,7 +162,7 @@ class LossTests(ViewCase):
     def test_an_agent_that_reaches_no_other_member_is_left_for_the_next_one(self) -> None:
         view = self.ready()
         self.nodes.partition(["n1"])
-        self.run_for(2 * LATE)
+        self.nodes.settle(self.clock)
         self.assertEqual(self.statuses_of(view), {"n1": "failed", "n2": "alive", "n3": "alive"})
         self.assertEqual((view.isolated, self.serf.factory.connections), (False, 2))
 

@@ -25,6 +25,11 @@ _FIRST_PORT = 7946
 _REPORTED = 4.0
 
 
+def _check_tags(name: str, tags: Mapping[str, str]) -> None:
+    if too_large(tags, TAGS_LIMIT):
+        raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
+
+
 class EmbeddedCluster:
     """
     A simulated Serf cluster in this process, for tests and first steps.
@@ -107,8 +112,7 @@ class EmbeddedCluster:
         network = self._network
         if name in self._agents:
             raise ValueError(f"the cluster already has a node {name!r}")
-        if too_large(tags or {}, TAGS_LIMIT):
-            raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
+        _check_tags(name, tags or {})
         agent = self._new_agent(name, tags or {})
         agent.start(network.home if join else Knowledge(), network.agenda.seconds())
         return agent
@@ -154,6 +158,27 @@ class EmbeddedCluster:
         if agent.process is None:
             agent.start(self._network.home, self._network.agenda.seconds())
 
+    def restart(self, name: str, tags: Mapping[str, str] | None = None) -> None:
+        """
+        Restart an agent so quickly that the others send no event, as in a rolling upgrade.
+
+        Only their lists of members show the new tags. Like real agents, they do send a join if
+        their last event about this node was not a join.
+
+        :param tags: the tags of its node after this and every later start. None: its first tags.
+        :raises ValueError: if the tags are too large for Serf.
+        """
+        agent = self._agent(name)
+        if tags is not None:
+            _check_tags(name, tags)
+            agent.initial_tags = dict(tags)
+        process = agent.process
+        if process is not None:
+            incarnation = agent.seat.incarnation
+            self._network.broadcast(process, lambda other: other.dead(name, incarnation))
+            process.end(abort=False)
+        self.recover(name)
+
     def leave(self, name: str) -> Deferred[None]:
         """
         Let an agent leave the cluster and exit, like ``serf leave``.
@@ -178,7 +203,8 @@ class EmbeddedCluster:
         """
         Split the network. Nodes on different sides cannot reach each other.
 
-        This replaces an earlier partition.
+        A side with at least half of the nodes fails all others after `failure_detection` seconds.
+        A smaller side notices later, and fails them one by one. This replaces an earlier partition.
 
         :param sides: lists of names, such as ``["n1", "n2"], ["n3"]``. All other nodes form one more side.
         :raises KeyError: for an unknown name.
@@ -189,7 +215,7 @@ class EmbeddedCluster:
         self._network.partition(listed)
 
     def heal(self) -> None:
-        """End a partition. All nodes find each other again."""
+        """End a partition. All nodes find each other again, and receive the events they missed."""
         self._network.heal()
 
     @property
@@ -209,11 +235,12 @@ class EmbeddedCluster:
 
         Call this after each step of a test. It runs all timers of the next `failure_detection` plus four seconds. After
         that, programs are connected, requests and queries are answered, and all streams and views know who has joined,
-        left or failed.
+        left or failed. In a partition, it continues until the small side has failed its last peer.
 
         :param clock: the reactor of the cluster and of the program that you test.
         """
-        end = clock.seconds() + self.failure_detection + _REPORTED
+        detected = max(clock.seconds() + self.failure_detection, self._network.last_failure_time())
+        end = detected + _REPORTED
         while clock.calls and clock.calls[0].getTime() < end:
             clock.advance(max(0.0, clock.calls[0].getTime() - clock.seconds()))
         clock.advance(end - clock.seconds())

@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from txserf.embedded.agenda import Agenda
+from txserf.embedded.agenda import Agenda, Entry
+from txserf.embedded.events import QUIET
 from txserf.embedded.membership import Knowledge
-from txserf.model import Coordinate
+from txserf.model import Coordinate, MemberStatus
 
 if TYPE_CHECKING:
     from txserf.embedded.process import AgentProcess
@@ -24,6 +25,13 @@ UNMEASURED = Coordinate((0.0,) * _DIMENSIONS)
 
 #: Seconds after its start at which a node has a coordinate.
 PROBE_INTERVAL = 1.0
+
+# Seconds after a short partition until nodes exchange what they missed. Real agents need up to 30.
+_PUSH_PULL_DELAY = 2.0
+
+# The health scores that real agents had at their first failed peer (Serf 0.9.4, eight nodes).
+_SCORE_ISOLATED = 7
+_SCORE_MINORITY = 6
 
 
 class Seat:
@@ -85,6 +93,7 @@ class Network:
         self.watched: dict[AgentProcess, None] = {}
         self._sides: dict[str, tuple[str, ...]] = {}
         self._cut_at: float
+        self._next_sweep: Entry | None = None
 
     # -- seats
 
@@ -155,12 +164,21 @@ class Network:
         """Separate the nodes of different sides. All others form one more side."""
         self._sides = {name: side for side in sides for name in side}
         self._cut_at = self.agenda.seconds()
+        self.reunite()
         self.look_for_the_unreachable()
 
     def heal(self) -> None:
         """Connect all nodes again."""
         self._sides = {}
         self.reunite()
+        self.agenda.later(_PUSH_PULL_DELAY, self._push_pull)
+
+    def _push_pull(self) -> None:
+        """Deliver what was lost in a partition that was too short to fail anybody."""
+        if self._sides:
+            return  # The next heal() does it.
+        for node in tuple(self.watched):
+            node.receive(partial(node.knowledge.merge, node.pool))
 
     # -- failures
 
@@ -168,21 +186,90 @@ class Network:
         """Report unreachable nodes as failed, after the time for failure detection."""
         self.agenda.later(self.detection, self._sweep)
 
-    def _sweep(self) -> None:
-        for node in tuple(self.watched):
-            if node.frozen_at is None:
-                self._report_the_unreachable(node.knowledge, node)
-        for pool in {seat.node.pool for seat in self.seats.values() if seat.node is not None}:
-            self._report_the_unreachable(pool)
+    def last_failure_time(self) -> float:
+        """Return the time at which the last unreachable node will be reported, or else now."""
+        times = [time for time, _, _ in self._suspicions()]
+        return max(times, default=self.agenda.seconds())
 
-    def _report_the_unreachable(self, knowledge: Knowledge, node: AgentProcess | None = None) -> None:
-        for name in tuple(knowledge.present):
-            seat = self.seats[name]
-            since = seat.silent_since
-            if since is None and node and seat.node and not self.connected(node, seat.node):
-                since = self._cut_at
-            if since is not None and since + self.detection <= self.agenda.seconds():
+    def health_score(self, node: AgentProcess) -> int:
+        """Return memberlist's health score of a node: 0 is healthy, and 7 reaches nobody."""
+        knowledge = node.knowledge
+        suspects = self._failure_times(node)
+        statuses = (member.status for member in knowledge.members.values())
+        if MemberStatus.FAILED in statuses:
+            reachable = knowledge.present.keys() - suspects.keys()
+            if reachable == {node.name}:
+                return _SCORE_ISOLATED
+            if suspects and self._in_minority(node):
+                return _SCORE_MINORITY
+        if suspects:
+            return 1
+        return 0
+
+    def _sweep(self) -> None:
+        now = self.agenda.seconds()
+        pending = []
+        for time, knowledge, name in self._suspicions():
+            if time <= now:
                 knowledge.dead(name)
+            else:
+                pending.append(time)
+        if self._next_sweep is not None:
+            self._next_sweep.cancel()
+        if pending:
+            self._next_sweep = self.agenda.later(min(pending) - now, self._sweep)
+
+    def _suspicions(self) -> Iterable[tuple[float, Knowledge, str]]:
+        """Yield every coming failure: its time, who notices it, and the name of the node."""
+        for node in tuple(self.watched):
+            if not node.frozen:
+                for name, time in self._failure_times(node).items():
+                    yield time, node.knowledge, name
+        for pool in {seat.node.pool for seat in self.seats.values() if seat.node is not None}:
+            for name, time in self._crash_failure_times(pool).items():
+                yield time, pool, name
+
+    def _crash_failure_times(self, knowledge: Knowledge) -> dict[str, float]:
+        """Return when each node that has ended or is paused counts as failed."""
+        times = {}
+        for name in knowledge.present:
+            since = self.seats[name].silent_since
+            if since is not None:
+                times[name] = since + self.detection
+        return times
+
+    def _failure_times(self, node: AgentProcess) -> dict[str, float]:
+        """Return when *node* reports each peer as failed that it cannot reach."""
+        times = self._crash_failure_times(node.knowledge)
+        if not self._sides:
+            return times
+        # A minority gets few confirmations of its suspicions, so it fails its peers late and one
+        # by one. The interval is too long for the agent to combine their events.
+        interval = 0.0
+        if self._in_minority(node):
+            interval = self.detection + QUIET
+        for position, name in enumerate(self._cut_off_from(node), start=1):
+            if name in node.knowledge.present:
+                times[name] = self._cut_at + self.detection + position * interval
+        return times
+
+    def _alive_at_cut(self, node: AgentProcess) -> list[str]:
+        """Return the nodes that *node* knows, except those that ended before the partition."""
+        names = []
+        for name in node.knowledge.records:
+            since = self.seats[name].silent_since
+            if since is None or since > self._cut_at:
+                names.append(name)
+        return names
+
+    def _cut_off_from(self, node: AgentProcess) -> list[str]:
+        side = self._sides.get(node.name)
+        return [name for name in self._alive_at_cut(node) if self._sides.get(name) != side]
+
+    def _in_minority(self, node: AgentProcess) -> bool:
+        if not self._sides:
+            return False
+        return len(self._cut_off_from(node)) > len(self._alive_at_cut(node)) / 2
 
     def reunite(self) -> None:
         """Let nodes find each other that can reach each other again."""
