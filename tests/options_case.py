@@ -25,7 +25,7 @@ class OptionsCase(SynchronousTestCase):
     def options(self, *arguments: str, **twistd: Any) -> Options:
         options = Options(twistd)
         command = click.Command("run", params=[row.parameter() for row in SETTINGS])
-        options.take(command.make_context("run", list(arguments)).params)
+        options.load(command.make_context("run", list(arguments)).params)
         return options
 
     def refusal(self, *arguments: str, **twistd: Any) -> str:

@@ -10,6 +10,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
+import attrs
 from click.shell_completion import ShellComplete
 from twisted.internet import asyncioreactor
 from twisted.scripts import twistd
@@ -38,7 +39,11 @@ class CommandLineCase(SynchronousTestCase):
     def services(self) -> list[dict[str, Any]]:
         """Return a list that receives the options of each service instead of running it."""
         seen: list[dict[str, Any]] = []
-        self.patch(twistd, "runApp", lambda config: seen.append(config.subOptions.chosen))
+        self.patch(
+            twistd,
+            "runApp",
+            lambda config: seen.append(attrs.asdict(config.subOptions.config, recurse=False)),
+        )
         self.patch(plugin, "getCache", None)  # a search for plugins would write to the installation
         self.patch(asyncioreactor, "install", lambda: None)
         return seen
@@ -70,8 +75,8 @@ class ParsingTests(CommandLineCase):
     def test_run_and_demo_have_all_options_of_the_service(self) -> None:
         seen = self.services()
         self.run_line("-a", "h", "run", "--handler", "user:a=b", "--handler", "c", "--script-rpc-auth")
-        chosen = [seen[-1][name] for name in ("agent", "handler", "script-rpc-auth")]
-        self.assertEqual(chosen, ["h", ["user:a=b", "c"], True])
+        chosen = [seen[-1][name] for name in ("agent", "handler", "script_rpc_auth")]
+        self.assertEqual(chosen, ["h", ("user:a=b", "c"), True])
         self.run_line("demo", "--http", "9100")
         self.assertEqual([seen[-1][name] for name in ("embedded", "http")], [30, "9100"])
 

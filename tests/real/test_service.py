@@ -153,13 +153,11 @@ async def test_an_embedded_cluster_listens_from_the_port_that_was_asked_for_and_
 @in_reactor
 async def test_reloads_lose_no_event_and_double_none(agent: Agent, twistd: Start, tmp_path: Path) -> None:
     def configure(number: int) -> None:
-        # Each file has another length, and every second one another stream.
-        more = "router.member_event()(print)\n" if number % 2 else ""
-        (tmp_path / "ops.py").write_text(APP + more + f"number = {'1' * number}\n" * number)
         handlers = ["user:never=true", "member-leave=true"][: number % 3]
         text = f'app = "ops:router"\nconcurrency = {number + 1}\nhandler = {handlers}\n'
         (tmp_path / "txserf.toml").write_text(text)
 
+    (tmp_path / "ops.py").write_text(APP)
     configure(0)
     running = twistd("--agent", agent.rpc, "--config", "txserf.toml", "--log-format", "json")
     await running.logged("ready: ")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from unittest import mock
 
 from twisted.internet.endpoints import TCP4ClientEndpoint, UNIXClientEndpoint
 from twisted.trial.unittest import SynchronousTestCase
@@ -12,13 +13,12 @@ from tests.fakes import Log, new_folder
 from tests.options_case import OptionsCase
 from txserf.connection.hosts import Host
 from txserf.service import agents as service_agents
-from txserf.service import settings
 from txserf.service.agents import KEY_LIMIT, read_agents, read_key
 from txserf.service.settings import ConfigError
 
 
 def agents(text: str | None, key_file: str | None = None) -> tuple[Host, ...]:
-    return read_agents(settings.merged({"agent": text, "auth-key-file": key_file}, {}))
+    return read_agents(text, key_file)
 
 
 def labels(text: str) -> list[str]:
@@ -134,7 +134,7 @@ class KeyFileTests(SynchronousTestCase):
 
     def test_a_file_of_root_s_may_be_read_by_its_group(self) -> None:
         """Secrets of Docker and Kubernetes and credentials of systemd are mounted in this way."""
-        fstat, log = os.fstat, Log(self)
+        log = Log(self)
         for owner, mode, warns in (
             (0, 0o400, False),
             (0, 0o440, False),
@@ -144,10 +144,9 @@ class KeyFileTests(SynchronousTestCase):
             (1000, 0o440, True),
         ):
             path = self.file(b"s3cret", mode)
-            self.patch(
-                os, "fstat", lambda fd, uid=owner: os.stat_result([*fstat(fd)[:4], uid, *fstat(fd)[5:]])
-            )
-            self.assertEqual(read_key(path), "s3cret")
+            status = mock.Mock(st_uid=owner, st_mode=path.stat().st_mode)
+            with mock.patch.object(Path, "stat", return_value=status):
+                self.assertEqual(read_key(path), "s3cret")
             self.assertEqual(len(log.texts), warns, (owner, mode))
             log.events.clear()
 
@@ -159,7 +158,7 @@ class KeyFileTests(SynchronousTestCase):
 
     def test_what_is_no_file_is_refused_at_once(self) -> None:
         self.assertIn("cannot read --auth-key-file", self.refusal(self.folder / "nowhere"))
-        self.assertIn("Is a directory", self.refusal(self.folder))
+        self.assertIn("not a regular file", self.refusal(self.folder))
         os.mkfifo(self.folder / "fifo", 0o600)
         self.assertIn("not a regular file", self.refusal(self.folder / "fifo"))
         self.assertIn("null", self.refusal(Path("a\0b")))
@@ -179,9 +178,8 @@ class OptionTests(OptionsCase):
         key.touch(0o600)
         key.write_text("one")
         options = self.options("--config", self.file('auth-key-file = "key"\nagent = "tcp:h:1"'))
-        assert options.agents is not None
-        self.assertEqual([(host.label, host.auth_key) for host in options.agents], [("tcp:h:1", "one")])
+        self.assertEqual([(host.label, host.auth_key) for host in options.config.hosts], [("tcp:h:1", "one")])
         key.write_text("two")
         os.chdir("/")
-        options.read(again=True)
-        self.assertEqual([host.auth_key for host in options.agents], ["two"])
+        options.config = options.loader.reload(options.config)
+        self.assertEqual([host.auth_key for host in options.config.hosts], ["two"])

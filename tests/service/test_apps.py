@@ -1,15 +1,14 @@
-"""The router made from the options: errors name the option, and leave imported modules as they were."""
+"""The router made from the options: errors name the option."""
 
 from __future__ import annotations
 
-import os
 import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
 from txserf.model import UserEvent
-from txserf.service.apps import make_router
+from txserf.service.config import ConfigLoader
 from txserf.service.settings import ConfigError
 
 APP = """
@@ -24,8 +23,7 @@ class inner: routes = router
 class AppCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.folder = new_folder(self)
-        sys.path.insert(0, str(self.folder))
-        self.addCleanup(sys.path.remove, str(self.folder))
+        self.patch(sys, "path", [str(self.folder), *sys.path])
         self.addCleanup(self.forget, set(sys.modules))
 
     def forget(self, before: set[str]) -> None:
@@ -33,15 +31,16 @@ class AppCase(SynchronousTestCase):
             del sys.modules[name]
 
     def module(self, name: str, text: str) -> None:
+        sys.modules.pop(name, None)
         (self.folder / f"{name}.py").write_text(text)
 
-    def refusal(self, *specs: str, app: str | None = None, again: bool = False) -> str:
-        error = self.assertRaises(ConfigError, make_router, specs, app, folder=str(self.folder), again=again)
+    def refusal(self, *specs: str, app: str | None = None) -> str:
+        error = self.assertRaises(ConfigError, self.labels, *specs, app=app)
         return str(error)
 
-    def labels(self, *specs: str, app: str | None = None, again: bool = False) -> list[str]:
+    def labels(self, *specs: str, app: str | None = None) -> list[str]:
         """Return the labels of the handlers for the event ``deploy``."""
-        router = make_router(specs, app, folder=str(self.folder), again=again)
+        router = ConfigLoader({"handler": specs, "app": app}, str(self.folder)).load().router
         return [handler.label for handler in router.routes().handlers(UserEvent("deploy"))]
 
 
@@ -79,7 +78,7 @@ class ApplicationTests(AppCase):
             "def __getattr__(name):\n    raise SystemExit(3)": "cannot read router: SystemExit: 3",
         }.items():
             self.module("txserf_test_app", f"{text}  # {len(text)}")
-            refusal = self.refusal(app="txserf_test_app:router", again=True)
+            refusal = self.refusal(app="txserf_test_app:router")
             self.assertIn(told, refusal)
             self.assertNotIn("\n", refusal)
 
@@ -90,60 +89,3 @@ class ApplicationTests(AppCase):
             self.assertIn(": there is no module txserf_nowhere", self.refusal(app=f"{name}:router"))
         for name in (".ops", "a b", "..", "a/b"):
             self.assertIn(f"--app {name}:router: ", self.refusal(app=f"{name}:router"))
-
-
-class AgainTests(AppCase):
-    def setUp(self) -> None:
-        super().setUp()
-        self.module("txserf_test_app", APP.format(name="before"))
-        self.labels(app="txserf_test_app:router")
-        self.old = sys.modules["txserf_test_app"]
-
-    def test_a_module_is_imported_once_unless_it_is_asked_for_again(self) -> None:
-        self.module("txserf_test_app", APP.format(name="something_else"))
-        self.assertEqual(self.labels(app="txserf_test_app:router"), ["txserf_test_app.before"])
-        self.assertEqual(
-            self.labels(app="txserf_test_app:router", again=True), ["txserf_test_app.something_else"]
-        )
-
-    def test_functions_of_the_old_one_keep_what_they_know(self) -> None:
-        known = self.old.before.__globals__
-        self.module("txserf_test_app", APP.format(name="something_else"))
-        self.labels(app="txserf_test_app:router", again=True)
-        self.assertNotIn("something_else", known)
-        self.assertIs(known["before"], self.old.before)
-
-    def test_where_the_new_one_fails_the_old_one_stays_imported(self) -> None:
-        self.module("txserf_test_app", "1 / 0  # quite another length than before")
-        self.assertIn("ZeroDivisionError", self.refusal(app="txserf_test_app:router", again=True))
-        self.assertIs(sys.modules["txserf_test_app"], self.old)
-
-    def test_nor_is_it_replaced_where_something_else_is_wrong(self) -> None:
-        self.module("txserf_test_app", APP.format(name="something_else"))
-        for specs, app in (
-            (("deploy=true",), "txserf_test_app:router"),
-            (("user=./gone.sh",), "txserf_test_app:router"),
-            ((), "txserf_test_app:gone"),
-            ((), "txserf_test_app:inner"),
-        ):
-            self.refusal(*specs, app=app, again=True)
-            self.assertIs(sys.modules["txserf_test_app"], self.old, (specs, app))
-
-    def test_a_package_has_the_old_one_back_too(self) -> None:
-        (self.folder / "txserf_test_package").mkdir()
-        self.module("txserf_test_package/__init__", "")
-        self.module("txserf_test_package/ops", APP.format(name="before"))
-        self.labels(app="txserf_test_package.ops:router")
-        old = sys.modules["txserf_test_package.ops"]
-        self.module("txserf_test_package/ops", APP.format(name="something_else"))
-        self.refusal("user=./gone.sh", app="txserf_test_package.ops:router", again=True)
-        self.assertIs(sys.modules["txserf_test_package.ops"], old)
-        self.assertIs(sys.modules["txserf_test_package"].ops, old)
-
-    def test_a_module_that_was_written_meanwhile_is_found(self) -> None:
-        times = self.folder.stat()
-        self.refusal(app="txserf_test_new:router", again=True)
-        self.module("txserf_test_new", APP.format(name="new"))
-        # Reset the folder's time, as on a file system with coarse times.
-        os.utime(self.folder, ns=(times.st_atime_ns, times.st_mtime_ns))
-        self.assertEqual(self.labels(app="txserf_test_new:router", again=True), ["txserf_test_new.new"])

@@ -27,16 +27,16 @@ class OptionsTests(OptionsCase):
         for row in settings.SETTINGS:
             self.assertIn(f"--{row.name}", told)
             self.assertIn(row.help.split(",")[0].split(" or ")[0].split(" '")[0][:30], told)
-            if row.default is not None:
+            if row.default:
                 self.assertIn(f"[default: {row.shown_default}]", told)
 
     def test_handlers_add_up_in_their_order(self) -> None:
-        router = self.options("--handler", "user:a=one", "--handler", "two").router
+        router = self.options("--handler", "user:a=one", "--handler", "two").config.router
         self.assertEqual(router.scripts, ["one", "two"])
 
     def test_the_scripts_of_the_command_line_get_the_agents_key_where_that_is_asked_for(self) -> None:
         def given(*more: str) -> list[bool]:
-            router = self.options("--handler", "one", *more).router
+            router = self.options("--handler", "one", *more).config.router
             return [handler.rpc_auth for handler in router.routes().handlers(UserEvent("x"))]  # type: ignore[attr-defined]
 
         self.assertEqual(given(), [False])
@@ -59,28 +59,27 @@ class OptionsTests(OptionsCase):
             'handler = ["a", "b"]\nconcurrency = 3\nhandler-timeout = 4\nembedded-quiet = true\nembedded = 2'
         )
         options = self.options("--config", name, "--handler", "c", "--concurrency", "5")
-        self.assertEqual(options.chosen["handler"], ["c"])
-        self.assertEqual([options.chosen[n] for n in ("concurrency", "handler-timeout")], [5, 4])
-        self.assertIs(options.chosen["embedded-quiet"], True)
+        self.assertEqual(options.config.handler, ("c",))
+        self.assertEqual([options.config.concurrency, options.config.handler_timeout], [5, 4])
+        self.assertIs(options.config.embedded_quiet, True)
 
     def test_zero_on_the_command_line_wins_too(self) -> None:
         options = self.options("--config", self.file("handler-timeout = 4"), "--handler-timeout", "0")
-        self.assertEqual(options.chosen["handler-timeout"], 0)
+        self.assertEqual(options.config.handler_timeout, 0)
 
     def test_an_application_is_found_where_twistd_is_started(self) -> None:
         self.file("import txserf\nrouter = txserf.Router()\nrouter.any(print)", "txserf_test_local.py")
         self.addCleanup(sys.modules.pop, "txserf_test_local")
-        router = self.options("--app", "txserf_test_local:router").router
+        router = self.options("--app", "txserf_test_local:router").config.router
         self.assertEqual(len(router.routes().handlers(UserEvent("x"))), 1)
 
     def test_files_are_meant_where_twistd_is_started_and_scripts_where_it_works(self) -> None:
         (self.folder / "work").mkdir()
         (self.folder / "work" / "run.sh").touch(mode=0o755)
         options = self.options("--config", self.file('state = "s"\nhandler = ["./run.sh"]'), rundir="work")
-        self.assertEqual(options.chosen["state"], str(self.folder / "s"))
+        self.assertEqual(options.config.state, str(self.folder / "s"))
         os.chdir("work")
-        values, _ = options.read(again=True)
-        self.assertEqual(values, options.chosen)
+        self.assertEqual(options.loader.reload(options.config).warnings, ())
         self.assertIn("./run.sh does not exist", self.refusal("--handler", "./run.sh", rundir="/"))
 
     def test_what_can_not_work_is_refused_by_name(self) -> None:
@@ -95,6 +94,8 @@ class OptionsTests(OptionsCase):
             ("--http-token-file", "t"): "--http-token-file needs --http",
             ("--http", "9100", "--http-token-file", "nowhere"): "--http-token-file ",
             ("--state", "nowhere/s", "--handler", "x"): "--state ",
+            ("--http-allowed-host", "a"): "--http-allowed-host needs --http",
+            ("--resync", "0"): "--resync must be a number of seconds above 0",
             ("--state", "s"): "--state needs",
             ("--config", "nowhere.toml"): "cannot read ",
             ("--concurrency", "0"): "--concurrency must be a whole number above 0, not '0'",
@@ -109,35 +110,18 @@ class OptionsTests(OptionsCase):
         path.write_text("t0ken\n")
         path.chmod(0o600)
         options = self.options("--http", "9100", "--http-token-file", "token")
-        self.assertEqual(options.http_token, b"t0ken")
-        self.assertNotIn("t0ken", repr(options) + repr(options.chosen))
-        self.assertIsNone(self.options("--http", "9100").http_token)
+        self.assertEqual(options.config.http_token, b"t0ken")
+        self.assertNotIn("t0ken", repr(options) + repr(options.config))
+        self.assertIsNone(self.options("--http", "9100").config.http_token)
         for unsendable in ("t0ken \n", "\tt0ken\n", " \n"):
             path.write_text(unsendable)
             told = self.refusal("--http", "9100", "--http-token-file", "token")
             self.assertIn("begins or ends with a blank", told)
             self.assertNotIn("t0ken", told)
 
-    def test_a_reload_takes_the_token_that_the_file_has_then_and_none_if_it_is_empty_or_missing(self) -> None:
-        path = self.folder / "token"
-        path.write_text("old")
-        path.chmod(0o600)
-        options = self.options("--http", "9100", "--http-token-file", "token")
-        path.write_text("new")
-        options.read(again=True)
-        self.assertEqual(options.http_token, b"new")
-        path.write_text("")
-        options.read(again=True)
-        self.assertIsNone(options.http_token)
-        path.write_text("new")
-        options.read(again=True)
-        path.unlink()
-        options.read(again=True)
-        self.assertIsNone(options.http_token)
-
     def test_nothing_that_is_shown_of_it_has_a_key(self) -> None:
         options = self.options("--agent", "serf://h?AuthKey=s3cret")
-        self.assertNotIn("s3cret", repr(options))
+        self.assertNotIn("s3cret", repr(options.config))
         error = self.assertRaises(
             ConfigError,
             self.options,
@@ -151,15 +135,6 @@ class OptionsTests(OptionsCase):
         told = traceback.TracebackException.from_exception(error, capture_locals=True).format()
         ours = "".join(line for line in told if "s3cret" in line and str(PACKAGE) in line)
         self.assertEqual(ours, "")
-
-    def test_at_a_reload_it_is_refused_as_well(self) -> None:
-        for text, told in (
-            ("http = 0", "http must be"),
-            ("app = " + "[" * 5000, "nested too deep"),
-        ):
-            options = self.options("--config", self.file('handler = ["true"]'))
-            self.file(f'handler = ["false"]\n{text}')
-            self.assertIn(told, str(self.assertRaises(ConfigError, options.read, again=True)))
 
     def test_a_json_log_goes_where_twistd_writes_its_own(self) -> None:
         for name in ("syslog", "logger"):

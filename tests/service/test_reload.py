@@ -7,14 +7,14 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from tests.fakes import new_folder
 from tests.router_case import RouterCase
-from txserf import Host, Router, UserEvent
-from txserf.service import settings
+from txserf.service.options import Options
 from txserf.service.reload import Reloader
-from txserf.service.settings import ConfigError
 
 
 class FakeReactor:
@@ -24,47 +24,36 @@ class FakeReactor:
         function()
 
 
-class FakeOptions:
-    """
-    The options of a service.
-
-    :ivar file: what the configuration file has.
-    :ivar router: the handlers, or the mistake in them.
-    """
-
-    def __init__(self, router: Router) -> None:
-        self.file: dict[str, Any] = {}
-        self.agents: tuple[Host, ...] | None = None
-        self.router: Router | ConfigError = router
-
-    @property
-    def chosen(self) -> dict[str, Any]:
-        return settings.merged({}, self.file)
-
-    def read(self, again: bool) -> tuple[dict[str, Any], Router]:
-        if isinstance(self.router, ConfigError):
-            raise self.router
-        return self.chosen, self.router
+APP = """
+import txserf
+router = txserf.Router()
+received = []
+router.user_event("deploy")(received.append)
+"""
 
 
 class ReloadCase(RouterCase):
     def setUp(self) -> None:
         super().setUp()
-        self.options: Any = FakeOptions(self.router)
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(new_folder(self))
+        self.patch(sys, "path", list(sys.path))
+        self.options = Options()
         self.templates = mock.Mock()
 
-    def reloader(self) -> Reloader:
-        """Start a service with the router, and return a started reloader for it."""
+    def configure(self, *lines: str) -> None:
+        Path("txserf.toml").write_text("\n".join(lines))
+
+    def reloader(self, *lines: str) -> Reloader:
+        """Start a service with this configuration file, and return its reloader."""
+        self.configure(*lines)
+        self.options.parseOptions(["--config", "txserf.toml"])
+        self.router = self.options.config.router
         self.service = self.bind()
         reloader = Reloader(self.options, self.service, self.templates, reactor=FakeReactor())
         reloader.startService()
         self.addCleanup(reloader.stopService)
         return reloader
-
-    def router_of(self, note: Callable[[Any], None], *names: str) -> Router:
-        router = Router()
-        router.user_event(*names)(note)
-        return router
 
 
 class SignalTests(ReloadCase):
@@ -121,61 +110,102 @@ class SignalTests(ReloadCase):
 
 
 class ReloadTests(ReloadCase):
-    def test_new_handlers_and_limits_take_effect(self) -> None:
-        old: list[UserEvent] = []
-        new: list[UserEvent] = []
-        self.router.user_event("a")(old.append)
-        reloader = self.reloader()
-        self.send("a", "b")
-        self.options.router = self.router_of(new.append, "b")
-        self.options.file = {"concurrency": 7, "handler-timeout": 2.5, "template": ["a template"]}
-        self.options.file |= {"app": "m:r", "handler": ["true"], "http-token-file": "token"}
+    def test_new_scripts_limits_and_templates_take_effect(self) -> None:
+        reloader = self.reloader('handler = ["user:a=true"]')
+        Path("t.j2").touch()
+        self.configure(
+            'handler = ["user:b=true"]',
+            "concurrency = 7",
+            "handler-timeout = 2.5",
+            'template = [{source = "t.j2", destination = "out"}]',
+        )
         reloader.reload()
-        self.turn(0.5)
-        self.send("a", "b")
-        self.assertEqual(([event.name for event in old], [event.name for event in new]), (["a"], ["b"]))
+        self.assertEqual(repr(self.service), "<RouterService: user:b>")
         self.assertEqual((self.service.concurrency, self.service.handler_timeout), (7, 2.5))
-        self.templates.replace.assert_called_once_with(["a template"])
-        self.assertEqual(self.logged("reloaded"), ["reloaded: handling user:b"])
+        (template,) = self.templates.replace.call_args.args[0]
+        self.assertEqual(template.destination, os.path.abspath("out"))
         self.assertEqual(self.logged("restart"), [])
-        self.assertIs(self.options.router.serf, self.serf)
 
-    def test_what_can_not_work_leaves_all_as_it_was(self) -> None:
-        self.router.user_event()(self.got.append)
-        reloader = self.reloader()
-        self.options.file = {"concurrency": 7}
-        self.options.router = ConfigError("txserf.toml: there is no option 'x'")
+    def test_python_code_is_not_imported_again_and_handles_an_event_once(self) -> None:
+        Path("txserf_test_ops.py").write_text(APP)
+        reloader = self.reloader('app = "txserf_test_ops:router"')
+        module = sys.modules.pop("txserf_test_ops")
         reloader.reload()
-        self.send("a")
-        self.assertEqual((self.names(), self.service.concurrency), (["a"], 1))
-        self.assertEqual(
-            self.logged("the reload failed"),
-            ["the reload failed and changed nothing: txserf.toml: there is no option 'x'"],
-        )
+        reloader.reload()
+        self.send("deploy")
+        self.assertEqual(len(module.received), 1)
+        self.assertEqual(len(self.logged("new Python code")), 2)
 
-    def test_what_needs_a_restart_is_named_without_its_value_and_each_time(self) -> None:
-        reloader = self.reloader()
-        self.options.file = {"agent": "serf://x?AuthKey=s3cret", "http": "9100", "concurrency": 2}
+    def test_a_reload_with_a_mistake_changes_nothing(self) -> None:
+        reloader = self.reloader("http = 9100")
+        before = self.options.config
+        Path("token").write_text("t0ken")
+        mistakes = [
+            'handler = ["./missing.sh"]',
+            'template = [{source = "missing.j2", destination = "out"}]',
+            "unknown = 1",
+        ]
+        for mistake in mistakes:
+            self.configure("http = 9100", 'http-token-file = "token"', "concurrency = 7", mistake)
+            reloader.reload()
+        self.assertIs(self.options.config, before)
+        self.assertEqual(self.service.concurrency, 1)
+        self.assertEqual(len(self.logged("the reload failed and changed nothing")), len(mistakes))
+
+    def test_what_needs_a_restart_stays_and_is_named_each_time_without_its_value(self) -> None:
+        reloader = self.reloader('agent = "127.0.0.1:1"')
+        self.configure('agent = "serf://127.0.0.1?AuthKey=s3cret"', 'app = "a:b"', "concurrency = 2")
         reloader.reload()
         reloader.reload()
-        self.assertEqual(
-            self.logged("restart"), ["restart the service to change these options: agent, http"] * 2
-        )
+        warning = "restart the service to change these options: agent, app"
+        self.assertEqual(self.logged("restart"), [warning, warning])
+        self.assertEqual([host.label for host in self.serf.factory.hosts], ["127.0.0.1:1"])
         self.assertEqual(self.service.concurrency, 2)
         self.assertNotIn("s3cret", self.log.everything)
 
-    def test_the_keys_of_the_agents_are_used_anew(self) -> None:
-        reloader = self.reloader()
-        factory, before = self.serf.factory, self.serf.factory.hosts
-        self.options.agents = tuple(Host(endpoint=host.endpoint, auth_key="new") for host in before)
-        reloader.reload()
-        self.assertEqual([host.auth_key for host in factory.hosts], ["new"] * len(before))
 
-    def test_other_agents_need_a_restart(self) -> None:
-        for name in ("agent", "auth-key-file"):
-            reloader = self.reloader()
-            before = self.serf.factory.hosts
-            self.options.file, self.options.agents = {name: "other"}, (Host("other"),)
-            reloader.reload()
-            self.assertEqual(self.serf.factory.hosts, before)
-            self.options.file = {}
+class SecretTests(ReloadCase):
+    def setUp(self) -> None:
+        super().setUp()
+        Path("key").write_text("old")
+        Path("token").write_text("old")
+        lines = ['auth-key-file = "key"', "http = 9100", 'http-token-file = "token"']
+        self.reload = self.reloader(*lines).reload
+        Path("key").write_text("new")
+        Path("token").write_text("new")
+
+    def secrets(self) -> tuple[str | None, bytes | None]:
+        return self.serf.factory.hosts[0].auth_key, self.options.config.http_token
+
+    def deny_access(self) -> None:
+        """Make the secrets unreadable, also if root runs the tests."""
+        original = Path.open
+
+        def checked_open(path: Path, *args: Any, **kwargs: Any) -> Any:
+            if path.name in ("key", "token"):
+                raise PermissionError(13, "Permission denied")
+            return original(path, *args, **kwargs)
+
+        self.patch(Path, "open", checked_open)
+
+    def test_the_key_and_the_token_are_read_again(self) -> None:
+        self.reload()
+        self.assertEqual(self.secrets(), ("new", b"new"))
+
+    def test_secrets_that_only_root_can_read_stay_and_do_not_block_the_reload(self) -> None:
+        self.deny_access()
+        self.reload()
+        self.assertEqual(self.secrets(), ("old", b"old"))
+        self.assertEqual(len(self.logged("cannot read")), 2)
+        self.assertEqual(len(self.logged("reloaded")), 1)
+
+    def test_deleting_the_token_file_revokes_the_token(self) -> None:
+        Path("token").unlink()
+        self.reload()
+        self.assertIsNone(self.options.config.http_token)
+
+    def test_emptying_the_token_file_revokes_the_token_even_if_only_root_can_read_it(self) -> None:
+        Path("token").write_text("")
+        self.deny_access()
+        self.reload()
+        self.assertIsNone(self.options.config.http_token)

@@ -63,8 +63,8 @@ class PageTests(SynchronousTestCase):
             self.file(name, "", 0o755)
         text = re.sub(r"/(etc/txserf|usr/local/bin)/", f"{self.folder}/", block("toml"))
         options = self.taken(["txserf", "--config", self.file("txserf.toml", text)])
-        self.assertEqual((len(options.chosen["handler"]), options.chosen["concurrency"]), (2, 4))
-        (wanted,) = options.chosen["template"]
+        self.assertEqual((len(options.config.handler), options.config.concurrency), (2, 4))
+        (wanted,) = options.config.template
         self.assertTrue(wanted.check and wanted.reload)
 
     def test_every_command_line_is_taken(self) -> None:
@@ -85,7 +85,7 @@ class PageTests(SynchronousTestCase):
         self.assertEqual((Path(program).name, words.pop(0)), ("txserf", "run"))
         self.file("txserf.toml", "")
         options = self.taken(["txserf", *(word.replace("/etc/", "") for word in words)])
-        self.assertIsNotNone(options.router)
+        self.assertIsNotNone(options.config.config)
         self.assertEqual(unit["Service"]["ExecReload"].split(), ["/bin/kill", "-HUP", "$MAINPID"])
         self.assertGreater(int(unit["Service"]["TimeoutStopSec"]), constant.DRAIN_TIMEOUT)
 
@@ -94,7 +94,7 @@ class PageTests(SynchronousTestCase):
         (words,) = re.findall(r"args: (\[.*\])", page)
         key = self.file("key", "s3cret", 0o440)
         options = self.taken(["txserf", *json.loads(words.replace("/etc/serf/key", key))])
-        self.assertEqual(options.chosen["http"], "tcp:9100")
+        self.assertEqual(options.config.http, "tcp:9100")
 
     def test_the_drain_is_as_long_as_it_says(self) -> None:
         self.assertIn(f"(for at most {constant.DRAIN_TIMEOUT:g} seconds)", " ".join(PAGE.split()))

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
 from txserf.service import settings
+from txserf.service.config import ConfigLoader
 from txserf.service.settings import SETTINGS, ConfigError
 
 
@@ -35,13 +36,14 @@ class LoadTests(FileCase):
         path = self.file('agent = "db1,db2"\nhandler = ["user:deploy=./deploy.sh"]\nhandler-timeout = 2.5\n')
         self.assertEqual(
             settings.load(path),
-            {"agent": "db1,db2", "handler": ["user:deploy=./deploy.sh"], "handler-timeout": 2.5},
+            {"agent": "db1,db2", "handler": ("user:deploy=./deploy.sh",), "handler-timeout": 2.5},
         )
 
     def test_every_option_may_be_in_it_but_the_files_own_name(self) -> None:
         for row in SETTINGS:
             value = row.default or {str: "x", bool: True}.get(row.kind.type, 1)
-            value = {"handler": ["x"], "template": [], "log-format": "json"}.get(row.name, value)
+            if row.kind.several:
+                value = []
             text = f"{row.name} = {json.dumps(value)}"
             if row.name == "config":
                 self.assertIn("there is no option 'config'", self.refusal(text))
@@ -125,18 +127,9 @@ class LoadTests(FileCase):
         self.assertRegex(told, r"^--config needs tomli; run: pip install 'txserf\[toml\]'$")
 
 
-class MergedTests(SynchronousTestCase):
-    def test_the_command_line_wins_over_the_file_and_the_file_over_the_default(self) -> None:
-        values = settings.merged({"concurrency": 2}, {"concurrency": 3, "handler-timeout": 5})
-        self.assertEqual(
-            (values["concurrency"], values["handler-timeout"], values["log-format"]), (2, 5, "text")
-        )
-
-
 class CheckTests(SynchronousTestCase):
     def refusal(self, **given: object) -> str:
-        values = settings.merged({name.replace("_", "-"): value for name, value in given.items()}, {})
-        return str(self.assertRaises(ConfigError, settings.check, values))
+        return str(self.assertRaises(ConfigError, ConfigLoader(given).load))
 
     def test_options_of_the_embedded_cluster_need_it(self) -> None:
         for name in ("embedded_port", "embedded_quiet"):
@@ -189,4 +182,4 @@ class CheckTests(SynchronousTestCase):
         (folder / "link").symlink_to("file")
         (folder / "later").symlink_to("not-yet")
         for name in ("file", "link", "later", "new"):
-            settings.check(settings.merged({"state": str(folder / name), "handler": ["true"]}, {}))
+            ConfigLoader({"state": str(folder / name), "handler": ["true"]}).load()

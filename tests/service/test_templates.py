@@ -17,8 +17,7 @@ class OptionTests(OptionsCase):
         self.file("{{ agent.name }}", "t.j2")
 
     def chosen(self, *arguments: str) -> list[Wanted]:
-        wanted: list[Wanted] = self.options(*arguments).chosen["template"]
-        return wanted
+        return list(self.options(*arguments).config.template)
 
     def path(self, name: str) -> str:
         return os.path.join(os.getcwd(), name)
@@ -82,8 +81,8 @@ class OptionTests(OptionsCase):
     def test_a_reload_reads_the_templates_again(self) -> None:
         options = self.options("--config", self.file('[[template]]\nsource = "t.j2"\ndestination = "out"'))
         self.file('[[template]]\nsource = "t.j2"\ndestination = "more"')
-        values, _ = options.read(again=True)
-        self.assertEqual([each.destination for each in values["template"]], [self.path("more")])
+        config = options.loader.reload(options.config)
+        self.assertEqual([each.destination for each in config.template], [self.path("more")])
 
 
 class TemplatesTests(ViewCase):

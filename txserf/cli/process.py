@@ -85,7 +85,7 @@ def run_in_reactor(command: Command, options: Mapping[str, Any]) -> int:
     """
     agent, key = agents_and_key(options)
     try:
-        hosts = read_agents({"agent": agent, "auth-key-file": key})
+        hosts = read_agents(agent, key)
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
     from twisted.internet import reactor

@@ -125,7 +125,7 @@ def _serve(values: dict[str, Any]) -> int:
         # $TXSERF_CLUSTER counts less than the file and --embedded.
         if values["cluster"] or not (values["embedded"] or {"agent", "embedded"} & file.keys()):
             values["agent"], values["auth_key_file"] = agents_and_key(values)
-        options.take(values)
+        options.load(values)
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
     twistd.subCommand, twistd.subOptions = "txserf", options

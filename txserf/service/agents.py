@@ -17,7 +17,7 @@ from twisted.plugin import getPlugins
 from txserf.connection.hosts import Host, HostItem, parse_hosts
 from txserf.errors import InvalidHostURL, hides_arguments
 from txserf.reactors import reactor_or_global
-from txserf.service.settings import ConfigError, Values
+from txserf.service.settings import AccessDenied, ConfigError
 from txserf.wire import as_text
 
 _log = Logger(namespace="txserf.service")
@@ -30,7 +30,7 @@ _BUILT_IN = ("tcp", "ssl", "unix")
 
 
 @hides_arguments
-def read_agents(values: Values) -> tuple[Host, ...]:
+def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
     """
     Return the agents that the options name, with their keys.
 
@@ -39,10 +39,9 @@ def read_agents(values: Values) -> tuple[Host, ...]:
 
     :raises ConfigError: for an invalid host or key file. The text never contains a key.
     """
-    agent, path = values["agent"], values["auth-key-file"]
     environ = dict(os.environ)
-    if path is not None:
-        environ["SERF_RPC_AUTH"] = read_key(Path(path))
+    if key_file is not None:
+        environ["SERF_RPC_AUTH"] = read_key(Path(key_file))
     items: list[HostItem] | None = None
     if agent is not None:
         items = [_endpoint(entry) if _is_endpoint(entry) else entry for entry in _entries(agent)]
@@ -94,9 +93,13 @@ def _endpoint(text: str) -> IStreamClientEndpoint:
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # a plugin can raise anything
-        reason = _why_not(text.partition(":")[0], error)
+        # Twisted wraps the error of an unreadable directory.
+        cause = getattr(error, "originalException", error)
     else:
         return endpoint
+    reason = _why_not(text.partition(":")[0], cause)
+    if isinstance(cause, PermissionError):
+        raise AccessDenied(f"--agent: {reason}")
     raise ConfigError(f"--agent: {_shown(text)!r} is not a client endpoint: {reason}")
 
 
@@ -104,7 +107,6 @@ def _why_not(name: str, error: BaseException) -> str:
     """Say why an endpoint string is invalid, without values that may be keys."""
     if name.casefold() in ("tls", "ssl") and find_spec("OpenSSL") is None:
         return "it needs pyOpenSSL; run: pip install 'txserf[tls]'"
-    error = getattr(error, "originalException", error)  # Twisted wraps the error of an unreadable folder
     if isinstance(error, OSError):
         return f"{error.strerror or type(error).__name__}: {error.filename}"
     return f"{type(error).__name__}; see 'client endpoints' in Twisted's documentation"
@@ -129,12 +131,15 @@ def read_key(path: Path, option: str = "auth-key-file") -> str:
     """
     named = f"--{option} {path}"
     try:
-        # O_NONBLOCK, because opening a FIFO would wait for a writer.
-        with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
-            found = os.fstat(file.fileno())
-            if not stat.S_ISREG(found.st_mode):
-                raise ConfigError(f"{named} is not a regular file")
+        found = path.stat()
+        if not stat.S_ISREG(found.st_mode):  # opening a FIFO would wait for a writer
+            raise ConfigError(f"{named} is not a regular file")
+        if found.st_size == 0:  # this also revokes a token that only root can read
+            raise ConfigError(f"{named} is empty")
+        with path.open("rb") as file:
             data = file.read(KEY_LIMIT + 1)
+    except PermissionError as error:
+        raise AccessDenied(f"cannot read {named}: {error.strerror}") from None
     except OSError as error:
         raise ConfigError(f"cannot read {named}: {error.strerror}") from None
     except ConfigError:
@@ -149,7 +154,7 @@ def read_key(path: Path, option: str = "auth-key-file") -> str:
     if "\n" in key:
         raise ConfigError(f"{named} contains more than one line")
     # Mounted secrets and systemd's credentials belong to root, and services read them as members of the file's group.
-    if found.st_mode & (0o037 if found.st_uid == 0 else 0o077):
+    if os.name == "posix" and found.st_mode & (0o037 if found.st_uid == 0 else 0o077):
         _log.warn(
             "{file} can be opened by other users (mode {mode:04o}); run: chmod {safe} {path}",
             file=named,

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
 import traceback
-from collections.abc import Iterable, Iterator
-from importlib import import_module, invalidate_caches
+from collections.abc import Iterable
+from importlib import import_module
 from types import ModuleType
 
 from txserf.errors import InvalidRequest
@@ -15,65 +14,43 @@ from txserf.handlers.scripts import what_is_wrong
 from txserf.service.settings import ConfigError
 
 
-def make_router(
-    specs: Iterable[str],
-    app: str | None,
-    *,
-    folder: str = ".",
-    again: bool = False,
-    rpc_auth: bool = False,
-) -> Router:
+def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_auth: bool) -> Router:
     """
     Create a router with the handlers of an application, followed by scripts.
 
     :param specs: the scripts, in the form that `Router.add_script` accepts.
-    :param app: the application's router as ``MODULE:NAME``, or None.
-    :param folder: the folder in which the scripts will run.
-    :param again: whether to import the module again if it is already imported.
+    :param rundir: the directory in which the scripts will run.
     :param rpc_auth: whether the scripts receive the agents' key.
-    :raises ConfigError: for an invalid handler. The module that was imported before then stays in use.
+    :raises ConfigError: for an invalid script.
     """
-    if app is None:
-        return _checked(Router(), specs, folder, rpc_auth)
-    with _restored_on_failure(app.partition(":")[0]):
-        router = Router()
-        router.include(_load(app, again))
-        return _checked(router, specs, folder, rpc_auth)
-
-
-def _checked(router: Router, specs: Iterable[str], folder: str, rpc_auth: bool) -> Router:
+    router = Router()
+    router.include(app_router)
     for spec in specs:
         try:
             router.add_script(spec, rpc_auth=rpc_auth)
         except InvalidRequest as error:
             raise ConfigError(f"--{error}") from None
     for command in router.scripts:
-        wrong = what_is_wrong(command, folder)
+        wrong = what_is_wrong(command, rundir)
         if wrong is not None:
             raise ConfigError(f"handler {command!r}: {wrong}")
     return router
 
 
-@contextlib.contextmanager
-def _restored_on_failure(name: str) -> Iterator[None]:
-    """If the block fails, restore the old module."""
-    old = sys.modules.get(name)
-    try:
-        yield
-    except BaseException:
-        if old is not None:
-            sys.modules[name] = old
-            package, _, attribute = name.rpartition(".")
-            if package in sys.modules:
-                setattr(sys.modules[package], attribute, old)
-        raise
+def import_router(app: str, directory: str) -> Router:
+    """
+    Import the router of an application.
 
-
-def _load(app: str, again: bool) -> Router:
+    :param app: the router as ``MODULE:NAME``.
+    :param directory: where to look for the module first.
+    :raises ConfigError: if the import fails, or the name does not refer to a router.
+    """
     name, _, attribute = app.partition(":")
     if not name or not attribute:
         raise ConfigError(f"--app must be MODULE:NAME such as mypackage.ops:router, not {app!r}")
-    found: object = _import(app, name, again)
+    if directory not in sys.path:
+        sys.path.insert(0, directory)
+    found: object = _import(app, name)
     for part in attribute.split("."):
         try:
             found = getattr(found, part)
@@ -88,11 +65,7 @@ def _load(app: str, again: bool) -> Router:
     return found
 
 
-def _import(app: str, name: str, again: bool) -> ModuleType:
-    # This does not use importlib.reload(), because handlers that are still running need the old module's globals.
-    if again:
-        sys.modules.pop(name, None)
-        invalidate_caches()  # otherwise Python may overlook a file that was written a moment ago
+def _import(app: str, name: str) -> ModuleType:
     try:
         return import_module(name)
     except KeyboardInterrupt:

@@ -25,7 +25,7 @@ from txserf.errors import hides_arguments, reason_text
 from txserf.handlers.running import RouterService
 from txserf.reactors import reactor_or_global, time_of_day, use_steady_clock
 from txserf.serf.serf import Serf
-from txserf.service import settings
+from txserf.service.config import Config
 from txserf.service.ending import Interrupts
 from txserf.service.follow import Follower
 from txserf.service.lines import line_format
@@ -82,17 +82,18 @@ class Parts(MultiService):
 def makeService(options: Options) -> IService:
     """Return the service for these options. Its parts stop in reverse order."""
     use_steady_clock(reactor_or_global())
-    values, failed = options.chosen, options.ending.fail
+    config = options.config
+    failed = options.ending.fail
     cluster: EmbeddedCluster | None = None
-    hosts: Any = options.agents
-    if values["embedded"] is not None:
+    hosts: Any = config.hosts
+    if config.embedded is not None:
         from txserf.service.demo import make_cluster  # here, because only --embedded needs it
 
-        cluster, port = make_cluster(values["embedded"]), values["embedded-port"]
+        cluster, port = make_cluster(config.embedded), config.embedded_port
         hosts = cluster.endpoints()
         if port is not None:  # scripts of handlers then receive an address that they can use
-            hosts = [Host("127.0.0.1", port + number, "") for number in range(values["embedded"])]
-    is_demo = cluster is not None and not values["embedded-quiet"]
+            hosts = [Host("127.0.0.1", port + number, "") for number in range(config.embedded)]
+    is_demo = cluster is not None and not config.embedded_quiet
     serf = Serf(hosts)
     output = Output(sys.__stdout__)
 
@@ -104,30 +105,30 @@ def makeService(options: Options) -> IService:
             failed(error)
 
     format = line_format("text", Look(sys.__stdout__), partial(time_of_day, serf.clock))
-    has_work = any(values[name] for name in ("handler", "app", "template"))
+    has_work = config.handler or config.app or config.template
     follower = None if has_work else Follower(serf, write, format)
 
-    handling = options.router.bind(
+    handling = config.router.bind(
         serf,
-        concurrency=values["concurrency"],
-        timeout=values["handler-timeout"] or None,
-        drain=values["drain-timeout"],
-        state=values["state"],
+        concurrency=config.concurrency,
+        timeout=config.handler_timeout or None,
+        drain=config.drain_timeout,
+        state=config.state,
     )
     handling.failed = failed
     notifier = Notifier(serf, lambda: handling.unready)
-    templates = Templates(serf, values["template"])
+    templates = Templates(serf, config.template)
     live, web = (None, None) if options.http is None else _web(options, handling)
 
     parts = Parts(_log_observer(options, output, is_demo))
     order: list[Any] = [
         Interrupts(),
-        None if cluster is None else _demo(values, cluster, write, failed, web),
+        None if cluster is None else _demo(config, cluster, write, failed, web),
         serf,
         live,
         web,
         templates,  # before the handlers, so that it stops after them: a reload may hang
-        None if values["state"] is None else StateLock(Path(values["state"]), failed),
+        None if config.state is None else StateLock(Path(config.state), failed),
         handling,
         Reloader(options, handling, templates, notifier.reloading),
         follower,
@@ -150,7 +151,7 @@ def _log_observer(options: Options, output: Output, is_demo: bool) -> Callable[[
     console: Any = None
     if twistd.get("nodaemon") and twistd.get("logfile") in (None, "", "-"):
         console = output if twistd.get("logfile") else Output(sys.stderr)
-    if options.chosen["log-format"] == "json":
+    if options.config.log_format == "json":
         from txserf.service import jsonlog
 
         if console is None:
@@ -184,12 +185,12 @@ def _web(options: Options, handling: RouterService) -> tuple[Live, WebService]:
         metrics = Metrics(live.serf)
         metrics.live, metrics.service = live, handling
         handling.observer = metrics
-    site = website.Site(live, lambda: handling.unready, metrics, lambda: options.http_token)
+    site = website.Site(live, lambda: handling.unready, metrics, lambda: options.config.http_token)
     return live, website.WebService(options.http, site, options.ending.fail)
 
 
 def _demo(
-    values: settings.Values,
+    config: Config,
     cluster: EmbeddedCluster,
     write: Callable[[str], object],
     failed: Callable[[BaseException], object],
@@ -197,16 +198,16 @@ def _demo(
 ) -> IService:
     from txserf.service.demo import Demo, greeting
 
-    port = values["embedded-port"]
+    port = config.embedded_port
 
     def first_lines() -> Sequence[str]:  # called when the page is served, whose address is then known
         page = None if web is None else web.address
-        return greeting(values["embedded"], port, page)
+        return greeting(len(cluster.agents), port, page)
 
     demo: IService = Demo(
         cluster,
         port=port,
-        is_quiet=values["embedded-quiet"],
+        is_quiet=config.embedded_quiet,
         write=write,
         greeting=first_lines,
         failed=failed,

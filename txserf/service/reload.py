@@ -11,11 +11,12 @@ from typing import Any
 from twisted.application.service import Service
 from twisted.logger import Logger
 
-from txserf.errors import encodable, reason_text
+from txserf.errors import encodable
 from txserf.handlers.running import RouterService
 from txserf.reactors import reactor_or_global
+from txserf.service.config import Config
 from txserf.service.options import Options
-from txserf.service.settings import SETTINGS, ConfigError, Values
+from txserf.service.settings import ConfigError
 from txserf.service.templates import Templates
 
 _log = Logger(namespace="txserf.service")
@@ -43,7 +44,6 @@ class Reloader(Service):
         reactor: Any = None,
     ) -> None:
         self._options = options
-        self._values: Values = options.chosen
         self._service = service
         self._templates = templates
         self._reporting = reporting
@@ -74,29 +74,29 @@ class Reloader(Service):
     def reload(self) -> None:
         """Use the new options. If they contain a mistake, log it and keep the old ones."""
         with self._reporting():
-            self._reload()
+            try:
+                config = self._options.loader.reload(self._options.config)
+            except ConfigError as error:
+                _log.error("the reload failed and changed nothing: {reason}", reason=str(error))
+            else:
+                self._apply(config)
 
-    def _reload(self) -> None:
-        try:
-            values, router = self._options.read(again=True)
-        except ConfigError as error:
-            _log.error("the reload failed and changed nothing: {reason}", reason=reason_text(error))
-            return
-        fixed = [
-            row.name for row in SETTINGS if not row.reloads and values[row.name] != self._values[row.name]
-        ]
-        if fixed:
-            _log.warn("restart the service to change these options: {options}", options=", ".join(fixed))
-        self._values = {**values, **{name: self._values[name] for name in fixed}}
-        if self._options.agents is not None and not {"agent", "auth-key-file"} & set(fixed):
-            # These are the same agents, perhaps with new keys or certificates.
-            self._service.serf.factory.hosts = self._options.agents
-        router.serf = self._service.serf
-        self._service.concurrency = values["concurrency"]
-        self._service.handler_timeout = values["handler-timeout"] or None
-        self._service.replace(router.routes())
-        self._templates.replace(values["template"])
-        _log.info("reloaded: handling {types}", types=encodable(str(router.routes())))
+    def _apply(self, config: Config) -> None:
+        """Put a configuration into force. Nothing here can fail, because the loader checked it."""
+        self._options.config = config
+        if config.hosts:
+            self._service.serf.factory.hosts = config.hosts
+        routes = config.router.routes()
+        self._service.concurrency = config.concurrency
+        self._service.handler_timeout = config.handler_timeout or None
+        self._service.replace(routes)
+        self._templates.replace(config.template)
+
+        for warning in config.warnings:
+            _log.warn("{warning}", warning=warning)
+        if config.app is not None:
+            _log.info("new Python code in {app} needs a restart", app=config.app)
+        _log.info("reloaded: handling {types}", types=encodable(str(routes)))
 
 
 def _has_terminal() -> bool:

@@ -1,13 +1,11 @@
 """
 The table of all options of ``txserf run``, and the configuration file.
 
-The command line, the configuration file, the documentation and the reload on SIGHUP all use `SETTINGS`.
+The command line, the configuration file, the documentation and the reload all use `SETTINGS`.
 """
 
 from __future__ import annotations
 
-import os
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -23,8 +21,12 @@ class ConfigError(ValueError):
     """A mistake in an option. The text names the option or the file."""
 
 
+class AccessDenied(ConfigError):
+    """This user may not read a file with a key, a token or a certificate."""
+
+
 @attrs.frozen
-class Takes:
+class OptionType:
     """
     The values that an option accepts.
 
@@ -44,20 +46,23 @@ def _whole(highest: int) -> Any:
     return Annotated[int, Meta(ge=1, le=highest)]
 
 
-_LAST_PORT = 65535
+LAST_PORT = 65535
 _LONGEST = 1e9  # seconds
 
-_TEXT = Takes("TEXT", "text", str)
-_LIST = Takes("TEXT", "a list of text", list[str], several=True)
-_TABLES = Takes("SRC:DEST[:RELOAD]", "an array of tables", list[dict[str, Any]], several=True)
-_FLAG = Takes(None, "true or false", bool)
-_COUNT = Takes("NUMBER", "a whole number above 0", _whole(2**63 - 1))
-_AGENTS = Takes("NUMBER", "a whole number from 1 to 1000", _whole(1000))
-_PORT = Takes("NUMBER", f"a whole number from 1 to {_LAST_PORT}", _whole(_LAST_PORT))
-_ADDRESS = Takes("TEXT", "text or a port", str | _whole(_LAST_PORT))
-_SECONDS = Takes("SECONDS", "a number of seconds", Annotated[float, Meta(ge=0, le=_LONGEST)])
-_SOME_SECONDS = Takes("SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_LONGEST)])
-_FORMAT = Takes("TEXT", "text or json", Literal["text", "json"])
+FILE = OptionType("FILE", "text", str)
+_HOSTS = OptionType("HOSTS", "text", str)
+_ROUTER = OptionType("MODULE:NAME", "text", str)
+_SCRIPTS = OptionType("[FILTER=]SCRIPT", "a list of text", tuple[str, ...], several=True)
+_NAMES = OptionType("NAME", "a list of text", tuple[str, ...], several=True)
+_TABLES = OptionType("SRC:DEST[:RELOAD]", "an array of tables", list[dict[str, Any]], several=True)
+_FLAG = OptionType(None, "true or false", bool)
+_COUNT = OptionType("NUMBER", "a whole number above 0", _whole(2**63 - 1))
+_AGENTS = OptionType("NUMBER", "a whole number from 1 to 1000", _whole(1000))
+_PORT = OptionType("PORT", f"a whole number from 1 to {LAST_PORT}", _whole(LAST_PORT))
+_ADDRESS = OptionType("ENDPOINT", "text or a port", str | _whole(LAST_PORT))
+_SECONDS = OptionType("SECONDS", "a number of seconds", Annotated[float, Meta(ge=0, le=_LONGEST)])
+_INTERVAL = OptionType("SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_LONGEST)])
+_FORMAT = OptionType("FORMAT", "text or json", Literal["text", "json"])
 
 
 @attrs.frozen
@@ -73,7 +78,7 @@ class Setting:
     """
 
     name: str
-    kind: Takes
+    kind: OptionType
     help: str
     default: Any = None
     short: str | None = None
@@ -81,21 +86,33 @@ class Setting:
     in_file: bool = True
 
     @property
+    def field(self) -> str:
+        """The name in Python."""
+        return self.name.replace("-", "_")
+
+    @property
     def shown_default(self) -> str:
         """The default value as text."""
-        return f"{self.default:g}" if isinstance(self.default, float) else str(self.default)
+        if isinstance(self.default, float):
+            return f"{self.default:g}"
+        return str(self.default)
 
     def parameter(self) -> click.Option:
         """Return the option for the command line."""
+        names = [f"--{self.name}"]
+        if self.short:
+            names.append(f"-{self.short}")
+        if self.kind is _FLAG:
+            return click.Option(names, is_flag=True, help=self.help)
+        help = self.help
+        if self.default:
+            help += f" [default: {self.shown_default}]"
         return click.Option(
-            [f"--{self.name}", *([f"-{self.short}"] if self.short else [])],
-            type=None
-            if self.kind is _FLAG
-            else click.Path(),  # for the completion, because many options name a file
-            is_flag=self.kind is _FLAG,
+            names,
+            type=click.Path(readable=False),  # for the completion, because many options name a file
             multiple=self.kind.several,
             metavar=self.kind.name,
-            help=self.help if self.default is None else f"{self.help} [default: {self.shown_default}]",
+            help=help,
         )
 
     def read(self, given: Any) -> Any:
@@ -113,41 +130,56 @@ class Setting:
 SETTINGS = (
     Setting(
         "agent",
-        _TEXT,
+        _HOSTS,
         "Connect to the first of these agents that answers: HOST:PORT or serf://HOST:PORT?AuthKey=KEY, separated by commas. "
         "The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",
         short="a",
     ),
     Setting(
         "auth-key-file",
-        _TEXT,
+        FILE,
         "Read the agents' key from this file instead of $SERF_RPC_AUTH.",
     ),
     Setting(
+        "any-node",
+        _FLAG,
+        "Allow scripts and query handlers with several agents. They then act as the node of "
+        "whichever agent is connected.",
+        default=False,
+    ),
+    Setting(
         "handler",
-        _LIST,
+        _SCRIPTS,
         "Run a script when events arrive: SCRIPT for all events, or FILTER=SCRIPT such as user:deploy=./deploy.sh. You can "
         "give several.",
+        default=(),
         reloads=True,
     ),
     Setting(
         "script-rpc-auth",
         _FLAG,
         "Pass the agent's key to the scripts of --handler in $SERF_RPC_AUTH.",
+        default=False,
         reloads=True,
     ),
     Setting(
         "app",
-        _TEXT,
+        _ROUTER,
         "Run the handlers of a txserf.Router, given as MODULE:NAME.",
-        reloads=True,
     ),
     Setting(
         "template",
         _TABLES,
         "Write the members to the file DEST with the Jinja2 template SRC, and run the command RELOAD after every change: "
         "SRC:DEST or SRC:DEST:RELOAD. You can give several.",
+        default=(),
         reloads=True,
+    ),
+    Setting(
+        "resync",
+        _INTERVAL,
+        "Read all members again at this interval. The default is a few seconds, and more in "
+        "clusters above 1,000 members.",
     ),
     Setting(
         "concurrency",
@@ -165,11 +197,11 @@ SETTINGS = (
     ),
     Setting(
         "drain-timeout",
-        _SOME_SECONDS,
+        _INTERVAL,
         "On exit, spend at most this time on events that have already arrived.",
         default=constant.DRAIN_TIMEOUT,
     ),
-    Setting("state", _TEXT, "Save handled events in this file, so that a restart does not repeat them."),
+    Setting("state", FILE, "Save handled events in this file, so that a restart does not repeat them."),
     Setting(
         "log-format",
         _FORMAT,
@@ -182,8 +214,16 @@ SETTINGS = (
         "Serve a web page, a JSON API and metrics on this port of 127.0.0.1, or on a server endpoint of Twisted.",
     ),
     Setting(
+        "http-allowed-host",
+        _NAMES,
+        "Accept HTTP requests for this host name, in addition to IP addresses and localhost. "
+        "You can give several.",
+        default=(),
+        reloads=True,
+    ),
+    Setting(
         "http-token-file",
-        _TEXT,
+        FILE,
         "Allow HTTP clients with the token in this file to send events and queries, and to force members to leave. Without "
         "this option, nobody can.",
         reloads=True,
@@ -198,10 +238,15 @@ SETTINGS = (
         _PORT,
         "Let the simulated agents listen on 127.0.0.1, on this port and the following ones.",
     ),
-    Setting("embedded-quiet", _FLAG, "Do not generate events in the simulated cluster."),
+    Setting(
+        "embedded-quiet",
+        _FLAG,
+        "Do not generate events in the simulated cluster.",
+        default=False,
+    ),
     Setting(
         "config",
-        _TEXT,
+        FILE,
         "Read options from this TOML file, and read it again on SIGHUP.",
         short="c",
         in_file=False,
@@ -209,8 +254,6 @@ SETTINGS = (
 )
 
 BY_NAME = {setting.name: setting for setting in SETTINGS}
-
-Values = Mapping[str, Any]
 
 
 def load(path: Path) -> dict[str, Any]:
@@ -246,51 +289,9 @@ def load(path: Path) -> dict[str, Any]:
                 hint = "; write options at the top of the file, not in a table"
             raise ConfigError(f"{path}: there is no option {name!r}{hint}")
         try:
-            convert(value, setting.kind.type)
+            found[name] = convert(value, setting.kind.type)
         except ValidationError:
             raise ConfigError(f"{path}: {name} must be {setting.kind.rule}") from None
         if name == "http":
             found[name] = str(value)
     return found
-
-
-def merged(given: Values, file: Values) -> dict[str, Any]:
-    """Return all values, from the command line, the file or the defaults."""
-    return {row.name: given.get(row.name, file.get(row.name, row.default)) for row in SETTINGS}
-
-
-def check(values: Values) -> None:
-    """
-    Check that the values are valid and fit together.
-
-    :raises ConfigError: for a mistake. The message names the option.
-    """
-    if values["embedded"] is None and (values["embedded-port"] is not None or values["embedded-quiet"]):
-        raise ConfigError("--embedded-port and --embedded-quiet need --embedded")
-    if (values["embedded"] or 0) + (values["embedded-port"] or 0) > _LAST_PORT + 1:
-        raise ConfigError("--embedded-port is too high, because every agent needs a port up to 65535")
-    for name in ("agent", "auth-key-file"):
-        if values["embedded"] is not None and values[name] is not None:
-            raise ConfigError(f"use either --{name} or --embedded, not both")
-    if values["http-token-file"] is not None and values["http"] is None:
-        raise ConfigError("--http-token-file needs --http")
-    if values["state"] is not None:
-        if not (values["handler"] or values["app"] or values["config"]):
-            raise ConfigError("--state needs --handler, --app or --config")
-        _check_state(Path(values["state"]))
-
-
-def _check_state(path: Path) -> None:
-    try:
-        kind = what_it_is(path)
-    except FileNotFoundError:  # the service will create it
-        kind = None
-    except OSError as error:
-        raise ConfigError(f"--state {path}: {error.strerror}") from None
-    except ValueError as error:  # the path contains a NUL
-        raise ConfigError(f"--state {str(path)!r}: {error}") from None
-    if kind is not None:
-        raise ConfigError(f"--state {path} is {kind}, not a file")
-    folder = Path(os.path.realpath(path)).parent
-    if not folder.is_dir():
-        raise ConfigError(f"--state {path}: there is no directory {folder}")
