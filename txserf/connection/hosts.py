@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 from urllib.parse import unquote
 
@@ -18,7 +18,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.reflect import safe_repr
 
 from txserf import constant
-from txserf.errors import InvalidHostURL, hides_arguments
+from txserf.errors import InvalidHostURL, InvalidRequest, hides_arguments
 
 # An entry of a host list. Only a URL can contain a key, whose special characters must be percent-encoded.
 _ENTRY = r"""(?xs)
@@ -106,6 +106,20 @@ def _endpoint_label(endpoint: object) -> str:
         return _ENDPOINTS[type(endpoint).__name__].format(endpoint)
     except (KeyError, AttributeError):
         return str(safe_repr(endpoint))
+
+
+def may_switch_nodes(hosts: Sequence[Host]) -> bool:
+    """Return whether a failover can lead to another real node. Embedded agents do not count."""
+    embedded = all(getattr(host.endpoint, "is_embedded", False) for host in hosts)
+    return len(hosts) > 1 and not embedded
+
+
+def several_hosts_error(what: str) -> InvalidRequest:
+    """Return the error for something that must not follow a failover to another node."""
+    return InvalidRequest(
+        f"{what} acts for one node, but there are several hosts; name only the local agent, "
+        "or pass any_node=True (--any-node) if any node will do"
+    )
 
 
 def port_number(text: str) -> int | None:

@@ -157,6 +157,9 @@ class MemoryEndpoint:
     :param auth_key: the key for the server, which replaces ``$SERF_RPC_AUTH``. None: that one.
     """
 
+    # Tests can list all embedded agents as hosts without passing `any_node`.
+    is_embedded = True
+
     def __init__(
         self,
         clock: Callable[[], IReactorTime],

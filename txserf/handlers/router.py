@@ -11,6 +11,7 @@ from typing import TypeVar, overload
 from txserf import constant
 from txserf.arguments import count, limit
 from txserf.cluster.matching import Match, TagMatch
+from txserf.connection.hosts import may_switch_nodes
 from txserf.errors import Disconnected, InvalidRequest
 from txserf.filters import EventFilter
 from txserf.handlers.routes import FunctionHandler, Route, Routes, ScriptHandler
@@ -18,7 +19,7 @@ from txserf.handlers.running import RouterService
 from txserf.handlers.scripts import parse_spec
 from txserf.handlers.work import Observer
 from txserf.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
-from txserf.serf.serf import Serf
+from txserf.serf.serf import RestrictedSerf, Serf
 
 # What handlers may return. Only a query has an answer, so the value of an awaitable does not matter for other events.
 _Done = Awaitable[object] | None
@@ -68,6 +69,8 @@ class Router:
         The connection to the agent, with which a handler can set tags, send events and ask other nodes.
 
         `bind` sets it, also for the routers that this one includes. Before that, it raises `Disconnected`.
+        With several hosts, ``set_tags()``, ``join()`` and ``leave()`` raise `InvalidRequest`, unless
+        you have passed *any_node* to `bind`.
         """
         if self._serf is None:
             raise Disconnected(
@@ -186,6 +189,7 @@ class Router:
         self,
         serf: Serf,
         *,
+        any_node: bool = False,
         concurrency: int = 1,
         timeout: float | None = constant.HANDLER_TIMEOUT,
         drain: float = constant.DRAIN_TIMEOUT,
@@ -200,6 +204,8 @@ class Router:
 
         :param serf: the connection to the agent. If it is not running yet, the service starts it, and closes it after
             the last handler.
+        :param any_node: allow scripts, query handlers and changes of the agent's node although
+            *serf* has several hosts. See :ref:`any-node`.
         :param concurrency: how many events may be handled at the same time. With 1, they are handled in order. Queries do not
             wait for events. For each handler of queries, this is the number of queries at the same time.
         :param timeout: seconds for each handler. After that it is cancelled, and a script is killed. None: no limit.
@@ -207,14 +213,14 @@ class Router:
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in ``dropped``.
         :param state: a file in which handled events are remembered, so that they are recognized after a restart.
         :param observer: receives reports about events and handlers, for example for metrics.
-        :raises InvalidRequest: for an invalid argument.
+        :raises InvalidRequest: for an invalid argument, or if the handlers need *any_node*.
         """
         if not isinstance(serf, Serf):
             raise InvalidRequest("bind: serf must be a txserf.Serf; on asyncio, use serf.handling(router)")
-        self.serf = serf
-        return RouterService(
+        service = RouterService(
             serf,
             self.routes(),
+            any_node=any_node,
             concurrency=count(concurrency, "concurrency"),
             timeout=None if timeout is None else limit(timeout, "timeout"),
             drain=limit(drain, "drain"),
@@ -222,6 +228,11 @@ class Router:
             state=None if state is None else Path(state),
             observer=observer or Observer(),
         )
+        if may_switch_nodes(serf.factory.hosts) and not any_node:
+            self.serf = RestrictedSerf(serf)
+        else:
+            self.serf = serf
+        return service
 
     def _decorator(self, what: str, type: str, names: tuple[str, ...]) -> Callable[[_F], _F]:
         for name in names:

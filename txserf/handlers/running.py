@@ -11,6 +11,7 @@ from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from txserf.errors import Disconnected, SerfError, reason_text
@@ -99,6 +100,7 @@ class RouterService(Service):
         serf: Serf,
         routes: Routes,
         *,
+        any_node: bool,
         concurrency: int,
         timeout: float | None,
         drain: float,
@@ -111,6 +113,8 @@ class RouterService(Service):
         self.handler_timeout = timeout
         self.observer = observer
         self.failed: Callable[[BaseException], object] = lambda reason: None
+        self._any_node = any_node
+        self._check_routes(routes)
         self._routes = routes
         self._drain = drain
         self._stream: EventStream | None = None
@@ -193,6 +197,7 @@ class RouterService(Service):
         if not self.serf.running:
             self._started_serf = True
             self.serf.startService()
+        self.serf.close_hooks.append(self._delay_close)
         self._handled.load()
         Deferred.fromCoroutine(self._follow())
 
@@ -222,9 +227,23 @@ class RouterService(Service):
         await all_handled
         if deadline.active():
             deadline.cancel()
+        self.serf.close_hooks.remove(self._delay_close)
         if self._started_serf and not self.running:  # it runs if it was started again in the meantime
             self._started_serf = False
             await self.serf.stopService()
+
+    async def _delay_close(self) -> None:
+        """Keep the `Serf` open for the last handlers, if this service is stopped along with it."""
+        if self.running and self.working:
+            await deferLater(self.clock, 0)  # a MultiService stops all its services in one turn
+        if not self._all_handled.called:
+            drained: Deferred[None] = Deferred()
+            self._all_handled.addCallback(drained.callback)
+            await drained
+
+    def _check_routes(self, routes: Routes) -> None:
+        if not self._any_node:
+            routes.require_one_node(self.serf.factory.hosts)
 
     def _give_up(self) -> None:
         for lane in self._lanes:
@@ -238,7 +257,9 @@ class RouterService(Service):
         Use other handlers from now on, also for the events that wait.
 
         :param routes: the new handlers, from ``router.routes()``.
+        :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
         """
+        self._check_routes(routes)
         self._routes = routes
         self._handle_all()  # in case `concurrency` has increased
 

@@ -1,0 +1,73 @@
+"""With several hosts, a program acts for a node only if any node will do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from twisted.internet.task import Clock
+
+from tests.fakes import Endpoint
+from txserf import InvalidRequest, Router, Serf
+from txserf.embedded import EmbeddedCluster
+
+ADVICE = r"local agent.*any_node=True \(--any-node\)"
+
+
+@pytest.fixture
+def two_hosts() -> Serf:
+    return Serf([Endpoint(), Endpoint()], reactor=Clock())
+
+
+@pytest.mark.parametrize(
+    "add_handler",
+    [
+        lambda router: router.add_script("user:deploy=true"),
+        lambda router: router.query("load")(print),
+        lambda router: router.any(print),
+    ],
+)
+def test_scripts_and_query_handlers_need_any_node(
+    two_hosts: Serf, add_handler: Callable[[Router], object]
+) -> None:
+    router = Router()
+    service = router.bind(two_hosts)
+    add_handler(router)
+    with pytest.raises(InvalidRequest, match=ADVICE):
+        router.bind(two_hosts)
+    with pytest.raises(InvalidRequest, match=ADVICE):
+        service.replace(router.routes())
+    router.bind(two_hosts, any_node=True)
+    assert router.serf is two_hosts
+
+
+def test_other_functions_can_use_the_cluster_but_cannot_change_the_node(two_hosts: Serf) -> None:
+    included = Router()
+    included.user_event()(print)
+    included.member_event()(print)
+    router = Router()
+    router.include(included)
+    router.bind(two_hosts)
+    with pytest.raises(InvalidRequest, match=ADVICE):
+        included.serf.set_tags({"drain": "yes"})
+    with pytest.raises(InvalidRequest, match=ADVICE):
+        included.serf.leave()
+    with pytest.raises(InvalidRequest, match=ADVICE):
+        included.serf.join(["127.0.0.1:7946"])
+    included.serf.event("deployed")
+    assert two_hosts.running
+
+
+def test_advertising_needs_any_node(two_hosts: Serf) -> None:
+    with pytest.raises(InvalidRequest, match=ADVICE):
+        two_hosts.advertise({"http": "8080"})
+    assert two_hosts.advertise({"http": "8080"}, any_node=True).tags == {"http": "8080"}
+
+
+def test_embedded_agents_do_not_need_it() -> None:
+    clock = Clock()
+    serf = Serf(EmbeddedCluster(clock, nodes=2).endpoints(), reactor=clock)
+    router = Router()
+    router.query()(print)
+    router.bind(serf)
+    assert router.serf is serf
