@@ -11,7 +11,7 @@ import attrs
 
 from txserf.arguments import what_it_is
 from txserf.connection.hosts import Host
-from txserf.errors import hides_arguments
+from txserf.errors import InvalidRequest, hides_arguments
 from txserf.handlers.router import Router
 from txserf.service import apps, settings, templates
 from txserf.service.agents import read_agents, read_key
@@ -125,9 +125,15 @@ class ConfigLoader:
         return Config(**fields)
 
     def _make_router(self, config: Config) -> Router:
-        return apps.make_router(
+        router = apps.make_router(
             config.app_router, config.handler, rundir=self._rundir, rpc_auth=config.script_rpc_auth
         )
+        if not config.any_node:
+            try:
+                router.routes().require_one_node(config.hosts)
+            except InvalidRequest as error:
+                raise ConfigError(str(error)) from None
+        return router
 
 
 def _check(config: Config) -> None:

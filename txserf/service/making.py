@@ -110,6 +110,7 @@ def makeService(options: Options) -> IService:
 
     handling = config.router.bind(
         serf,
+        any_node=config.any_node or config.embedded is not None,
         concurrency=config.concurrency,
         timeout=config.handler_timeout or None,
         drain=config.drain_timeout,
