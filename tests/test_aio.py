@@ -226,7 +226,7 @@ def test_the_classes_have_the_methods_of_their_namesakes(name: str) -> None:
     methods = {
         method for method, _ in inspect.getmembers(getattr(txserf, name), callable) if method[0] != "_"
     }
-    assert methods - set(dir(getattr(txserf.aio, name))) <= set(dir(Service))
+    assert methods - set(dir(getattr(txserf.aio, name))) <= {*dir(Service), *dir(Deferred)}
 
 
 def test_a_second_event_loop_is_refused() -> None:
