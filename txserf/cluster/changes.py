@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import Callable, Sized
 
 import attrs
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf.callbacks import Chain
+from txserf.log import Logger
 from txserf.model import Member
 from txserf.serf.feed import Feed
 

@@ -9,7 +9,6 @@ from typing import TypeVar
 from twisted.internet import error
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
-from twisted.logger import Logger
 from zope.interface import implementer
 
 from txserf import constant
@@ -25,6 +24,7 @@ from txserf.errors import (
     failures_text,
     reason_text,
 )
+from txserf.log import Logger
 from txserf.model import Member
 
 T = TypeVar("T")

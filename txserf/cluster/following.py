@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
 from txserf import constant
 from txserf.callbacks import Callback
 from txserf.errors import ConnectionLost, Disconnected, SerfError, reason_text
+from txserf.log import Logger
 from txserf.model import MEMBER_KINDS, Event, Gap, MemberEvent, MemberStatus
 from txserf.serf.streams import EventStream
 

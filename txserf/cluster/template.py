@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from txserf import constant, wire
 from txserf.arguments import limit, seconds, what_it_is
 from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, InvalidRequest, SerfError, reason_text
+from txserf.log import Logger
 from txserf.model import Member
 from txserf.newfile import NewFile
 from txserf.processes import ScriptFailed, inherited, run

@@ -22,9 +22,10 @@ from twisted.internet.interfaces import (
     IStreamClientEndpoint,
     ITransport,
 )
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
+
+from txserf.log import Logger
 
 _log = Logger(namespace="txserf.embedded")
 

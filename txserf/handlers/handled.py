@@ -12,10 +12,9 @@ import re
 import zlib
 from pathlib import Path
 
-from twisted.logger import Logger
-
 from txserf.arguments import what_it_is
 from txserf.errors import reason_text
+from txserf.log import Logger
 from txserf.model import UserEvent
 from txserf.newfile import NewFile
 from txserf.wire import as_bytes

@@ -12,7 +12,6 @@ from typing import Any
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.handlers.agent import Identity
@@ -20,6 +19,7 @@ from txserf.handlers.handled import Handled, Key, key_of
 from txserf.handlers.routes import Handler, Routes
 from txserf.handlers.scripts import Myself
 from txserf.handlers.work import Observer, Outcome, Work, describe, tell
+from txserf.log import Logger
 from txserf.model import Event, Gap, QueryEvent, UserEvent
 from txserf.serf.serf import Serf
 from txserf.serf.streams import EventStream

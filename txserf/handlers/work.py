@@ -9,13 +9,13 @@ from types import coroutine
 from typing import Any, ParamSpec
 
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
 from txserf.callbacks import waited_for
 from txserf.errors import SerfError, encodable, reason_text
 from txserf.handlers.routes import RESPONSES, Context, Handler, never_ran
+from txserf.log import Logger
 from txserf.model import Event, MemberEvent, QueryEvent
 
 _P = ParamSpec("_P")

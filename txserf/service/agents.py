@@ -11,11 +11,11 @@ from pathlib import Path
 
 from twisted.internet.endpoints import clientFromString
 from twisted.internet.interfaces import IStreamClientEndpoint, IStreamClientEndpointStringParserWithReactor
-from twisted.logger import Logger
 from twisted.plugin import getPlugins
 
 from txserf.connection.hosts import Host, HostItem, parse_hosts
 from txserf.errors import InvalidHostURL, hides_arguments
+from txserf.log import Logger
 from txserf.reactors import reactor_or_global
 from txserf.service.settings import AccessDenied, ConfigError
 from txserf.wire import as_text
@@ -24,6 +24,9 @@ _log = Logger(namespace="txserf.service")
 
 #: The largest size of a key file in bytes.
 KEY_LIMIT = 1 << 16
+
+#: The most seconds between two attempts to connect, so that commands work soon after the agent.
+MAX_RECONNECT_DELAY = 2.0
 
 # The endpoints that are part of Twisted. All others are plugins.
 _BUILT_IN = ("tcp", "ssl", "unix")

@@ -10,12 +10,12 @@ from typing import Any
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from txserf.embedded import EmbeddedCluster
 from txserf.embedded.agent import EmbeddedAgent
 from txserf.errors import Disconnected
+from txserf.log import Logger
 from txserf.model import QueryEvent
 from txserf.serf.serf import Serf
 

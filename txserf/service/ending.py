@@ -13,8 +13,8 @@ from typing import Any, NoReturn
 
 from twisted.application.service import Service
 from twisted.internet.error import ReactorNotRunning
-from twisted.logger import Logger
 
+from txserf.log import Logger
 from txserf.processes import kill_all
 from txserf.reactors import reactor_or_global
 from txserf.service import output

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from twisted.application.service import Service
-from twisted.logger import Logger
 
 from txserf.errors import SerfError
+from txserf.log import Logger
 
 _log = Logger(namespace="txserf.service")
 

@@ -14,7 +14,6 @@ from twisted.logger import (
     FileLogObserver,
     FilteringLogObserver,
     ILogObserver,
-    Logger,
     LogLevel,
     LogLevelFilterPredicate,
     textFileLogObserver,
@@ -23,6 +22,7 @@ from twisted.logger import (
 from txserf.connection.hosts import Host
 from txserf.errors import hides_arguments, reason_text
 from txserf.handlers.running import RouterService
+from txserf.log import Logger
 from txserf.reactors import reactor_or_global, time_of_day, use_steady_clock
 from txserf.serf.serf import Serf
 from txserf.service.config import Config

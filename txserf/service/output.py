@@ -6,8 +6,7 @@ import os
 import threading
 from typing import Any
 
-from twisted.logger import Logger
-
+from txserf.log import Logger
 from txserf.reactors import reactor_or_global
 
 _log = Logger(namespace="txserf.service")

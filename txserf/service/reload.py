@@ -9,10 +9,9 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from twisted.application.service import Service
-from twisted.logger import Logger
 
-from txserf.errors import encodable
 from txserf.handlers.running import RouterService
+from txserf.log import Logger
 from txserf.reactors import reactor_or_global
 from txserf.service.config import Config
 from txserf.service.options import Options
@@ -96,7 +95,7 @@ class Reloader(Service):
             _log.warn("{warning}", warning=warning)
         if config.app is not None:
             _log.info("new Python code in {app} needs a restart", app=config.app)
-        _log.info("reloaded: handling {types}", types=encodable(str(routes)))
+        _log.info("reloaded: handling {types}", types=str(routes))
 
 
 def _has_terminal() -> bool:

@@ -10,12 +10,12 @@ from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.structs import asdict, replace
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredLock
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
 from txserf.errors import InvalidRequest, hides_arguments, reason_text
+from txserf.log import Logger
 from txserf.serf.serf import Serf
 from txserf.service.settings import ConfigError
 

@@ -16,6 +16,8 @@ from importlib.util import find_spec
 from types import MappingProxyType
 from typing import IO, TypeAlias
 
+from txserf.errors import printable as printable
+
 #: A cell of a table: text, or text with its kind, which is a key of `STYLES`.
 Cell: TypeAlias = "str | tuple[str, str]"
 
@@ -53,11 +55,6 @@ _DUMB = ("", "dumb", "unknown")
 
 # _BEGIN turns off wrapping and moves to the top, _LINE clears the rest of a line, _END clears the rest of the screen.
 _BEGIN, _LINE, _END = "\x1b[?7l\x1b[H", "\x1b[K\r\n", "\x1b[J\x1b[?7h"
-
-
-def printable(text: str) -> str:
-    """Escape control characters, so that *text* cannot control the terminal."""
-    return text if text.isprintable() else repr(text)[1:-1]
 
 
 def is_terminal(stream: IO[str] | None) -> bool:

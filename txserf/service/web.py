@@ -12,13 +12,13 @@ from urllib.parse import parse_qsl
 from twisted.internet.defer import CancelledError
 from twisted.internet.interfaces import IPushProducer
 from twisted.internet.task import LoopingCall
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import http, server
 from zope.interface import implementer
 
 from txserf.arguments import did_you_mean
 from txserf.errors import InvalidRequest, RequestTimeout, RpcError, SerfError, hides_arguments, reason_text
+from txserf.log import Logger
 
 _log = Logger(namespace="txserf.service")
 

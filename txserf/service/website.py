@@ -19,7 +19,6 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.internet.endpoints import serverFromString
 from twisted.internet.interfaces import IListeningPort, IStreamServerEndpoint
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import http, resource, server
 
@@ -27,6 +26,7 @@ from txserf import wire
 from txserf.connection.hosts import address_label, port_number
 from txserf.errors import InvalidRequest, SerfError, reason_text
 from txserf.filters import parse_filter
+from txserf.log import Logger
 from txserf.model import Gap, Member, MemberStatus
 from txserf.reactors import time_of_day
 from txserf.service import web
