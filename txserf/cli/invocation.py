@@ -23,6 +23,7 @@ from txserf.model import Member
 from txserf.reactors import time_of_day
 from txserf.serf.serf import Serf
 from txserf.service import lines
+from txserf.service.agents import MAX_RECONNECT_DELAY
 from txserf.service.terminal import Cell, Look
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ class Invocation:
         self.serf = Serf(
             hosts, reactor=reactor, timeout=limit, connect_timeout=min(limit, constant.CONNECT_TIMEOUT)
         )
+        self.serf.factory.maxDelay = MAX_RECONNECT_DELAY
         self.look = Look(out)
         self.output: str = options["output"] or ("table" if self.look.is_terminal else "text")
         self.left_out: list[str] = []
@@ -100,6 +102,7 @@ class Invocation:
 
         :raises ConnectError: if no agent could be reached in this time.
         """
+        self.keep_connecting()  # because the agent may start later
         doing = ensureDeferred(work)
         if self.timeout is not None:
             doing.addTimeout(self.timeout, self.serf.clock)

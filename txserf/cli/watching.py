@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections import Counter
 
 import click
@@ -39,7 +40,7 @@ async def watch_members(run: Invocation, selection: Selection) -> None:
 
 
 async def _write_changes(run: Invocation, view: ClusterView, selection: Selection) -> None:
-    await view.when_ready()
+    await view.when_ready(math.inf)
     changes = view.changes()
     for member in selection.of(view.members.values()):
         _write_change(run, "member", member)
@@ -69,7 +70,7 @@ async def _redraw(run: Invocation, view: ClusterView, selection: Selection) -> N
         nonlocal changes
         changes += 1
 
-    await view.when_ready()
+    await view.when_ready(math.inf)
     run.log.level = LogLevel.error  # because other lines would appear in the middle of the table
     forget = view.on_change(changed)
     run.draw(_CLEAR)
@@ -81,7 +82,7 @@ async def _redraw(run: Invocation, view: ClusterView, selection: Selection) -> N
                 run.draw(run.look.redrawn(_frame(run, view, selection)))
                 drawn = state
             await deferLater(run.serf.clock, _REDRAW_EVERY)
-            await view.when_ready()  # raises an error if the view has failed
+            await view.when_ready(math.inf)  # raises an error if the view has failed
     finally:
         forget()
 

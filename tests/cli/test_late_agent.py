@@ -1,0 +1,43 @@
+"""Long-running commands can be started before their agent."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import CancelledError
+
+from tests.cli_case import CliCase
+from tests.fakes import new_folder
+
+
+class LateAgentTests(CliCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.hosts = self.hosts[:1]
+        self.cluster.fail("n1")
+
+    def test_every_long_running_command_works_soon_after_the_agent_has_started(self) -> None:
+        folder = new_folder(self)
+        (folder / "source").write_text("{{ agent.name }}")
+        template = self.start("template", str(folder / "source"), str(folder / "out"), "--watch")
+        members = self.start("members", "--watch")
+        monitor = self.start("monitor")
+        events = self.start("events", "user")
+        wait = self.start("wait", "1")
+        self.advance(60)
+
+        self.cluster.recover("n1")
+        self.advance(2.5)
+        self.run_command("event", "deploy")
+        self.advance(2)
+
+        self.assertEqual((folder / "out").read_text(), "n1")
+        self.assertIn("n1", members.output)
+        self.assertIn("[INFO]", monitor.output)
+        self.assertIn("deploy", events.output)
+        self.assertEqual(wait.code(), 0)
+        for running in (template, members, monitor, events):
+            self.failureResultOf(running.cancel(), CancelledError)
+
+    def test_a_command_fails_if_there_is_no_agent_until_its_timeout(self) -> None:
+        running = self.start("events", "--timeout", "20")
+        self.assertEqual(running.code(after=21), 1)
+        self.assertIn("no agent answered within 20 s", running.errors)
