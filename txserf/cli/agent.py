@@ -92,16 +92,24 @@ async def tags(run: Invocation, action: str | None, item: tuple[str, ...]) -> No
     if action is not None:
         _check_one_agent(run)
     if action == "set":
-        pairs = [each.partition("=") for each in item]
-        for each, (key, equals, _) in zip(item, pairs, strict=True):
-            if not key or not equals:
-                raise click.UsageError(f"tags set needs KEY=VALUE, not {each!r}")
-        await run.serf.set_tags({key: value for key, _, value in pairs})
+        await run.serf.set_tags(_parse_tags(item))
     elif action == "delete":
         await run.serf.set_tags(delete=item)
     own = await run.serf.me()
     shown = ", ".join(f"{key}={value}" for key, value in sorted(own.tags.items())) or "no tags"
     run.show({"node": own.name, "tags": own.tags}, printable(f"{own.name}: {shown}"))
+
+
+def _parse_tags(items: tuple[str, ...]) -> dict[str, str]:
+    parsed: dict[str, str] = {}
+    for item in items:
+        key, equals, value = item.partition("=")
+        if not key or not equals:
+            raise click.UsageError(f"tags set needs KEY=VALUE, not {item!r}")
+        if key in parsed:
+            raise click.UsageError(f"tags set: {key!r} is given twice, but a tag has one value")
+        parsed[key] = value
+    return parsed
 
 
 @command("keys", "keys install - <gossip.key")

@@ -25,6 +25,8 @@ def agents_and_key(options: Mapping[str, Any]) -> tuple[str | None, str | None]:
     :raises click.UsageError: if the cluster is not in the file, or the file is invalid.
     """
     name, agent, key = options["cluster"], options["agent"], options["auth_key_file"]
+    if name == "":
+        raise click.UsageError("--cluster is empty; leave it out to use the default")
     if name is not None and agent is not None:
         raise click.UsageError("use either --agent or --cluster, not both")
     if agent is None:

@@ -77,7 +77,8 @@ def _cluster_names(ctx: Context, parameter: Parameter, incomplete: str) -> list[
 def select(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the argument SELECT, and explain it in the help."""
     about = (
-        "SELECT is a tag such as role=web, a status such as failed, or a name. Regular expressions work too."
+        "SELECT is a tag such as role=web or drain!=yes, a status such as failed, or a name. "
+        "Regular expressions work too."
     )
     function.__doc__ = f"{cleandoc(function.__doc__ or '')}\n\n{about}"
     return click.argument("select", nargs=-1, shell_complete=_selecting_words)(function)

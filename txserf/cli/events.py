@@ -46,7 +46,9 @@ async def event(run: Invocation, name: str, payload: str | None, coalesce: bool)
 @command("query load", "query restart role=web --payload now", outputs=(*PLAIN, "names"))
 @click.argument("name")
 @select
-@click.option("--payload", metavar="TEXT", help="Send this text. If it is -, it is read from standard input.")
+@click.option(
+    "--payload", metavar="PAYLOAD", help="Send this text. If it is -, it is read from standard input."
+)
 @click.option(
     "--expect",
     metavar="N|all",
@@ -70,17 +72,16 @@ async def query(
     enough = 0 if expect in (None, "all") else int(expect)
     selection = Selection(select, "alive")
     living = await run.serf.members(status="alive")
-    nodes = [member.name for member in selection.of(living)]
-    if not nodes:
+    selected = selection.of(living)
+    if not selected:
         hint = "; use --payload to send a text" if selection.name else ""
         raise Missing(f"query {name}: {selection.nobody(living)}{hint}")
-    # For agents, a missing tag is an empty text, so a pattern such as ".*" would also reach nodes without the tag.
-    by_name = selection.name or any(re.fullmatch(pattern, "") for pattern in selection.tags.values())
+    nodes, tags = selection.query_filters(selected)
     asked = run.serf.query(
         name,
         read_payload(payload),
-        nodes=nodes if by_name else (),
-        tags=selection.tags,
+        nodes=nodes,
+        tags=tags,
         acks=run.output == "json",
         timeout=run.timeout,
         expect="all",

@@ -24,36 +24,72 @@ class Selection:
     """
     The members that the user selects. Words of one kind are alternatives, and all kinds must match.
 
-    :param words: tags, statuses and names. Tags and names are regular expressions.
+    :param words: names, statuses, ``TAG=PATTERN`` and ``TAG!=PATTERN``. Names are patterns too.
     :param status: the status if no word is one. None: any.
-    :raises click.UsageError: for an invalid regular expression.
-    :ivar tags: the patterns of the tags, by tag.
+    :raises click.UsageError: for an empty name, tag or pattern, and for an invalid pattern.
     :ivar name: the pattern of the names, or None.
     """
 
     def __init__(self, words: Sequence[str], status: str | None = None) -> None:
-        tags: dict[str, list[str]] = {}
+        required: dict[str, list[str]] = {}
+        excluded: dict[str, list[str]] = {}
         names: list[str] = []
         statuses: list[str] = []
         for word in words:
-            key, equals, value = word.partition("=")
-            if equals:
-                tags.setdefault(key, []).append(value)
+            if not word:
+                raise click.UsageError("a name is empty; leave it out to select all members")
+            if word in list(MemberStatus):
+                statuses.append(word)
+            elif "=" not in word:
+                names.append(word)
             else:
-                (statuses if word in list(MemberStatus) else names).append(word)
-        self.tags = {key: "|".join(values) for key, values in tags.items()}
+                tag, operator, pattern = re.split("(!?=)", word, maxsplit=1)
+                if not tag or not pattern:
+                    raise click.UsageError(f"{word!r} is incomplete; use TAG{operator}PATTERN")
+                if operator == "=":
+                    required.setdefault(tag, []).append(pattern)
+                else:
+                    excluded.setdefault(tag, []).append(pattern)
+        if status and not statuses:
+            statuses = [status]
+            words = [status, *words]
+
         self.name = "|".join(names) or None
-        self._status = "|".join(statuses) or status
-        self._words = " ".join([*([] if statuses or not status else [status]), *words])
-        self._match = Match("SELECT", self._status, self.tags)
-        try:
-            self._name = re.compile(self.name or ".*", re.DOTALL)
-        except re.error as error:
-            raise click.UsageError(f"{self.name!r} is not a regular expression: {error}") from None
+        self._name = _compile(self.name or ".*")
+        self._status = "|".join(statuses) or None
+        self._required = {tag: "|".join(patterns) for tag, patterns in required.items()}
+        self._excluded = {tag: _compile("|".join(patterns)) for tag, patterns in excluded.items()}
+        self._match = Match("SELECT", self._status, self._required)
+        self._words = " ".join(words)
 
     def has(self, member: Member) -> bool:
         """Return whether a member matches."""
+        for tag, pattern in self._excluded.items():
+            if tag in member.tags and pattern.fullmatch(member.tags[tag]):
+                return False
         return self._match.matches(member) and self._name.fullmatch(member.name) is not None
+
+    def query_filters(self, selected: Sequence[Member]) -> tuple[list[str] | None, dict[str, str]]:
+        """
+        Return the *nodes* and *tags* of a query that reaches only the selected members.
+
+        Tags are preferred, because a query has room for only about 900 bytes of names.
+        """
+        by_name = ([member.name for member in selected], self._required)
+        # Agents cannot tell a missing tag from an empty one.
+        patterns = [*map(_compile, self._required.values()), *self._excluded.values()]
+        if self.name or any(pattern.fullmatch("") for pattern in patterns):
+            return by_name
+
+        # Their patterns have no negation either, so list the values that are not excluded.
+        tags = dict(self._required)
+        for tag in self._excluded:
+            values = sorted({member.tags.get(tag, "") for member in selected})
+            alternatives = "|".join(map(re.escape, values))
+            if not alternatives.isprintable():  # a pattern has to be valid UTF-8
+                return by_name
+            tags[tag] = f"(?:{alternatives})"
+        return None, tags
 
     def of(self, members: Iterable[Member]) -> list[Member]:
         """Return the members that match, ``n2`` before ``n10``."""
@@ -70,13 +106,20 @@ class Selection:
     def nobody(self, members: Sequence[Member]) -> str:
         """Say that none of these members match, and which values exist."""
         there = [f"status is: {_values(str(member.status) for member in members)}"] if self._status else []
-        for tag in self.tags:
+        for tag in self._required | self._excluded:
             values = _values(member.tags[tag] for member in members if tag in member.tags)
             known = {each for member in members for each in member.tags}
             there.append(f"{tag} is: {values}" if values else f"no tag {tag!r}{did_you_mean(tag, known)}")
         if self.name is not None:
             there.append(f"names are: {_values(member.name for member in members)}")
         return f"no member matches {printable(self._words)} ({'; '.join(there)})"
+
+
+def _compile(pattern: str) -> re.Pattern[str]:
+    try:
+        return re.compile(pattern, re.DOTALL)
+    except re.error as error:
+        raise click.UsageError(f"{pattern!r} is not a regular expression: {error}") from None
 
 
 def _values(found: Iterable[str]) -> str:

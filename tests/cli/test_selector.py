@@ -1,0 +1,57 @@
+"""A selection on the command line never grows by accident."""
+
+from __future__ import annotations
+
+from tests.cli_case import CliCase
+
+
+class SelectionTests(CliCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.restarted: list[str] = []
+        self.add("db", role="db")
+        self.add("plain", role="web")
+        self.add("drained", role="web", drain="yes")
+        self.add("serving", role="web", drain="y.s")
+        self.add("blank", role="web", drain="")
+
+    def add(self, name: str, **tags: str) -> None:
+        def restart(query: object) -> str:
+            self.restarted.append(name)
+            return "done"
+
+        self.cluster.add(name, tags).handle_query("restart", restart)
+        self.advance(3)
+
+    def restart(self, *words: str) -> list[str]:
+        self.restarted.clear()
+        self.run_command("query", "restart", *words, after=2)
+        return sorted(self.restarted)
+
+    def test_an_empty_name_tag_or_pattern_is_a_usage_error(self) -> None:
+        for command in (["query", "restart"], ["members"], ["wait", "1"], ["nearest"]):
+            for words in ([""], ["role=web", ""], ["role="], ["drain!="], ["=web"], ["!=yes"]):
+                self.assertEqual(self.start(*command, *words).code(0.5), 2, (command, words))
+        self.assertEqual(self.restarted, [])
+
+    def test_not_equal_selects_other_values_and_members_without_the_tag(self) -> None:
+        for words, expected in (
+            (["role=web", "drain!=yes"], ["blank", "plain", "serving"]),
+            (["role=web", "drain!=yes", "drain!=y[.]s"], ["blank", "plain"]),
+            (["role=web", "drain!=.*"], ["plain"]),
+            (["drain=y.*", "drain!=yes"], ["serving"]),
+            (["d.*", "drain!=yes"], ["db"]),
+        ):
+            self.assertEqual(self.run_command("members", "-o", "names", *words).lines, expected)
+            self.assertEqual(self.restart(*words), expected)
+
+    def test_not_equal_reaches_more_members_than_a_query_can_name(self) -> None:
+        for number in range(12):
+            self.add(f"{number:0100}", role="web")
+        self.assertEqual(len(self.restart("role=web", "drain!=yes")), 15)
+
+    def test_a_tag_cannot_be_set_to_two_values(self) -> None:
+        self.hosts = self.hosts[:1]
+        running = self.start("tags", "set", "a=1", "a=2")
+        self.assertEqual(running.code(0.5), 2)
+        self.assertIn("'a' is given twice", running.errors)
