@@ -342,16 +342,33 @@ class WriteTests(TemplateCase):
         self.run_for(20.0)
         self.assertEqual((self.file.read_text(), self.ran()), ("n4\n", ["reload"]))
 
-    def test_a_file_stays_for_a_minute_when_the_agent_is_cut_off_from_all_others(self) -> None:
+    def test_the_file_of_an_isolated_agent_stays_until_a_minute_after_its_last_failure(self) -> None:
+        self.nodes = self.cluster(8)
+        self.nodes.failure_detection = 15.0  # so that all failures take more than a minute
         self.serf = self.new_serf("n1")
-        self.template()
-        self.run_for(100.0)
+        view = self.template().view
         self.ran()
         self.nodes.partition(["n1"])
-        self.run_for(60.0)
-        self.assertEqual((self.file.read_text(), self.ran()), ("n1\nn2\nn3\n", []))
-        self.run_for(5.0)
+        while len(view.select()) > 1:
+            self.run_for(1.0)
+        self.run_for(58.0)
+        self.assertEqual((len(self.file.read_text().split()), self.ran()), (8, []))
+        self.run_for(4.0)
         self.assertEqual((self.file.read_text(), self.ran()), ("n1\n", ["reload"]))
+
+    def test_a_cut_that_heals_changes_no_file_and_does_not_delay_the_next_death(self) -> None:
+        self.nodes = self.cluster(8)
+        self.serf = self.new_serf("n1")
+        self.template()
+        self.ran()
+        self.nodes.partition(["n1"])
+        self.run_for(10.0)
+        self.nodes.heal()
+        self.run_for(10.0)
+        self.assertEqual(self.ran(), [])
+        self.nodes.fail("n8")
+        self.run_for(3.5)
+        self.assertNotIn("n8", self.file.read_text())
 
     def test_a_file_that_can_not_be_written_is_logged_and_tried_again(self) -> None:
         self.file = self.folder / "later" / "out"

@@ -6,11 +6,12 @@ from typing import Any
 
 from twisted.application.service import MultiService
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import capturedLogs
 
 from tests.cluster.view_case import Replay, ViewCase
 from tests.fakes import MEMBER
 from tests.serf_case import SerfCase
-from txserf import constant
+from txserf import Router, constant
 from txserf.cluster.changes import Change, Changes
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import Host
@@ -25,7 +26,6 @@ class SnapshotTests(ViewCase):
     def test_it_has_all_members_by_name_after_the_first_snapshot(self) -> None:
         view = self.view()
         self.assertTrue(view.stale)
-        self.assertEqual(dict(view.members), {})
         ready = view.when_ready()  # which starts it
         self.assertNoResult(ready)
         self.run_for(0.2)
@@ -34,6 +34,21 @@ class SnapshotTests(ViewCase):
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])
         self.assertEqual(view.members, self.agent_says())
         self.assertEqual(repr(view), "<ClusterView: 3 members, live>")
+
+    def test_a_view_that_nobody_started_says_how_to_start_it(self) -> None:
+        view = self.view()
+        for use in (view.select, view.ring, lambda: view.members):
+            self.assertIn("when_ready()", str(self.assertRaises(Disconnected, use)))
+
+    def test_a_quick_restart_without_an_event_is_found_and_nothing_is_logged(self) -> None:
+        events: list[object] = []
+        view = self.ready(on_event=events.append)
+        self.run_for(30.0)
+        with capturedLogs() as logged:
+            self.nodes.restart("n3", {"version": "2"})
+            self.run_for(10.0)
+        self.assertEqual([member.name for member in view.select(version="2")], ["n3"])
+        self.assertEqual((events, logged), ([], []))
 
     def test_a_join_a_leave_a_failure_and_new_tags_are_followed(self) -> None:
         view = self.ready()
@@ -132,7 +147,8 @@ class LossTests(ViewCase):
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])
         self.nodes.agents["n1"].pause()
         self.nodes.agents["n1"].drop_connections()
-        self.run_for(0.5)
+        self.run_for(2.5)  # the view asks n1 in vain whether it is a better agent
+        self.serf.factory.hosts = self.serf.factory.hosts[1:]
         self.nodes.agents["n1"].resume()
         self.assertFalse(view.stale)
         self.assertEqual(list(self.agent_says()), ["n4"])
@@ -151,20 +167,13 @@ class LossTests(ViewCase):
 
     def test_members_that_it_does_not_find_again_are_gone_after_the_grace(self) -> None:
         view = self.alone(grace=30.0, resync=None)
-        self.run_for(29.0)
+        self.run_for(27.0)
         self.assertEqual(len(view.members), 4)
-        self.run_for(0.5)
+        self.run_for(1.0)
         self.assertEqual(list(view.members), ["n4"])
 
     def test_without_grace_they_are_gone_immediately(self) -> None:
         self.assertEqual(list(self.alone(grace=0).members), ["n4"])
-
-    def test_an_agent_that_reaches_no_other_member_is_left_for_the_next_one(self) -> None:
-        view = self.ready()
-        self.nodes.partition(["n1"])
-        self.nodes.settle(self.clock)
-        self.assertEqual(self.statuses_of(view), {"n1": "failed", "n2": "alive", "n3": "alive"})
-        self.assertEqual((view.isolated, self.serf.factory.connections), (False, 2))
 
     def test_an_agent_that_reaches_one_member_or_knows_only_one_is_not_isolated(self) -> None:
         self.nodes = self.cluster(1)
@@ -182,7 +191,7 @@ class LossTests(ViewCase):
         self.run_for(LATE)
         self.assertEqual((len(view.select(status="failed")), view.isolated), (2, False))
 
-    def test_if_no_agent_reaches_another_member_each_is_tried_and_one_stays(self) -> None:
+    def test_if_no_agent_reaches_another_member_the_view_stays_with_one(self) -> None:
         view = self.ready(tags={"role": "web"})
         self.nodes.partition(["n1"], ["n2"])
         self.run_for(60.0)
@@ -196,7 +205,6 @@ class LossTests(ViewCase):
         self.serf = self.new_serf("n1")
         view, unmended = self.ready(resync=30.0), self.ready(resync=None)
         replay = self.replay_of(view)
-        self.run_for(5.0)  # until the first reading was repeated
         # It is alive: that it leaves shows in the list of this agent only, and no event tells of it.
         done = self.serf.force_leave("n2")
         self.run_for(LATE)
@@ -210,17 +218,6 @@ class LossTests(ViewCase):
         self.nodes.agents["n1"].drop_connections()
         self.run_for(60.0)
         self.assertEqual(unmended.members, self.agent_says())
-
-    def test_a_member_that_returns_before_its_failure_is_reported_is_alive(self) -> None:
-        self.agent_says()  # from now on, the agent has its own knowledge
-        self.nodes.fail("n3")
-        while self.agent_says()["n3"].status != "failed":
-            self.run_for(0.1)
-        view = self.ready(resync=None)
-        self.assertEqual(self.statuses_of(view)["n3"], "failed")
-        self.nodes.recover("n3")
-        self.run_for(10.0)
-        self.assertEqual((self.statuses_of(view)["n3"], view.repairs), ("alive", 0))
 
     def test_a_refused_key_fails_those_who_wait_and_is_tried_again(self) -> None:
         self.nodes = self.cluster(1, auth_key="secret")
@@ -265,7 +262,7 @@ class SilentAgentTests(SerfCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.view = ClusterView(self.serf, resync=300.0, grace=0)
+        self.view = ClusterView(self.serf, grace=0)
         self.replay = Replay()
         self.view.on_change(self.replay)
         self.view.startService()
@@ -288,26 +285,30 @@ class SilentAgentTests(SerfCase):
     def statuses(self) -> dict[str, str]:
         return {name: str(member.status) for name, member in self.view.members.items()}
 
-    def test_events_that_come_during_the_snapshot_are_applied_behind_it_in_order(self) -> None:
+    def test_events_during_a_reading_cause_one_more_reading(self) -> None:
         seq = self.opened()
-        self.tell(seq, "failed", self.member("n1", "failed"))
         self.tell(seq, "join", self.member("n2"))
         self.tell(seq, "update", self.member("n2", role="web"))
-        self.assertEqual(self.statuses(), {})
-        self.answer(self.member("n1"), self.member("n3"))
+        self.answer(self.member("n1"))
+        self.answer(self.member("n1"), self.member("n2", role="web"))
+        self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
+        self.assertEqual((self.agent.asked(), self.view.repairs), ([], 0))
+
+    def test_a_late_event_does_not_undo_a_newer_reading(self) -> None:
+        seq = self.opened()
+        self.answer(self.member("n1", version="2"))
+        self.tell(seq, "leave", self.member("n1", "left", version="1"))
+        self.answer(self.member("n1", version="2"))
         self.clock.advance(0)
-        self.assertEqual(self.statuses(), {"n1": "failed", "n2": "alive", "n3": "alive"})
-        self.assertEqual(
-            self.replay.take(),
-            [
-                ("n1", None, "alive"),
-                ("n3", None, "alive"),
-                ("n1", "alive", "failed"),
-                ("n2", None, "alive"),
-                ("n2", "alive", "alive"),
-            ],
-        )
-        self.assertEqual(self.replay.members, self.view.members)
+        self.assertEqual(self.replay.take(), [("n1", None, "alive")])
+
+    def test_a_large_cluster_is_read_less_often(self) -> None:
+        self.opened()
+        self.answer(*(self.member(f"n{number}") for number in range(2000)))
+        self.clock.advance(9.0)
+        self.assertEqual(self.agent.asked(), [])
+        self.clock.advance(1.0)
+        self.asked_one("members")
 
     def test_nobody_is_told_inside_the_stack_of_the_connection(self) -> None:
         seq = self.opened()
@@ -321,10 +322,10 @@ class SilentAgentTests(SerfCase):
         self.assertIs(self.successResultOf(ready), self.view)
         self.assertEqual([m.name for m in self.successResultOf(waiting)], ["n1"])
         self.tell(seq, "failed", self.member("n1", "failed"))
-        self.tell(seq, "join", self.member("n1"))
+        self.answer(self.member("n1", "failed"))
         self.assertEqual(self.replay.told[1:], [])
         self.clock.advance(0)
-        self.assertEqual(len(self.replay.told), 3)
+        self.assertEqual(len(self.replay.told), 2)
 
     def test_a_loss_during_the_snapshot_has_it_taken_again_by_the_new_connection(self) -> None:
         self.opened()
@@ -351,11 +352,11 @@ class SilentAgentTests(SerfCase):
         self.reconnect()
         self.assertTrue(self.view.stale)
         self.opened()
-        self.answer(self.member("n4"), self.member("n3", "failed"), self.member("n2"), self.member("n1"))
+        self.answer(self.member("n4"), self.member("n3", "left"), self.member("n2"), self.member("n1"))
         self.clock.advance(0)
         self.assertEqual(
             self.replay.take(),
-            [("n2", None, "alive"), ("n3", "alive", "failed"), ("n4", None, "alive"), ("n5", "alive", None)],
+            [("n2", None, "alive"), ("n3", "alive", "left"), ("n4", None, "alive"), ("n5", "alive", None)],
         )
         self.assertEqual(list(self.view.members), ["n1", "n2", "n3", "n4"])
         self.assertEqual(self.view.repairs, 0)
@@ -373,28 +374,12 @@ class SilentAgentTests(SerfCase):
         self.answer(self.member("n1"))
         self.assertFalse(self.view.stale)
 
-    def test_a_resync_that_fails_leaves_all_as_it_is_and_follows_the_events(self) -> None:
-        seq = self.opened()
+    def test_a_resync_that_fails_keeps_the_members_and_makes_the_view_stale(self) -> None:
+        self.opened()
         self.answer(self.member("n1"))
-        self.clock.advance(300.0)
-        asked = self.asked_one("members")
-        self.tell(seq, "failed", self.member("n1", "failed"))
-        self.assertFalse(self.view.stale)
-        self.agent.reply(asked.seq, {"Members": 3})
-        self.assertEqual(self.statuses(), {"n1": "failed"})
-        self.assertEqual(self.view.repairs, 0)
-        self.clock.advance(1.0)
-        self.answer(self.member("n2"))
-        self.assertEqual(self.view.repairs, 2)
-
-    def test_more_events_during_a_snapshot_than_may_be_held_make_another_one(self) -> None:
-        self.patch(constant, "STREAM_BUFFER", 3)
-        seq = self.opened()
-        self.asked_one("members")
-        for number in range(5):
-            self.tell(seq, "join", self.member(f"n{number}"))
-        self.answer(*(self.member(f"n{number}") for number in range(5)))
-        self.assertEqual(len(self.view.members), 5)
+        self.clock.advance(5.0)
+        self.agent.reply(self.asked_one("members").seq, {"Members": 3})
+        self.assertEqual((self.statuses(), self.view.stale), ({"n1": "alive"}, True))
 
     def test_the_stop_during_a_snapshot_ends_all(self) -> None:
         ready, waiting = self.view.when_ready(), self.view.wait_for(1, timeout=9.0)
@@ -478,6 +463,27 @@ class LazySerfTests(ViewCase):
         self.run_for(0.2)
         self.assertTrue(self.serf.running)
         self.agent_says()
+
+    def test_a_handler_can_select_members_while_its_application_stops(self) -> None:
+        view = self.ready()
+        router = Router()
+        work: Deferred[Any] = Deferred()
+        selected: list[Member] = []
+
+        @router.user_event("deploy")
+        async def deploy(event: object) -> None:
+            await work
+            selected.extend(view.select())
+
+        service = router.bind(self.serf)
+        service.startService()
+        self.run_for(1.0)
+        self.serf.event("deploy")
+        self.run_for(1.0)
+        view.stopService()
+        service.stopService()
+        work.callback(None)
+        self.assertEqual(len(selected), 3)
 
     def test_as_a_child_in_either_order_it_starts_stops_and_starts_again(self) -> None:
         for first in (True, False):

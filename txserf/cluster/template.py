@@ -59,8 +59,8 @@ class Template(Service):
 
     It renders the file when the view is ready, and again when members change. If the content is different, it writes a
     new file, checks it, and replaces the old file with it. While the agent is unreachable, it writes nothing. If the
-    agent reaches no other member, the old file stays for a minute. If anything fails, it logs the reason and keeps the
-    old file.
+    agent reaches no other member, the old file stays until a minute after the last peer was failed.
+    If anything fails, it logs the reason and keeps the old file.
 
     Templates do not see members whose name contains anything other than ASCII letters, digits, ``-``, ``.`` and ``_``,
     or whose tags contain control characters. The log names them.
@@ -80,7 +80,7 @@ class Template(Service):
         owner and the group are those of the old file.
     :raises InvalidRequest: for an invalid argument or template, and if Jinja2 is not installed.
     :ivar view: the view that contains the members.
-    :ivar doubts_until: until this time, the old file stays if the agent reaches no other member.
+    :ivar doubts_until: until this time, the old file stays if the agent has not joined a cluster.
     """
 
     def __init__(
@@ -119,6 +119,7 @@ class Template(Service):
         self._work: Deferred[None] = succeed(None)  # the latest update, until the end of its reload
         self._needs_reload = False
         self._reloading = False
+        self._on_hold = False  # whether the log says that the old file stays
         self._left_out: set[str] = set()  # members that were left out, and named in the log
         self.doubts_until = 0.0
 
@@ -204,18 +205,18 @@ class Template(Service):
             self._schedule(_STALE)
             return
         now = self.view.serf.clock.seconds()
-        if self.view.isolated:
-            self.doubts_until = self.doubts_until or now + _RETRY
-        elif len(self.view.members) > 1 or self.doubts_until <= now:
+        if len(self.view.members) > 1:
             self.doubts_until = 0.0
-        if self.doubts_until > now and self._destination.exists():
-            message = (
-                "{file}: the old file stays for up to a minute, because the agent reaches no other member"
-            )
-            _log.info(message, file=str(self._destination))
-            self._schedule(self.doubts_until - now)
+        in_doubt = now < self.doubts_until or self.view.isolation.in_doubt
+        if in_doubt and self._destination.exists():
+            if not self._on_hold:
+                message = "{file}: the old file stays, because the agent reaches no other member"
+                _log.info(message, file=str(self._destination))
+            self._on_hold = True
+            self._schedule(_STALE)
             return
-        self.doubts_until = min(self.doubts_until, now)
+        self._on_hold = False
+        self.doubts_until = 0.0
         self._changed_at = None
         self._work = Deferred.fromCoroutine(self._update()).addErrback(self._failed)
 

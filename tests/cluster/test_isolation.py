@@ -1,0 +1,109 @@
+"""A view tells an isolated agent from members that die, and leaves agents without a cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+from twisted.internet.defer import succeed
+
+from tests.cluster.view_case import ViewCase
+from txserf.model import Gap
+
+
+class DetectionTests(ViewCase):
+    def watch(self, size: int) -> list[bool]:
+        """Return a list that receives the value of ``isolated`` at every change."""
+        self.nodes = self.cluster(size)
+        self.nodes.failure_detection = 5.0
+        self.serf = self.new_serf("n1")
+        self.query = mock.Mock(wraps=self.serf.query)
+        self.patch(self.serf, "query", self.query)
+        view = self.ready()
+        isolated: list[bool] = []
+        view.on_change(lambda old, new: isolated.append(view.isolated))
+        return isolated
+
+    def test_isolation_is_known_from_the_first_failure_without_a_ping_for_each(self) -> None:
+        isolated = self.watch(8)
+        self.nodes.partition(["n1"])
+        self.run_for(60.0)
+        self.assertEqual(isolated, [True] * 7)
+        self.assertLess(self.query.call_count, 7)
+
+    def test_one_of_three_is_isolated_with_the_low_score_of_a_real_agent(self) -> None:
+        isolated = self.watch(3)
+        stats = {"agent": {"name": "n1"}, "serf": {"health_score": "2"}}
+        self.patch(self.serf, "stats", lambda: succeed(stats))
+        self.nodes.partition(["n1"])
+        self.run_for(60.0)
+        self.assertEqual(isolated, [True] * 2)
+
+    def test_a_death_is_believed_without_a_ping(self) -> None:
+        isolated = self.watch(8)
+        self.nodes.fail("n8")
+        self.run_for(10.0)
+        self.assertEqual(isolated, [False])
+        self.query.assert_not_called()
+
+    def test_an_agent_in_a_minority_is_not_isolated(self) -> None:
+        isolated = self.watch(8)
+        self.nodes.partition(["n1", "n2"])
+        self.run_for(60.0)
+        self.assertEqual(isolated, [False] * 6)
+
+
+class FailoverTests(ViewCase):
+    def test_an_isolated_agent_is_left_and_the_gap_includes_the_isolation(self) -> None:
+        self.nodes.failure_detection = 5.0
+        items: list[Any] = []
+        view = self.ready(on_event=items.append)
+        replay = self.replay_of(view)
+        self.run_for(100.0)
+        cut_at = self.clock.seconds()
+        self.nodes.partition(["n1"])
+        self.run_for(30.0)
+        self.assertEqual(replay.take(), [("n1", "alive", "failed")])
+        (gap,) = [item for item in items if isinstance(item, Gap)]
+        self.assertTrue(cut_at - 15 <= gap.lost_at <= cut_at + 0.5, gap)
+
+    def test_a_view_does_not_cost_another_stream_the_events_of_an_isolation(self) -> None:
+        events: list[Any] = []
+        self.serf.stream("user").add_callback(events.append)
+        self.ready()
+        self.nodes.partition(["n1"])
+        self.new_serf("n3").event("deploy")
+        self.run_for(30.0)
+        self.nodes.heal()
+        self.run_for(30.0)
+        self.assertEqual([event.name for event in events], ["deploy"])
+        self.serf.close()
+
+    def test_lonely_agents_are_skipped_before_the_view_is_ready(self) -> None:
+        self.nodes.add("n4", join=False)
+        self.nodes.add("n5", join=False)
+        self.serf = self.new_serf("n4", "n5", "n2")
+        self.assertEqual(list(self.ready().members), ["n1", "n2", "n3"])
+        self.assertEqual(self.serf.factory.connections, 2)
+
+    def test_a_lonely_agent_is_kept_until_another_one_knows_the_cluster(self) -> None:
+        self.nodes.add("n4", join=False)
+        self.nodes.fail("n2")
+        self.serf = self.new_serf("n4", "n2")
+        view = self.ready(resync=None, grace=0)
+        self.run_for(60.0)
+        self.assertEqual(self.serf.factory.connections, 1)
+        self.nodes.recover("n2")
+        self.run_for(10.0)
+        self.assertEqual(list(view.members), ["n1", "n2", "n3"])
+
+    def test_a_view_that_is_stopped_while_it_asks_a_frozen_agent_stays_stopped(self) -> None:
+        self.nodes.add("n4", join=False)
+        self.nodes.agents["n2"].pause()
+        self.serf = self.new_serf("n4", "n2", "n3")
+        view = self.view()
+        view.startService()
+        self.run_for(1.0)
+        view.stopService()
+        self.run_for(10.0)
+        self.assertEqual(self.serf.factory.connections, 1)

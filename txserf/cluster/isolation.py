@@ -1,0 +1,234 @@
+"""
+`IsolationDetector` notices that an agent is cut off from its cluster, and looks for a better one.
+
+Such an agent reports that its peers fail, one by one. ``docs/reliability.rst`` has measurements.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredList
+
+from txserf.connection.factory import SerfClientFactory
+from txserf.connection.hosts import Host
+from txserf.errors import ConnectionLost, StopReceiveData
+from txserf.log import Logger
+from txserf.model import Ack, Answer, Member, MemberStatus
+from txserf.serf.serf import Serf
+
+_log = Logger(namespace="txserf.cluster")
+
+# An agent's health score grows from 0 to 7 while its probes get no answer (Lifeguard's local
+# health multiplier). Below this score, a failure is believed without a ping.
+_UNHEALTHY = 5
+
+# In a cluster of three, an agent fails its first peer so early that its score is still low.
+_UNHEALTHY_WITH_ONE_PEER = 2
+
+# Seconds that peers have to acknowledge a ping, and between two pings of an isolated agent.
+_PING_TIMEOUT = 1.0
+_PING_INTERVAL = 30.0
+
+# A ping is gossiped to a few random peers. If many have died, it can miss the survivors.
+_PING_ATTEMPTS = 2
+
+# Seconds that another agent of the host list has to answer.
+_STATS_TIMEOUT = 2.0
+
+# The score rises at most this many seconds after a cut: two probe intervals of the wan profile.
+_SCORE_DELAY = 10.0
+
+# Seconds after which the last failure that an isolated agent has reported is believed.
+_HOLD = 60.0
+
+_Stats = Mapping[str, Mapping[str, str]]
+
+
+@attrs.define
+class Period:
+    """An isolation, in seconds of the reactor's clock. *end* is None while it lasts."""
+
+    start: float
+    end: float | None = None
+
+
+class IsolationDetector:
+    """
+    Decides whether the failures that an agent reports are real.
+
+    :ivar isolated: whether the agent reaches none of its peers.
+    :ivar periods: the latest isolations. Each lasts until its failures are no longer `in_doubt`.
+    """
+
+    def __init__(self, serf: Serf) -> None:
+        self.isolated = False
+        self.periods: deque[Period] = deque(maxlen=20)
+        self._serf = serf
+        self._alive = 0  # includes the agent's own node
+        self._failed: set[str] = set()
+        self._doubted: set[str] = set()  # those that were failed during an isolation
+        self._doubted_until = 0.0
+        self._pinged_at = 0.0
+        self._healthy_at = 0.0  # when the agent was last known to reach its cluster
+
+    @property
+    def in_doubt(self) -> bool:
+        """Whether members are probably listed as failed only because of an isolation."""
+        if self.isolated and self._alive > 1:
+            return True  # the agent has not failed its last peer yet
+        return bool(self._doubted) and self._serf.clock.seconds() < self._doubted_until
+
+    @property
+    def needs_polling(self) -> bool:
+        """Whether `check` must be called again even without an event."""
+        return self.isolated or (self._lonely and len(self._serf.factory.hosts) > 1)
+
+    @property
+    def _lonely(self) -> bool:
+        """Whether the agent has no peers, as after a restart without a join."""
+        return self._alive == 1 and not self._failed
+
+    def reset(self) -> None:
+        """Forget the previous agent, because there is a new connection."""
+        self.isolated = False
+        self._failed = set()
+        self._doubted = set()
+        self._healthy_at = self._serf.clock.seconds()
+        self._update_periods()
+
+    async def check(self, members: list[Member]) -> None:
+        """
+        Update the state from a reading of the members.
+
+        :raises ConnectionLost: if this has switched to a better agent. Discard the reading then.
+        """
+        alive = sum(member.status == MemberStatus.ALIVE for member in members)
+        failed = {member.name for member in members if member.status == MemberStatus.FAILED}
+        newly_failed = failed - self._failed
+        if alive <= 1:
+            # One of two nodes cannot tell a cut from a death, and a death is more probable.
+            isolated = len(failed) > 1
+        else:
+            isolated = await self._peers_are_silent(alive, after_failure=bool(newly_failed))
+
+        if isolated and not self.isolated:
+            _log.warn("the agent reaches no other member; the failures it reports may not be real")
+        elif self.isolated and not isolated:
+            _log.info("the agent is no longer isolated")
+        self.isolated = isolated
+        self._alive = alive
+        self._failed = failed
+        self._doubted &= failed
+        if isolated and newly_failed:
+            self._doubted |= newly_failed
+            self._doubted_until = self._serf.clock.seconds() + _HOLD
+        self._update_periods()
+        await self._fail_over()
+
+    async def _peers_are_silent(self, alive: int, after_failure: bool) -> bool:
+        """Return whether the agent reaches none of the peers that it still lists as alive."""
+        suspicious = after_failure or self.isolated
+        if not suspicious and len(self._serf.factory.hosts) == 1:
+            return False  # only a failover needs to know when the agent was last healthy
+        stats = await self._serf.stats()
+        now = self._serf.clock.seconds()
+        score = _health_score(stats)
+        if score == 0:
+            self._healthy_at = max(self._healthy_at, now - _SCORE_DELAY)
+        if not suspicious or score < _threshold(alive):
+            return False
+        if self.isolated and now < self._pinged_at + _PING_INTERVAL:
+            return True
+        self._pinged_at = now
+        for _ in range(_PING_ATTEMPTS):
+            if await self._ping_peers(stats["agent"]["name"]):
+                return False
+        return True
+
+    async def _ping_peers(self, own_name: str) -> bool:
+        """Return whether any peer acknowledges the query that ``serf reachability`` sends."""
+
+        def stop_at_first_peer(item: Ack | Answer) -> None:
+            if item.node != own_name:
+                raise StopReceiveData
+
+        ping = self._serf.query("_serf_ping", timeout=_PING_TIMEOUT)
+        result = await ping.add_callback(stop_at_first_peer)
+        return any(node != own_name for node in result.acks)
+
+    def _update_periods(self) -> None:
+        now = self._serf.clock.seconds()
+        ongoing = bool(self.periods) and self.periods[-1].end is None
+        if self.isolated and not ongoing:
+            self.periods.append(Period(now))
+        elif ongoing and not self.isolated and not self.in_doubt:
+            self.periods[-1].end = now
+
+    async def _fail_over(self) -> None:
+        """Leave an isolated or lonely agent if another one reaches its cluster."""
+        factory = self._serf.factory
+        connection = factory.open_connection
+        if connection is None:
+            return
+        if not self.isolated and not self._lonely:
+            connection.isolated_since = None
+            return
+        if not factory.other_hosts:
+            return
+        connection.isolated_since = self._healthy_at
+        if self.isolated and factory.pinned_by:
+            return
+        host = await _first_healthy_host(factory)
+        if host is not None and connection.is_open:
+            message = f"left {connection.host}, because it reaches no other member"
+            reason = ConnectionLost(message, host=connection.host)
+            factory.switch_to(host, reason)
+        if not connection.is_open:
+            raise ConnectionLost(f"left {connection.host}", host=connection.host)
+
+
+async def _first_healthy_host(factory: SerfClientFactory) -> Host | None:
+    """Ask the other agents at the same time, and return the first that reaches a cluster."""
+    hosts = factory.other_hosts
+    checks = [Deferred.fromCoroutine(_is_healthy(factory, host)) for host in hosts]
+    for check in checks:
+        check.addTimeout(_STATS_TIMEOUT, factory.time())
+    # A cancelled DeferredList succeeds, so the caller would continue. This Deferred fails instead.
+    done: Deferred[list[tuple[bool, bool]]] = Deferred()
+    all_checks = DeferredList(checks, consumeErrors=True)
+    all_checks.chainDeferred(done)
+    try:
+        outcomes = await done
+    finally:
+        all_checks.cancel()
+    for host, (answered, healthy) in zip(hosts, outcomes, strict=True):
+        if answered and healthy:
+            return host
+    return None
+
+
+async def _is_healthy(factory: SerfClientFactory, host: Host) -> bool:
+    connection = await factory.open_to(host)
+    try:
+        stats = (await connection.call("stats")).body
+    finally:
+        connection.close()
+    if stats is None:
+        return False
+    counts = stats["serf"]
+    alive = int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
+    return alive > 1 and _health_score(stats) < _threshold(alive)
+
+
+def _threshold(alive: int) -> int:
+    """Return the lowest score of an isolated agent that lists this many members as alive."""
+    if alive <= 2:
+        return _UNHEALTHY_WITH_ONE_PEER
+    return _UNHEALTHY
+
+
+def _health_score(stats: _Stats) -> int:
+    return int(stats["serf"]["health_score"])

@@ -1,0 +1,218 @@
+"""
+`MemberWatcher` reads the members of an agent again and again.
+
+The member list is the truth, and an event is only a hint to read it now. Agents send member events
+up to three seconds late, and send none for a member that returns quickly, even with other tags.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, Literal
+
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from txserf.callbacks import Callback
+from txserf.cluster.isolation import IsolationDetector
+from txserf.errors import Disconnected, SerfError, reason_text
+from txserf.log import Logger
+from txserf.model import MEMBER_KINDS, Event, Gap, Member, MemberEvent
+from txserf.serf.serf import Serf
+from txserf.serf.streams import EventStream
+
+_log = Logger(namespace="txserf.cluster")
+
+_MEMBER_EVENTS = ",".join(f"member-{kind}" for kind in MEMBER_KINDS)
+
+# The default resync in seconds, and the number of members above which it grows in proportion.
+_RESYNC = 5.0
+_LARGE_CLUSTER = 1000
+
+# Seconds until a failed reading is tried again. They double with every failure.
+_MIN_BACKOFF = 1.0
+_MAX_BACKOFF = 60.0
+
+
+class MemberWatcher:
+    """
+    Reads the members after every member event and every gap, and regularly in between.
+
+    :param isolation: checks every reading before *on_members* receives it.
+    :param resync: see `ClusterView`, also for *grace* and *on_event*.
+    :param on_members: called after every reading with the members that have changed, by name. A
+        removed member is None.
+    :param on_end: called with the reason if the stream ends without a call to `close`.
+    :ivar stream: the stream of events, or None while there is none.
+    :ivar ready: whether the members were read since the start.
+    :ivar repairs: how many changes were found without an event or a gap.
+    """
+
+    def __init__(
+        self,
+        serf: Serf,
+        isolation: IsolationDetector,
+        *,
+        resync: float | Literal["auto"] | None,
+        grace: float,
+        on_event: Callback[Event | Gap] | None,
+        on_members: Callable[[dict[str, Member | None]], object],
+        on_end: Callable[[SerfError], object],
+    ) -> None:
+        self.stream: EventStream | None = None
+        self.ready = False
+        self.repairs = 0
+        self._serf = serf
+        self._isolation = isolation
+        self._resync = resync
+        self._grace = grace
+        self._on_event = on_event
+        self._on_members = on_members
+        self._on_end = on_end
+        self._members: dict[str, Member] = {}
+        self._synced = False  # whether the last reading succeeded, with no gap since then
+        self._hinted: set[str] = set()  # names in the events since the last reading began
+        self._forgotten: set[str] = set()  # names that the agent has not listed since the gap
+        self._grace_until = 0.0
+        self._task: Deferred[Any] = succeed(None)  # polls, or opens a failed stream again
+        self._wakeup: Deferred[None] = succeed(None)  # ends the pause between two readings
+
+    @property
+    def stale(self) -> bool:
+        """Whether changes may be missing, because of a loss or before the first reading."""
+        return not (self._synced and self.stream and self.stream.is_active)
+
+    def open(self) -> None:
+        """Start to follow the members. Raise the same errors as `Serf.stream`."""
+        if self._on_event is None:
+            stream = self._serf.stream(_MEMBER_EVENTS, gaps=True)
+        else:
+            stream = self._serf.stream("*", gaps=True).add_callback(self._on_event)
+            aiter(stream)  # otherwise, the callback would take the events from `_follow`
+        self._serf.factory.pinned_by.discard(stream)  # any agent can tell a view the members
+        self.stream = stream
+        Deferred.fromCoroutine(self._follow(stream)).addErrback(_log_unexpected)
+
+    def close(self) -> Deferred[None] | None:
+        """Stop following. Return a Deferred of the stream's end, or None without a stream."""
+        stream = self.stream
+        self.stream = None
+        self.ready = False
+        self._synced = False
+        self._task.cancel()
+        if stream is None:
+            return None
+        return stream.stop()
+
+    async def _follow(self, stream: EventStream) -> None:
+        """Turn events and gaps into readings, until the stream ends."""
+        self._restart_polling(stream)
+        reason: SerfError = Disconnected("the Serf of this ClusterView is closed")
+        try:
+            await stream.when_active(math.inf)
+            async for item in stream:
+                if isinstance(item, Gap):
+                    self._restart_polling(stream)
+                elif isinstance(item, MemberEvent):
+                    self._hinted.update(member.name for member in item.members)
+                    if not self._wakeup.called:
+                        self._wakeup.callback(None)
+        except SerfError as error:
+            if type(error) is not Disconnected:
+                reason = error
+        if stream is not self.stream:
+            return  # `close` has ended it
+        self.close()
+        self._task = succeed(None)
+        if type(reason) is not Disconnected:
+            _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
+            self._task = deferLater(self._serf.clock, _MAX_BACKOFF)
+        self._task.addCallback(lambda _: self._serf._session.when_started_again())
+        self._task.addCallback(lambda _: self.open()).addErrback(_log_unexpected)
+        self._on_end(reason)
+
+    def _restart_polling(self, stream: EventStream) -> None:
+        """Start from the beginning, because the agent may be another one, or was restarted."""
+        self._task.cancel()
+        self._synced = False
+        self._forgotten = set(self._members)
+        self._task = Deferred.fromCoroutine(self._poll(stream)).addErrback(_log_unexpected)
+
+    async def _poll(self, stream: EventStream) -> None:
+        """Read the members until the next gap."""
+        await stream.when_active(math.inf)
+        self._grace_until = self._serf.clock.seconds() + self._grace
+        self._isolation.reset()
+        backoff = _MIN_BACKOFF
+        while stream.is_active:
+            hinted = self._hinted
+            self._hinted = set()
+            try:
+                members = await self._serf.members()
+                await self._isolation.check(members)
+            except SerfError as reason:
+                if self._serf.factory.open_connection is None:
+                    return  # the factory has logged the loss
+                _log.warn("cannot read the members: {reason}", reason=reason_text(reason))
+                self._synced = False
+                await self._pause(backoff)
+                backoff = min(2 * backoff, _MAX_BACKOFF)
+            else:
+                if stream.is_active:  # otherwise, the answer may come from the next agent
+                    self._publish(members, hinted | self._hinted)
+                backoff = _MIN_BACKOFF
+                await self._pause(self._next_delay())
+
+    def _publish(self, listed: list[Member], hinted: set[str]) -> None:
+        """Report how a reading differs from the previous one."""
+        old = self._members
+        new = {member.name: member for member in listed}
+        if self._serf.clock.seconds() >= self._grace_until:
+            self._forgotten.clear()
+        self._forgotten.difference_update(new)
+        for name in self._forgotten:
+            new[name] = old[name]
+
+        changed: dict[str, Member | None] = dict.fromkeys(old.keys() - new.keys())
+        for name, member in new.items():
+            if old.get(name) == member:
+                new[name] = old[name]  # the view holds this object, so do not keep a second one
+            else:
+                changed[name] = member
+        if self._synced:
+            self.repairs += len(changed.keys() - hinted)
+        self._members = new
+        self._synced = True
+        self.ready = True
+        self._on_members(changed)
+
+    def _next_delay(self) -> float:
+        """Return the seconds until the next reading, if no event arrives."""
+        default = _RESYNC * max(1, len(self._members) / _LARGE_CLUSTER)
+        delays = [math.inf]
+        if self._resync == "auto":
+            delays.append(default)
+        elif self._resync is not None:
+            delays.append(self._resync)
+        if self._isolation.needs_polling:
+            delays.append(default)
+        if self._forgotten:
+            delays.append(max(0, self._grace_until - self._serf.clock.seconds()))
+        return min(delays)
+
+    async def _pause(self, delay: float) -> None:
+        """Wait for a member event, but at most *delay* seconds."""
+        if self._hinted:
+            return
+        self._wakeup = Deferred()
+        if delay != math.inf:
+            self._wakeup.addTimeout(delay, self._serf.clock, lambda *_: None)
+        await self._wakeup
+
+
+def _log_unexpected(failure: Failure) -> None:
+    """Log a failure, unless the task was cancelled, or the stream has ended and says why."""
+    if not failure.check(CancelledError, SerfError):
+        _log.failure("cannot follow the members", failure)
