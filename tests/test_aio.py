@@ -1,7 +1,7 @@
 """
 `txserf.aio` on asyncio's own event loop and on uvloop.
 
-Twisted's reactor stays on the loop that it was installed on, so each loop has a process, which runs all stories.
+The first loop installs Twisted's global reactor, so these tests run in processes of their own.
 """
 
 from __future__ import annotations
@@ -175,19 +175,31 @@ async def an_async_handler_answers_after_awaiting_asyncio(serf: Serf, cluster: E
         assert (await serf.query("load", expect=1)).responses == {"n1": b"0.31"}
 
 
-async def run_stories() -> None:
-    """Run each story with a cluster of its own, and print the traceback of each that fails, as JSON by name."""
+@story
+async def a_script_that_exits_after_closing_its_output_finishes(serf: Serf, cluster: EmbeddedCluster) -> None:
+    router = txserf.Router()
+    router.add_script("query:load=printf 0.31; exec <&- >&- 2>&-; sleep 0.1")
+    async with serf.handling(router):
+        assert (await serf.query("load", expect=1, timeout=15)).responses == {"n1": b"0.31"}
+
+
+async def run_story(function: Story) -> None:
+    cluster = EmbeddedCluster(nodes=1)
+    cluster.add("w1", tags={"role": "web"})
+    async with Serf(cluster.agents["n1"].endpoint()) as serf:
+        await asyncio.wait_for(function(serf, cluster), 20)
+    assert cluster.agents["n1"].connections == 0, "the block has ended, but a connection is left"
+    await from_twisted(cluster.close())
+
+
+def run_stories(run_loop: Callable[[Coroutine[None, None, None]], None]) -> None:
+    """Run each story on a loop of its own, and print the tracebacks as JSON, by name."""
     failures = {}
     for name, function in STORIES.items():
-        cluster = EmbeddedCluster(nodes=1)
-        cluster.add("w1", tags={"role": "web"})
         try:
-            async with Serf(cluster.agents["n1"].endpoint()) as serf:
-                await asyncio.wait_for(function(serf, cluster), 20)
-            assert cluster.agents["n1"].connections == 0, "the block has ended, but a connection is left"
+            run_loop(run_story(function))
         except (Exception, asyncio.CancelledError):
             failures[name] = traceback.format_exc()
-        await from_twisted(cluster.close())
     print(json.dumps(failures))
 
 
@@ -204,7 +216,7 @@ def run(program: str) -> tuple[str, str]:
 def test_on_the_event_loop(loop: str, name: str) -> None:
     if loop != "asyncio":
         pytest.importorskip(loop)
-    failures, log = run(f"import {loop}, tests.test_aio as here; {loop}.run(here.run_stories())")
+    failures, log = run(f"import {loop}, tests.test_aio as here; here.run_stories({loop}.run)")
     assert log == ""
     failure = json.loads(failures).get(name)
     assert failure is None, failure
@@ -229,12 +241,50 @@ def test_the_classes_have_the_methods_of_their_namesakes(name: str) -> None:
     assert methods - set(dir(getattr(txserf.aio, name))) <= {*dir(Service), *dir(Deferred)}
 
 
-def test_a_second_event_loop_is_refused() -> None:
-    printed, _ = run(f"{CALL}\nasyncio.run(call())\nasyncio.run(call())")
-    assert (
-        f"RuntimeError: {printed.strip()}"
-        == MESSAGES["A program or a test framework has started a second event loop."]
-    )
+def test_an_open_serf_is_refused_on_another_loop() -> None:
+    _, log = run("""
+serf = txserf.aio.Serf(txserf.embedded.EmbeddedCluster().endpoints())
+asyncio.run(serf.ping())
+asyncio.run(serf.ping())
+""")
+    assert MESSAGES["Two event loops share a ``Serf``."] in log
+
+
+def test_a_closed_serf_moves_to_another_loop_with_its_view_and_its_cluster() -> None:
+    program = """
+cluster = txserf.embedded.EmbeddedCluster()
+serf = txserf.aio.Serf(cluster.endpoints())
+view = txserf.aio.ClusterView(serf)
+async def grow(size):
+    async with serf, view:
+        cluster.add(f"web-{size}")
+        print(len(await view.wait_for(size)))
+asyncio.run(grow(2))
+asyncio.run(grow(3))
+"""
+    assert run(program) == ("2\n3\n", "")
+
+
+def test_loops_leave_no_descriptors_threads_or_reactors() -> None:
+    program = """
+import gc, os, threading
+async def call():
+    cluster = txserf.embedded.EmbeddedCluster()
+    (port,) = await txserf.aio.from_twisted(cluster.listen())
+    async with txserf.aio.Serf(f"localhost:{port.getHost().port}") as serf:
+        await serf.ping()
+    await txserf.aio.from_twisted(cluster.close())
+for count in (2, 10):
+    for _ in range(count):
+        asyncio.run(call())
+    gc.collect()
+    loops = sum(issubclass(type(each), asyncio.BaseEventLoop) for each in gc.get_objects())
+    print(len(os.listdir("/dev/fd")), threading.active_count(), loops)
+"""
+    printed, log = run(program)
+    assert log == ""
+    before, after = printed.splitlines()
+    assert after == before
 
 
 def test_an_embedded_cluster_can_be_made_before_the_event_loop_runs() -> None:
@@ -249,15 +299,5 @@ def test_a_call_outside_of_the_event_loop_does_not_spoil_later_ones() -> None:
     assert run(f"{early}\n{CALL}\nasyncio.run(call())") == ("no running event loop\n", "")
 
 
-def test_another_reactor_is_refused() -> None:
-    printed, _ = run(
-        f"from twisted.internet import selectreactor as it; it.install()\n{CALL}\nasyncio.run(call())"
-    )
-    assert printed.startswith("txserf.aio can't run on SelectReactor; ")
-
-
-def test_a_process_ends_though_host_names_were_looked_up() -> None:
-    """Twisted looks them up in threads, for which a process waits at its end."""
-    call = 'txserf.aio.Serf("localhost:1").ping(timeout=0.5)'
-    _, log = run(f"async def main(): await {call}\nasyncio.run(main())")
-    assert "RequestTimeout" in log
+def test_it_works_beside_another_global_reactor() -> None:
+    assert run(f"from twisted.internet import reactor\n{CALL}\nasyncio.run(call())") == ("", "")

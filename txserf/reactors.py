@@ -5,37 +5,54 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from functools import partial
-from threading import Thread
+from threading import Lock
 from typing import Any
 
 from twisted.internet.interfaces import IReactorCore, IReactorTime
 
+# Weak keys would not help, because every reactor refers to its loop.
+_loop_reactors: dict[asyncio.AbstractEventLoop, Any] = {}
+_loop_reactors_lock = Lock()
+
 
 def reactor_or_global(reactor: Any = None) -> Any:
-    """Return *reactor* or the global one. Call this late, because it may install one."""
-    if reactor is None:
-        if "twisted.internet.reactor" not in sys.modules:
-            _install_on_asyncio()
-        from twisted.internet import reactor
-    return reactor
+    """
+    Return *reactor*, else that of the running event loop, else the global one.
+
+    Call this late, because it may install the global reactor.
+    """
+    if reactor is not None:
+        return reactor
+    loop = _running_loop()
+    if loop is not None:
+        # Any other reactor may run inside a loop, as with react() in Jupyter.
+        installed: object = sys.modules.get("twisted.internet.reactor")
+        uses_asyncio = installed is None or hasattr(installed, "_asyncioEventloop")
+        if uses_asyncio or loop in _loop_reactors:
+            return reactor_for_loop(loop)
+    from twisted.internet import reactor as global_reactor
+
+    return global_reactor
 
 
-def _install_on_asyncio() -> None:
-    """Install and start Twisted's asyncio reactor if an event loop is running."""
+def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> Any:
+    """Return the reactor that runs on *loop*, and create it if there is none."""
+    if loop not in _loop_reactors:
+        from txserf.asyncio_reactor import choose_reactor  # late, because it loads OpenSSL
+
+        with _loop_reactors_lock:
+            for other in list(_loop_reactors):
+                if other.is_closed():
+                    del _loop_reactors[other]
+            _loop_reactors[loop] = choose_reactor(loop)
+    return _loop_reactors[loop]
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
     try:
-        loop = asyncio.get_running_loop()
+        return asyncio.get_running_loop()
     except RuntimeError:
-        return
-    from twisted.internet import asyncioreactor
-
-    asyncioreactor.install(loop)
-    from twisted.internet import reactor
-
-    running: Any = reactor
-    running.startRunning(installSignalHandlers=False)
-    # These threads look up host names. The process would wait for them at its end if they were not daemons.
-    running.getThreadPool().threadFactory = partial(Thread, daemon=True)
+        return None
 
 
 def time_source(reactor: object | None) -> IReactorTime:

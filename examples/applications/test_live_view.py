@@ -4,7 +4,7 @@ import pytest
 
 import txserf
 
-pytestmark = pytest.mark.asyncio(loop_scope="session")  # txserf runs on one event loop only
+pytestmark = pytest.mark.asyncio
 
 
 async def first_failure(view):  # the code that you want to test

@@ -5,15 +5,12 @@ import web
 from fastapi.testclient import TestClient
 
 import txserf
-from txserf.embedded import EmbeddedCluster
-
-cluster = EmbeddedCluster()
-cluster.add("web-1", tags={"role": "web"})
 
 
-@pytest.fixture(scope="session")  # one client for all tests, because txserf runs on one event loop only
-def client():
-    web.serf = txserf.aio.Serf(cluster.endpoints())
+@pytest.fixture
+def client(serf_cluster):
+    serf_cluster.add("web-1", tags={"role": "web"})
+    web.serf = txserf.aio.Serf(serf_cluster.endpoints())
     web.view = txserf.aio.ClusterView(web.serf)
     with TestClient(web.app) as client:
         yield client
@@ -27,7 +24,7 @@ def test_the_members_of_a_role_are_listed(client):
     assert names(client) == ["web-1"]
 
 
-def test_a_member_that_has_failed_is_not_listed(client):
-    client.portal.call(cluster.fail, "web-1")  # on the application's event loop
+def test_a_member_that_has_failed_is_not_listed(client, serf_cluster):
+    client.portal.call(serf_cluster.fail, "web-1")  # on the application's event loop
     client.portal.call(web.view.wait_for, lambda alive: len(alive) == 1)  # only n1 is left
     assert names(client) == []

@@ -14,17 +14,19 @@ pytestmark = needs("fastapi", "httpx2", "pytest_asyncio")
 def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path) -> None:
     for name in ("web.py", "test_web.py", "test_live_view.py"):
         shutil.copy(EXAMPLES / name, tmp_path)
-    for test, summary in {"test_web.py": "2 passed", "test_live_view.py": "1 passed"}.items():
-        with running(sys.executable, "-m", "pytest", test, folder=tmp_path, agents=[]) as program:
-            program.says(summary)
+    with running(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:
+        program.says("3 passed")
 
 
 def test_the_fixture_serf_works_with_pytest_asyncio(tmp_path: Path) -> None:
     (tmp_path / "test_fixture.py").write_text(
         "import pytest, txserf\n\n"
         "@pytest.mark.asyncio\n"
-        "async def test_it(serf):\n"
+        "@pytest.mark.parametrize('turn', [1, 2])\n"
+        "async def test_it(serf, turn):\n"
         "    assert len(await txserf.aio.from_twisted(serf.members())) == 1\n"
     )
-    with running(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:
-        program.says("1 passed")
+    with running(sys.executable, "-m", "pytest", "-s", folder=tmp_path, agents=[]) as program:
+        program.says("2 passed")
+        program.process.wait()
+        assert "Traceback" not in program.output
