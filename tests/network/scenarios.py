@@ -1,0 +1,160 @@
+"""
+Faults that once broke a promise of txserf on a real network.
+
+The timeouts are generous, because these scenarios run side by side on busy machines. The tests
+with a Clock and the random run check the exact limits.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+import time
+
+from tests.network.lab import ALL_TRAFFIC, Lab, wait_until
+
+DEPLOYS = ["v1", "v2", "v3"]
+
+# txserf waits for a minute before it believes that all agents were restarted.
+OVER_A_MINUTE = 75
+
+
+def rolling_upgrade(lab: Lab) -> None:
+    """View and file show new tags, although Serf sends no event for a quick return."""
+    observer, *others = lab.start_cluster(8)
+    observer.start_service()
+    for _ in range(3):  # It depends on chance which events Serf leaves out.
+        lab.rolling_restart(others, signal.SIGINT, interval=0.7)
+        time.sleep(5)
+        wait_until(lambda: observer.view() == observer.members(), timeout=30)
+        wait_until(lambda: observer.file() == observer.alive(), timeout=30)
+
+
+def member_handlers(lab: Lab) -> None:
+    """A script learns the members at the start, and the failures during a gap."""
+    n1, n2, _ = lab.start_cluster(3)
+    n1.start_service(fallbacks=[n2])
+    wait_until(lambda: n1.handled("member-join") == ["n1", "n2", "n3"], timeout=30)
+
+    lab.partition([n1], ALL_TRAFFIC)
+    n1.stop_agent()
+    wait_until(lambda: "n1" in n2.handled("member-failed", program="agent"))
+    lab.heal()
+    wait_until(lambda: "n1" in n1.handled("member-failed"))
+
+
+def isolated_agent(lab: Lab) -> None:
+    """The file of an isolated node keeps all members, while the other side removes that node."""
+    n1, n2, *_ = lab.start_cluster(5)
+    n1.start_service()
+    n2.start_service()
+    complete = n1.file()
+
+    lab.partition([n1])
+    wait_until(lambda: "n1" not in n2.alive())
+    delay = wait_until(lambda: "n1" not in n2.file(), timeout=30)
+    print(f"the failure was in the file {delay:.1f} s after it was in the member list")
+    wait_until(lambda: len(n1.alive()) == 1, timeout=180)
+    time.sleep(10)
+    assert n1.file() == complete, n1.file()
+
+
+def late_events(lab: Lab) -> None:
+    """Handlers receive the events that their isolated agent catches up on."""
+    n1, n2, n3 = lab.start_cluster(3)
+    n1.start_service(fallbacks=[n2])
+
+    lab.partition([n1])
+    for payload in DEPLOYS:
+        n3.send_event(payload)
+    wait_until(lambda: len(n1.alive()) == 1)
+    time.sleep(10)  # The view has time to switch to n2.
+    lab.heal()
+    n1.join(n3)
+    wait_until(lambda: n1.handled() == DEPLOYS, timeout=30)
+
+
+def lonely_agent(lab: Lab) -> None:
+    """The view does not stay with an agent that knows nobody if the next one knows the cluster."""
+    n1, n2, n3, _, _ = lab.start_cluster(5)
+    n1.start_service(fallbacks=[n2, n3])
+
+    lab.partition([n2])
+    n2.stop_agent()
+    n2.start_agent()
+    n1.stop_agent()
+    wait_until(lambda: set(n1.file()) == {"n3", "n4", "n5"}, timeout=150)
+
+
+def partial_restart(lab: Lab) -> None:
+    """Old events are not handled again after two restarted agents were on their own."""
+    n1, n2, n3, _ = lab.start_cluster(4)
+    n1.start_service()
+    for payload in DEPLOYS:
+        n3.send_event(payload)
+    wait_until(lambda: n1.handled() == DEPLOYS)
+
+    lab.partition([n1, n2])
+    n1.stop_agent()
+    n2.stop_agent()
+    n1.start_agent()
+    n2.start_agent(join=[n1])
+    time.sleep(OVER_A_MINUTE)
+    lab.heal()
+    n1.join(n3)
+    wait_until(lambda: n1.handled(program="agent") == sorted(DEPLOYS * 2))
+    n1.send_event("v4")
+    wait_until(lambda: "v4" in n1.handled())
+    assert n1.handled() == [*DEPLOYS, "v4"], n1.handled()
+
+
+def full_restart(lab: Lab) -> None:
+    """After a restart of all machines, an event is new even if it equals an old one."""
+    n1, n2 = lab.start_cluster(2)
+    n1.start_service()
+    n1.send_event("v1")
+    wait_until(n1.handled)
+
+    n1.service.terminate()
+    n1.service.wait(60)
+    n1.stop_agent()
+    n2.stop_agent()
+    n1.start_agent()
+    n2.start_agent(join=[n1])
+    wait_until(lab.converged)
+    n1.start_service()
+    time.sleep(OVER_A_MINUTE)
+    n1.send_event("v1")
+    wait_until(lambda: n1.handled() == ["v1", "v1"], timeout=30)
+
+
+def silent_backend(lab: Lab) -> None:
+    """A request on a pooled connection ends when its member fails."""
+    n1, _, n3 = lab.start_cluster(3)
+    for node in lab.nodes:
+        node.start_service()  # Its HTTP API is the backend.
+    n1.spawn("client.log", sys.executable, "-m", "tests.network.web_client", n1.address)
+
+    def responses() -> int:
+        return n1.rows("client.log").count(["200"])
+
+    wait_until(lambda: responses() >= 6)
+    lab.partition([n3], ALL_TRAFFIC)
+    wait_until(lambda: "n3" not in n1.alive())
+    before = responses()
+    wait_until(lambda: responses() >= before + 6, timeout=30)
+
+
+SCENARIOS = {
+    scenario.__name__: scenario
+    for scenario in (
+        rolling_upgrade,
+        member_handlers,
+        isolated_agent,
+        late_events,
+        lonely_agent,
+        partial_restart,
+        full_restart,
+        silent_backend,
+    )
+}
