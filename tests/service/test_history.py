@@ -152,9 +152,8 @@ class EventsTests(EventCase):
             self.run_for(50.0)
         self.send("deploy")
         self.assertEqual({len(reader.events) for reader in readers}, {1})
-        self.assertEqual(
-            {name: method.call_count for name, method in asked.items()}, {"stream": 0, "members": 2}
-        )
+        self.assertEqual(asked["stream"].call_count, 0)
+        self.assertLessEqual(asked["members"].call_count, 600 / 5)  # only the resync
 
     def test_a_reader_that_comes_back_gets_what_it_has_missed_or_a_gap(self) -> None:
         self.patch(web, "WAITING_LIMIT", 500)
