@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 import click
+from twisted.application.app import ServerOptions
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
@@ -23,7 +24,9 @@ class OptionsCase(SynchronousTestCase):
         os.chdir(self.folder)
 
     def options(self, *arguments: str, **twistd: Any) -> Options:
-        options = Options(twistd)
+        parent = ServerOptions()
+        parent.update(twistd)
+        options = Options(parent)
         command = click.Command("run", params=[row.parameter() for row in SETTINGS])
         options.load(command.make_context("run", list(arguments)).params)
         return options

@@ -71,12 +71,14 @@ class DateTests(SynchronousTestCase):
         directlyProvides(clock, IReactorCore)
         self.assertEqual(round(time_of_day(clock, 40) - time.time()), -60)
 
-    def test_a_reactor_gets_a_clock_that_is_never_set_back_unless_it_has_timers(self) -> None:
-        for reactor, steady in ((Clock(), True), (Clock(), False)):
-            if not steady:
-                reactor.callLater(1, print)
-            use_steady_clock(reactor)
-            self.assertIs(reactor.seconds is time.monotonic, steady)
+    def test_the_steady_clock_continues_from_the_date_and_is_never_set_back(self) -> None:
+        reactor = Clock()
+        reactor.advance(1.7e9)
+        self.patch(time, "monotonic", lambda: 5.0)
+        use_steady_clock(reactor)
+        reactor.advance(-3600)
+        self.patch(time, "monotonic", lambda: 7.0)
+        self.assertEqual(reactor.seconds(), 1.7e9 + 2)
 
 
 class CountTests(SynchronousTestCase):

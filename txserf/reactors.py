@@ -62,19 +62,19 @@ def time_source(reactor: object | None) -> IReactorTime:
 
 def use_steady_clock(reactor: Any) -> None:
     """
-    Make a reactor use a clock that is never set back, unlike the system clock.
+    Give a reactor a clock that starts at the date, but is never set back like the system clock.
 
-    If the reactor already has timers, it keeps its clock, because the timers would fire decades late.
+    Only a process that txserf owns may do this.
     """
-    if not reactor.getDelayedCalls():
-        reactor.seconds = time.monotonic
+    offset = reactor.seconds() - time.monotonic()
+    reactor.seconds = lambda: offset + time.monotonic()
 
 
 def time_of_day(clock: Any, at: float | None = None) -> float:
     """
     Return a date, in seconds since 1970, for everything that txserf shows or sends.
 
-    :param clock: a reactor, whose clock may start at any time. The clock of a test already returns dates.
+    :param clock: a reactor, whose steady clock does not follow corrections of the system clock.
     :param at: a time of this clock; None for now.
     """
     now: float = clock.seconds()

@@ -19,7 +19,7 @@ class LateAgentTests(CliCase):
         (folder / "source").write_text("{{ agent.name }}")
         template = self.start("template", str(folder / "source"), str(folder / "out"), "--watch")
         members = self.start("members", "--watch")
-        monitor = self.start("monitor")
+        monitor = self.start("monitor", "debug")
         events = self.start("events", "user")
         wait = self.start("wait", "1")
         self.advance(60)
@@ -31,7 +31,7 @@ class LateAgentTests(CliCase):
 
         self.assertEqual((folder / "out").read_text(), "n1")
         self.assertIn("n1", members.output)
-        self.assertIn("[INFO]", monitor.output)
+        self.assertIn("deploy", monitor.output)
         self.assertIn("deploy", events.output)
         self.assertEqual(wait.code(), 0)
         for running in (template, members, monitor, events):

@@ -9,6 +9,9 @@ import sys
 import traceback
 from pathlib import Path
 
+from twisted.application.app import ServerOptions
+from twisted.python.usage import UsageError
+
 import txserf
 from tests.options_case import OptionsCase
 from txserf.model import UserEvent
@@ -49,7 +52,7 @@ class OptionsTests(OptionsCase):
             "--agents": "No such option",
             "members": "Got unexpected extra argument",
         }.items():
-            ended = str(self.assertRaises(SystemExit, Options().parseOptions, [given]))
+            ended = str(self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [given]))
             self.assertTrue(ended.startswith(f"txserf: {told}"), ended)
             self.assertTrue(ended.endswith("; see 'twistd txserf --help'"), ended)
             self.assertEqual(ended.count("\n"), 0)
@@ -140,3 +143,25 @@ class OptionsTests(OptionsCase):
         for name in ("syslog", "logger"):
             self.assertIn(f"--{name}, not both", self.refusal("--log-format", "json", **{name: "x"}))
         self.options("--log-format", "text", syslog=True)
+
+    def test_options_of_twistd_that_cannot_work_are_refused(self) -> None:
+        for name in ("chroot", "euid", "python", "source", "file", "encrypted"):
+            self.assertIn(f"twistd's --{name} is not supported", self.refusal(**{name: "x"}))
+
+    def test_in_an_application_a_mistake_raises_and_the_log_cannot_be_changed(self) -> None:
+        error = self.assertRaises(UsageError, Options().parseOptions, ["--log-format", "json"])
+        self.assertIn("cannot change the log of your application", str(error))
+
+    def test_a_file_that_the_new_user_cannot_write_fails_the_start(self) -> None:
+        self.file("", "t.j2")
+        options = self.options("--template", "t.j2:out", uid=65534)
+        self.patch(os, "access", lambda path, mode: False)
+        error = self.assertRaises(ConfigError, options.check_access)
+        self.assertIn("no permission to create files", str(error))
+
+    def test_on_windows_scripts_and_commands_are_refused(self) -> None:
+        self.file("", "t.j2")
+        self.options("--template", "t.j2:out")  # imports what depends on the real system
+        self.patch(sys, "platform", "win32")
+        self.assertIn("need a POSIX system", self.refusal("--handler", "true"))
+        self.assertIn("need a POSIX system", self.refusal("--template", "t.j2:out:true"))

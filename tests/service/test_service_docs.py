@@ -61,7 +61,7 @@ class PageTests(SynchronousTestCase):
     def test_the_file_is_taken(self) -> None:
         for name in ("haproxy.cfg.j2", "deploy", "page-someone"):
             self.file(name, "", 0o755)
-        text = re.sub(r"/(etc/txserf|usr/local/bin)/", f"{self.folder}/", block("toml"))
+        text = re.sub(r"/(etc/txserf|etc/haproxy|usr/local/bin)/", f"{self.folder}/", block("toml"))
         options = self.taken(["txserf", "--config", self.file("txserf.toml", text)])
         self.assertEqual((len(options.config.handler), options.config.concurrency), (2, 4))
         (wanted,) = options.config.template

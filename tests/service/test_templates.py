@@ -6,8 +6,9 @@ import os
 from typing import Any
 
 from tests.cluster.view_case import ViewCase
-from tests.fakes import Log, new_folder
+from tests.fakes import new_folder
 from tests.options_case import OptionsCase
+from txserf.errors import InvalidRequest
 from txserf.service.templates import Templates, Wanted
 
 
@@ -24,10 +25,10 @@ class OptionTests(OptionsCase):
 
     def test_an_option_has_source_destination_and_perhaps_a_reload(self) -> None:
         self.assertEqual(
-            self.chosen("--template", "t.j2:out", "--template", "t.j2:/x/other:echo a:b"),
+            self.chosen("--template", "t.j2:out", "--template", "t.j2:other:echo a:b"),
             [
                 Wanted(self.path("t.j2"), self.path("out")),
-                Wanted(self.path("t.j2"), "/x/other", reload="echo a:b"),
+                Wanted(self.path("t.j2"), self.path("other"), reload="echo a:b"),
             ],
         )
 
@@ -59,6 +60,7 @@ class OptionTests(OptionsCase):
             "t.j2": "--template must be SRC:DEST or SRC:DEST:RELOAD, not 't.j2'",
             ":out": "--template must be SRC:DEST",
             "t.j2:": "--template must be SRC:DEST",
+            "t.j2:nowhere/out": "there is no directory",
             "none.j2:out": "none.j2: No such file",
             "wrong.j2:out": "wrong.j2, line 2: ",
         }.items():
@@ -151,11 +153,19 @@ class TemplatesTests(ViewCase):
         self.assertEqual(sorted(self.files()), ["a", "b"])
         self.stop()
 
-    def test_a_source_that_went_bad_since_it_was_read_is_logged_and_harms_no_other(self) -> None:
-        log = Log(self)
-        (self.folder / "bad.j2").write_text("{{")
-        bad = Wanted(str(self.folder / "bad.j2"), str(self.folder / "x"))
-        self.started(bad, self.wanted("a"))
-        self.assertEqual(self.files()["a"], "n1 n2 n3 ")
-        self.assertEqual(sum("left out a template: Template: " in text for text in log.texts), 1)
+    def test_a_source_that_became_invalid_during_a_reload_changes_nothing(self) -> None:
+        templates = self.started(self.wanted("a"))
+        (self.folder / "t.j2").write_text("{{")
+        self.assertRaises(InvalidRequest, templates.replace, [self.wanted("b")])
+        self.nodes.fail("n3")
+        self.run_for(8.0)
+        self.assertEqual(self.files(), {"a": "n1 n2 "})
+        self.stop()
+
+    def test_the_service_is_unhealthy_while_a_file_cannot_be_written(self) -> None:
+        templates = self.started(self.wanted("missing/a"))
+        self.assertEqual(templates.unready, "a template has failed; see the log")
+        (self.folder / "missing").mkdir()
+        self.run_for(61.0)
+        self.assertIsNone(templates.unready)
         self.stop()

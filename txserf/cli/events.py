@@ -175,6 +175,7 @@ async def monitor(run: Invocation, level: str) -> None:
     shown = run.lines()
 
     async def follow() -> None:
+        await log.when_active(math.inf)
         async for line in log:
             # The agent's own line already begins with the time.
             run.write(printable(line.line) if run.output == "text" else shown(line))

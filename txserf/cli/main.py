@@ -101,7 +101,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _failed(2, _sentence(error))
     except BrokenPipeError:
         _forget_output()
-        return 128 + signal.SIGPIPE
+        return 141  # 128 + SIGPIPE, which Windows does not define
     except OSError as error:
         _forget_output()
         return _failed(1, f"cannot write the output: {error.strerror}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -104,6 +105,8 @@ def demo(**values: Any) -> int:
 
 def _serve(values: dict[str, Any]) -> int:
     """Run the service of `makeService` like ``twistd -n txserf``, but without a pid file, and without a search for plugins."""
+    import asyncio
+
     from twisted.application.service import ServiceMaker
     from twisted.internet import asyncioreactor
     from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-defined]  # they are there on every system
@@ -116,9 +119,13 @@ def _serve(values: dict[str, Any]) -> int:
     for name in ("output", "timeout"):
         if context.find_root().params[name] is not None:
             context.fail(f"{context.info_name} has no --{name}")
-    asyncioreactor.install()  # so that handlers can await libraries for asyncio; each call takes a fifth more time
+    # With this reactor, handlers can await libraries for asyncio. Each call takes a fifth more time.
+    if sys.platform == "win32":
+        asyncio.set_event_loop(asyncio.SelectorEventLoop())  # Twisted cannot use the default loop
+    asyncioreactor.install()
     twistd: Any = ServerOptions()
-    twistd.parseOptions(["--nodaemon", "--no_save", "--pidfile="])
+    twistd.parseOptions(["--nodaemon", "--no_save"])
+    twistd["pidfile"] = ""  # on Windows, there is no such option
     options = Options(twistd)
     try:
         file = {} if values["config"] is None else load(Path(values["config"]))

@@ -22,7 +22,7 @@ from txserf.errors import Disconnected, InvalidRequest, SerfError, reason_text
 from txserf.log import Logger
 from txserf.model import Member
 from txserf.newfile import NewFile
-from txserf.processes import ScriptFailed, inherited, run
+from txserf.processes import ScriptFailed, inherited, require_posix, run
 
 if TYPE_CHECKING:
     from jinja2 import Template as Compiled
@@ -81,6 +81,7 @@ class Template(Service):
     :raises InvalidRequest: for an invalid argument or template, and if Jinja2 is not installed.
     :ivar view: the view that contains the members.
     :ivar doubts_until: until this time, the old file stays if the agent has not joined a cluster.
+    :ivar error: why the last update has failed, or None.
     """
 
     def __init__(
@@ -98,10 +99,13 @@ class Template(Service):
         if not isinstance(view, ClusterView):
             raise InvalidRequest(f"Template: view must be a ClusterView, not {type(view).__name__}")
         self.view = view
+        self.error: str | None = None
         self._source = _path(source, "source")
         self._destination = _path(destination, "destination")
         self._check = _command(check, "check")
         self._reload = _command(reload, "reload")
+        if check is not None or reload is not None:
+            require_posix()
         self._settle = seconds(settle, "Template: settle")
         self._at_most = limit(at_most, "Template: at_most")
         if self._settle > self._at_most:
@@ -218,13 +222,18 @@ class Template(Service):
         self._on_hold = False
         self.doubts_until = 0.0
         self._changed_at = None
-        self._work = Deferred.fromCoroutine(self._update()).addErrback(self._failed)
+        self._work = Deferred.fromCoroutine(self._update()).addCallbacks(self._succeeded, self._failed)
+
+    def _succeeded(self, result: None) -> None:
+        self.error = None
 
     def _failed(self, failure: Failure) -> None:
         """Log the reason, and try again later if that can help."""
         if failure.check(CancelledError):  # by `stopService`
             return
         unreachable = failure.check(Disconnected)
+        if not unreachable:
+            self.error = reason_text(failure)
         if not failure.check(SerfError):
             _log.failure("{template!r} failed", failure, template=self)
         elif not unreachable:

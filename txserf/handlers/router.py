@@ -19,6 +19,7 @@ from txserf.handlers.running import RouterService
 from txserf.handlers.scripts import parse_spec
 from txserf.handlers.work import Observer
 from txserf.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
+from txserf.processes import require_posix
 from txserf.serf.serf import RestrictedSerf, Serf
 
 # What handlers may return. Only a query has an answer, so the value of an awaitable does not matter for other events.
@@ -163,6 +164,7 @@ class Router:
         :raises InvalidRequest: if the filter contains an unknown event type, or the script is missing.
         """
         try:
+            require_posix()
             filters, command = parse_spec(spec)
         except InvalidRequest as error:
             raise InvalidRequest(f"handler {spec!r}: {error}") from None

@@ -48,9 +48,11 @@ def import_router(app: str, directory: str) -> Router:
     name, _, attribute = app.partition(":")
     if not name or not attribute:
         raise ConfigError(f"--app must be MODULE:NAME such as mypackage.ops:router, not {app!r}")
-    if directory not in sys.path:
-        sys.path.insert(0, directory)
-    found: object = _import(app, name)
+    sys.path.insert(0, directory)
+    try:
+        found: object = _import(app, name)
+    finally:
+        sys.path.remove(directory)
     for part in attribute.split("."):
         try:
             found = getattr(found, part)

@@ -158,6 +158,8 @@ def _check(config: Config) -> None:
         if not (config.handler or config.app or config.config):
             raise ConfigError("--state needs --handler, --app or --config")
         _check_output_file("--state", config.state)
+    for template in config.template:
+        _check_output_file("--template", template.destination)
 
 
 def _check_output_file(option: str, path: str) -> None:
@@ -175,7 +177,9 @@ def _check_output_file(option: str, path: str) -> None:
     directory = Path(os.path.realpath(path)).parent
     if not directory.is_dir():
         raise ConfigError(f"{option} {path}: there is no directory {directory}")
-    if not os.access(directory, os.W_OK):
+    if os.path.exists(path) and not os.access(path, os.R_OK):
+        raise ConfigError(f"{option} {path}: no permission to read it")
+    if not os.access(directory, os.W_OK) and not os.access(path, os.W_OK):
         raise ConfigError(f"{option} {path}: no permission to create files in {directory}")
 
 

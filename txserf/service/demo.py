@@ -101,11 +101,14 @@ class Demo(Service):
         self._reactor = reactor
         self._happening: Deferred[None] = succeed(None)
 
-    def startService(self) -> None:
-        """Start to listen, and the first deploy."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+    def privilegedStartService(self) -> None:
+        """Start to listen."""
         if self._port is not None:
             self._cluster.listen(self._port).addCallbacks(self._listening, self._not_listening)
+
+    def startService(self) -> None:
+        """Start the first deploy."""
+        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         if not self._is_quiet:
             self._happening = Deferred.fromCoroutine(self._happen()).addErrback(_expected)
 

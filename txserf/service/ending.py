@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import logging
 import os
 import signal
 import sys
@@ -27,40 +26,21 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _TWICE = 0.5
 
 
-class Ending:
-    """
-    Ends the process with exit code 1 if a service fails.
+def exit_with_failure(reactor: Any) -> None:
+    """Stop the reactor, and exit with 1, although ``twistd`` and ``twist`` always exit with 0."""
+    atexit.register(_replace_exit_code)
+    with contextlib.suppress(ReactorNotRunning):  # it is already stopping
+        reactor.stop()
 
-    ``twistd`` exits with 0 in this case, so an ``atexit`` function replaces the exit code. Create the object before you
-    import an application, because the application's own ``atexit`` functions then run first.
-    """
 
-    def __init__(self) -> None:
-        self._failed = False
-        atexit.register(self._exit)
-
-    def fail(self, reason: BaseException) -> None:
-        """Stop the reactor, and end the process with exit code 1."""
-        reactor = reactor_or_global()
-
-        def stop() -> None:
-            with contextlib.suppress(ReactorNotRunning):  # an earlier call has already stopped it
-                reactor.stop()
-
-        self._failed = True
-        reactor.callWhenRunning(stop)  # because stop() fails before the reactor runs
-
-    def _exit(self) -> None:
-        if not self._failed:
-            return
-        try:
-            logging.shutdown()  # os._exit() prevents its own atexit function from running
-            for stream in (sys.__stdout__, sys.__stderr__):
-                if stream is not None:
-                    with contextlib.suppress(OSError, ValueError):  # the stream may be closed
-                        stream.flush()
-        finally:
-            os._exit(1)
+def _replace_exit_code() -> None:
+    atexit.unregister(_replace_exit_code)
+    atexit._run_exitfuncs()  # os._exit() would skip the cleanup of others
+    for stream in (sys.__stdout__, sys.__stderr__):
+        if stream is not None:
+            with contextlib.suppress(OSError, ValueError):  # the stream may be closed
+                stream.flush()
+    os._exit(1)
 
 
 class Interrupts(Service):

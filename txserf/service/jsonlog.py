@@ -57,6 +57,6 @@ def in_file(path: str) -> ILogObserver:
     def rotate(*_: object) -> None:
         IReactorThreads(reactor_or_global()).callFromThread(file.rotate)
 
-    if not signal.getsignal(signal.SIGUSR1):
+    if hasattr(signal, "SIGUSR1") and not signal.getsignal(signal.SIGUSR1):
         signal.signal(signal.SIGUSR1, rotate)
     return FileLogObserver(file, line)

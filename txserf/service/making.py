@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from twisted.application.service import IService, MultiService, Service
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.application.service import IService
 from twisted.logger import (
     FileLogObserver,
     FilteringLogObserver,
@@ -23,11 +23,13 @@ from txserf.connection.hosts import Host
 from txserf.errors import hides_arguments, reason_text
 from txserf.handlers.running import RouterService
 from txserf.log import Logger
-from txserf.reactors import reactor_or_global, time_of_day, use_steady_clock
+from txserf.reactors import time_of_day
 from txserf.serf.serf import Serf
+from txserf.service.agents import MAX_RECONNECT_DELAY
 from txserf.service.config import Config
 from txserf.service.ending import Interrupts
 from txserf.service.follow import Follower
+from txserf.service.lifecycle import MainService, SequentialMultiService
 from txserf.service.lines import line_format
 from txserf.service.locking import StateLock
 from txserf.service.options import Options
@@ -45,45 +47,21 @@ if TYPE_CHECKING:
 _log = Logger(namespace="txserf.service")
 
 
-class Parts(MultiService):
-    """
-    Services that stop one after the other, in reverse order.
-
-    :param observer: returns the log observer for the application. None keeps the observer of ``twistd``.
-    """
-
-    def __init__(self, observer: Callable[[], ILogObserver] | None = None) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._observer = observer
-
-    def setServiceParent(self, parent: Any) -> None:
-        """Add this service to an application, and set the application's log observer."""
-        super().setServiceParent(parent)  # type: ignore[no-untyped-call]  # Twisted's own
-        if self._observer is not None:
-            parent.setComponent(ILogObserver, self._observer())
-
-    def add(self, part: IService) -> None:
-        part.setServiceParent(self)
-
-    def stopService(self) -> Deferred[None]:
-        """Stop every service after the ones that were added later."""
-        Service.stopService(self)
-        return Deferred.fromCoroutine(self._stop())
-
-    async def _stop(self) -> None:
-        for part in reversed(list(self)):
-            try:
-                await maybeDeferred(part.stopService)
-            except Exception:
-                _log.failure("{part} failed to stop", part=part)
-
-
 @hides_arguments
 def makeService(options: Options) -> IService:
-    """Return the service for these options. Its parts stop in reverse order."""
-    use_steady_clock(reactor_or_global())
+    """
+    Return the service for these options. Its parts stop in reverse order.
+
+    In your own application, the service changes nothing global. It leaves the signals, the log,
+    the reactor, systemd and the exit code to you.
+    """
     config = options.config
-    failed = options.ending.fail
+    output = Output(sys.__stdout__)
+    service = SequentialMultiService()
+    if options.owns_process:
+        service = MainService(_log_observer(options, output), options.check_access)
+    failed = service.fail
+
     cluster: EmbeddedCluster | None = None
     hosts: Any = config.hosts
     if config.embedded is not None:
@@ -93,9 +71,8 @@ def makeService(options: Options) -> IService:
         hosts = cluster.endpoints()
         if port is not None:  # scripts of handlers then receive an address that they can use
             hosts = [Host("127.0.0.1", port + number, "") for number in range(config.embedded)]
-    is_demo = cluster is not None and not config.embedded_quiet
     serf = Serf(hosts)
-    output = Output(sys.__stdout__)
+    serf.factory.maxDelay = MAX_RECONNECT_DELAY
 
     def write(line: str) -> None:
         try:
@@ -117,13 +94,10 @@ def makeService(options: Options) -> IService:
         state=config.state,
     )
     handling.failed = failed
-    notifier = Notifier(serf, lambda: handling.unready)
     templates = Templates(serf, config.template)
-    live, web = (None, None) if options.http is None else _web(options, handling)
+    live, web = (None, None) if options.http is None else _web(options, handling, templates, failed)
 
-    parts = Parts(_log_observer(options, output, is_demo))
     order: list[Any] = [
-        Interrupts(),
         None if cluster is None else _demo(config, cluster, write, failed, web),
         serf,
         live,
@@ -131,27 +105,37 @@ def makeService(options: Options) -> IService:
         templates,  # before the handlers, so that it stops after them: a reload may hang
         None if config.state is None else StateLock(Path(config.state), failed),
         handling,
-        Reloader(options, handling, templates, notifier.reloading),
         follower,
-        notifier,
     ]
+    if options.owns_process:
+        notifier = Notifier(serf, lambda: handling.unready)
+        if not options.twistd.get("debug"):  # where Ctrl-C opens the debugger
+            order.insert(0, Interrupts())
+        if hasattr(signal, "SIGHUP"):
+            order.append(Reloader(options, handling, templates, notifier.reloading))
+        order.append(notifier)
     for part in order:
         if part is not None:
-            parts.add(part)
-    result: IService = parts
+            part.setServiceParent(service)
+    result: IService = service
     return result
 
 
-def _log_observer(options: Options, output: Output, is_demo: bool) -> Callable[[], ILogObserver] | None:
+def _log_observer(options: Options, output: Output) -> Callable[[], ILogObserver] | None:
     """
     Return a function that creates the log observer, or None for the default.
 
     :param output: standard output. Only ``--logfile=-`` logs to it, so that the log does not mix with the events.
     """
-    twistd: Any = options.parent or {}
+    twistd = options.twistd
+    in_foreground = twistd.get("nodaemon")
     console: Any = None
-    if twistd.get("nodaemon") and twistd.get("logfile") in (None, "", "-"):
-        console = output if twistd.get("logfile") else Output(sys.stderr)
+    if twistd.get("logfile") == "-":
+        if not in_foreground:
+            return None  # twistd refuses this
+        console = output
+    elif in_foreground and not twistd.get("logfile"):
+        console = Output(sys.stderr)
     if options.config.log_format == "json":
         from txserf.service import jsonlog
 
@@ -160,6 +144,7 @@ def _log_observer(options: Options, output: Output, is_demo: bool) -> Callable[[
         return partial(FileLogObserver, console, jsonlog.line)
     if console is None or twistd.get("syslog") or twistd.get("logger"):
         return None
+    is_demo = options.config.embedded is not None and not options.config.embedded_quiet
     if is_demo and console is not output and is_terminal(sys.stderr):
         return partial(_warnings, console)
     return partial(textFileLogObserver, console)
@@ -172,7 +157,9 @@ def _warnings(console: Any) -> ILogObserver:
     return observer
 
 
-def _web(options: Options, handling: RouterService) -> tuple[Live, WebService]:
+def _web(
+    options: Options, handling: RouterService, templates: Templates, failed: Callable[[BaseException], object]
+) -> tuple[Live, WebService]:
     """Return the services for ``--http``."""
     from txserf.service import website  # here, because only --http needs it
     from txserf.service.live import Live
@@ -186,8 +173,10 @@ def _web(options: Options, handling: RouterService) -> tuple[Live, WebService]:
         metrics = Metrics(live.serf)
         metrics.live, metrics.service = live, handling
         handling.observer = metrics
-    site = website.Site(live, lambda: handling.unready, metrics, lambda: options.config.http_token)
-    return live, website.WebService(options.http, site, options.ending.fail)
+    site = website.Site(
+        live, lambda: handling.unready or templates.unready, metrics, lambda: options.config.http_token
+    )
+    return live, website.WebService(options.http, site, failed)
 
 
 def _demo(

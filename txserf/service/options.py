@@ -1,70 +1,123 @@
-"""The options of ``txserf run`` and ``twistd txserf``."""
+"""The options of ``txserf run``, ``twistd txserf`` and ``twist txserf``."""
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
+from twisted.application.app import ServerOptions
+from twisted.python.usage import UsageError
 
 from txserf.errors import hides_arguments
 from txserf.reactors import reactor_or_global
-from txserf.service import settings
 from txserf.service.config import Config, ConfigLoader
-from txserf.service.ending import Ending
-from txserf.service.settings import ConfigError
+from txserf.service.settings import SETTINGS, ConfigError
+
+_HELP = "Run scripts and Python functions when events arrive. 'txserf run' does the same in the foreground."
+
+_IGNORED = "twistd would ignore it; add txserf to your application instead"
+
+# The options of twistd that cannot work, and why.
+_REFUSED = {
+    "chroot": "it hides the shell, modules and files; use a container or systemd's RootDirectory=",
+    "euid": "scripts would run as root; use --uid alone",
+    "python": _IGNORED,
+    "source": _IGNORED,
+    "encrypted": _IGNORED,
+}
 
 
 class Options:
     """
-    The options of ``txserf run`` and ``twistd txserf``, from `txserf.service.settings.SETTINGS`.
+    The options of the service, from `txserf.service.settings.SETTINGS`.
 
-    :param twistd: the options of ``twistd`` itself.
-    :ivar ending: ends the process if its service fails.
+    :param parent: the options of ``twistd`` or ``twist``, which set this attribute themselves.
     :ivar config: the configuration that is in force. A reload replaces it.
     :ivar loader: loads the configuration.
     :ivar http: the endpoint for ``--http``, or None.
     """
 
-    def __init__(self, twistd: Mapping[str, Any] | None = None) -> None:
-        self.parent = twistd  # twistd sets this attribute
+    def __init__(self, parent: Mapping[str, Any] | None = None) -> None:
+        self.parent = parent
+
+    @property
+    def twistd(self) -> Mapping[str, Any]:
+        """The options of ``twistd txserf`` before the word ``txserf``. They are empty elsewhere."""
+        if isinstance(self.parent, ServerOptions):
+            return self.parent
+        return {}
+
+    @property
+    def owns_process(self) -> bool:
+        """Whether the process runs only txserf, and not somebody's application."""
+        # The class of twist's options is private.
+        is_twist = self.parent is not None and "fileLogObserverFactory" in self.parent
+        return is_twist or bool(self.twistd)
 
     @hides_arguments
     def parseOptions(self, words: Sequence[str]) -> None:
-        """Read the command line of ``twistd txserf``. A mistake ends the process."""
-        about = "Run scripts and Python functions when events arrive. 'txserf run' does the same in the foreground."
-        command = click.Command("txserf", params=[row.parameter() for row in settings.SETTINGS], help=about)
+        """
+        Read a command line.
+
+        :raises UsageError: for a mistake. If txserf owns the process, it exits with one line.
+        """
+        parameters: list[click.Parameter] = [setting.parameter() for setting in SETTINGS]
+        command = click.Command("txserf", params=parameters, help=_HELP)
         try:
             self.load(command.make_context("twistd txserf", list(words)).params)
+            return
         except click.exceptions.Exit:  # after --help
             raise SystemExit from None
-        except (ConfigError, click.UsageError) as error:
-            why = error.format_message() if isinstance(error, click.UsageError) else str(error)
-            raise SystemExit(f"txserf: {why}; see 'twistd txserf --help'") from None
+        except click.UsageError as error:
+            reason = error.format_message()
+        except ConfigError as error:
+            reason = str(error)
+        if self.owns_process:
+            raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")
+        raise UsageError(reason)
 
     @hides_arguments
-    def load(self, given: Mapping[str, Any]) -> None:
+    def load(self, arguments: Mapping[str, Any]) -> None:
         """
-        Take the values of a command line, read the configuration file and the handlers, and check everything.
+        Load the configuration, and check everything.
 
-        :param given: what click returns for the parameters of `SETTINGS <txserf.service.settings.SETTINGS>`.
+        :param arguments: the command line, as click returns it.
         :raises ConfigError: for a mistake.
         """
-        self.ending: Ending = Ending()
-        self.loader = ConfigLoader(given, self._twistd.get("rundir") or ".")
+        self._check_twistd()
+        self.loader = ConfigLoader(arguments, self.twistd.get("rundir", "."))
         self.config: Config = self.loader.load()
         self._check_log()
         self.http: Any = self._endpoint()
+        if self.owns_process and self.config.app is not None:
+            sys.path.insert(0, os.getcwd())  # for the modules that handlers import later
 
-    @property
-    def _twistd(self) -> Any:
-        return self.parent or {}
+    def check_access(self) -> None:
+        """Raise `ConfigError` if a file is out of reach after a change of user or directory."""
+        changes_user = self.twistd.get("uid") is not None or self.twistd.get("gid") is not None
+        changes_directory = self.twistd.get("rundir", ".") != "."
+        if changes_user or changes_directory:
+            self.loader.reload(self.config)
+
+    def _check_twistd(self) -> None:
+        for name, reason in _REFUSED.items():
+            if self.twistd.get(name):
+                raise ConfigError(f"twistd's --{name} is not supported, because {reason}")
+        if self.twistd.get("file", "twistd.tap") != "twistd.tap":
+            raise ConfigError(f"twistd's --file is not supported, because {_IGNORED}")
 
     def _check_log(self) -> None:
         if self.config.log_format != "json":
             return
+        if not self.owns_process:
+            raise ConfigError("--log-format cannot change the log of your application; remove it")
+        if not self.twistd:
+            raise ConfigError("twist writes the log itself; run: twist --log-format=json txserf")
         for name in ("syslog", "logger"):
-            if self._twistd.get(name):
+            if self.twistd.get(name):
                 raise ConfigError(f"use either --log-format json or twistd's --{name}, not both")
 
     def _endpoint(self) -> Any:

@@ -10,6 +10,7 @@ from typing import Any
 
 from twisted.application.service import Service
 
+from txserf.errors import InvalidRequest
 from txserf.handlers.running import RouterService
 from txserf.log import Logger
 from txserf.reactors import reactor_or_global
@@ -75,7 +76,8 @@ class Reloader(Service):
         with self._reporting():
             try:
                 config = self._options.loader.reload(self._options.config)
-            except ConfigError as error:
+                self._templates.replace(config.template)  # fails if a source has just changed
+            except (ConfigError, InvalidRequest) as error:
                 _log.error("the reload failed and changed nothing: {reason}", reason=str(error))
             else:
                 self._apply(config)
@@ -89,7 +91,6 @@ class Reloader(Service):
         self._service.concurrency = config.concurrency
         self._service.handler_timeout = config.handler_timeout or None
         self._service.replace(routes)
-        self._templates.replace(config.template)
 
         for warning in config.warnings:
             _log.warn("{warning}", warning=warning)

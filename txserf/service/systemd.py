@@ -73,6 +73,8 @@ class Notifier(MultiService):
 
     def _send(self, message: str) -> bool:
         """Send a message without waiting, and return whether this succeeded. Without systemd, it never does."""
+        if not self._address:
+            return False
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.setblocking(False)
             try:

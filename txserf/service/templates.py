@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
-from txserf.errors import InvalidRequest, hides_arguments, reason_text
+from txserf.errors import InvalidRequest, hides_arguments
 from txserf.log import Logger
 from txserf.serf.serf import Serf
 from txserf.service.settings import ConfigError
@@ -99,9 +99,16 @@ class Templates(Service):
 
     def __init__(self, serf: Serf, wanted: Iterable[Wanted]) -> None:
         self._view = ClusterView(serf)
-        self._wanted = list(wanted)
+        self._next = [each.make(self._view) for each in wanted]
         self._at_work: list[Template] = []
         self._lock = DeferredLock()  # so that restarts do not overlap
+
+    @property
+    def unready(self) -> str | None:
+        """The reason why a file is not kept up to date, or None."""
+        if any(template.error is not None for template in self._at_work):
+            return "a template has failed; see the log"  # everybody can read /health
+        return None
 
     def startService(self) -> None:
         """Start the templates."""
@@ -114,8 +121,12 @@ class Templates(Service):
         return self._restart()
 
     def replace(self, wanted: Iterable[Wanted]) -> None:
-        """Run these templates instead of the current ones."""
-        self._wanted = list(wanted)
+        """
+        Run these templates instead of the current ones.
+
+        :raises InvalidRequest: if a source cannot be read or compiled. Nothing changes then.
+        """
+        self._next = [each.make(self._view) for each in wanted]
         if self.running:
             self._restart().addErrback(self._restart_failed)
 
@@ -134,12 +145,7 @@ class Templates(Service):
         for stopped in stopping:
             await stopped
         if self.running:
-            for wanted in self._wanted:
-                try:
-                    template = wanted.make(self._view)
-                except InvalidRequest as error:  # the source has changed since the options were read
-                    _log.error("left out a template: {reason}", reason=reason_text(error))
-                    continue
+            for template in self._next:
                 template.startService()
                 if doubts:  # only the start of the service has to wait until the agent has joined its cluster
                     template.doubts_until = min(doubts)

@@ -1,0 +1,118 @@
+"""The service under ``twistd`` and ``twist``, in somebody's application, and without POSIX."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+TWISTD = ["-c", "from twisted.scripts.twistd import run; run()"]
+TWIST = ["-m", "twisted"]
+
+APPLICATION = """
+import os, signal, sys
+from twisted.application.service import Application
+from twisted.internet import reactor
+from txserf.service import Options, makeService
+
+def global_state():
+    return reactor.seconds, signal.getsignal(signal.SIGHUP), dict(os.environ), list(sys.path)
+
+def check():
+    service.fail(OSError())
+    print("unchanged:", global_state() == before)
+    print("own SIGTERM:", signal.getsignal(signal.SIGTERM) == reactor.sigTerm)
+    reactor.stop()
+
+os.environ["NOTIFY_SOCKET"] = "notify"
+before = global_state()
+options = Options()
+options.parseOptions(["--embedded", "1", "--app", "ops:router"])
+application = Application("mine")
+service = makeService(options)
+service.setServiceParent(application)
+reactor.callLater(0, check)
+"""
+
+FAILING = """
+import atexit
+from twisted.internet import reactor
+from txserf.service.ending import exit_with_failure
+
+atexit.register(print, "cleaned up")
+reactor.callWhenRunning(exit_with_failure, reactor)
+reactor.run()
+"""
+
+WITHOUT_POSIX = """
+import os, runpy, signal, sys
+import twisted.internet.asyncioreactor, twisted.scripts.twistd  # they know about Windows
+
+sys.modules["fcntl"] = None
+del signal.SIGHUP, signal.SIGUSR1, signal.SIGPIPE, os.environb, os.fchmod, os.fchown
+runpy.run_module("txserf", run_name="__main__")
+"""
+
+STOPS_AFTER_WRITING = """
+import os, txserf
+from twisted.internet import reactor
+
+router = txserf.Router()
+
+def stop_after_writing():
+    if os.path.exists("out"):
+        reactor.stop()
+    else:
+        reactor.callLater(0.1, stop_after_writing)
+
+stop_after_writing()
+"""
+
+
+def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, *arguments],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+
+
+@pytest.mark.parametrize(("runner", "option"), [(TWISTD, "--http"), (TWIST, "--embedded-port")])
+def test_a_port_in_use_fails_the_start(runner: list[str], option: str, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = str(taken.getsockname()[1])
+        result = run_python(tmp_path, *runner, "txserf", "--embedded", "1", option, port)
+    assert result.returncode == 1
+    assert f"127.0.0.1:{port}" in result.stderr
+    assert "Traceback" not in result.stderr
+
+
+def test_in_an_application_the_service_changes_nothing_global(tmp_path: Path) -> None:
+    (tmp_path / "ops.py").write_text("import txserf\nrouter = txserf.Router()")
+    (tmp_path / "mine.tac").write_text(APPLICATION)
+    result = run_python(tmp_path, *TWISTD, "-ny", "mine.tac")
+    assert result.returncode == 0
+    assert "unchanged: True" in result.stdout
+    assert "own SIGTERM: True" in result.stdout
+
+
+def test_a_failure_sets_the_exit_code_and_skips_no_cleanup(tmp_path: Path) -> None:
+    result = run_python(tmp_path, "-c", FAILING)
+    assert (result.returncode, result.stdout) == (1, "cleaned up\n")
+
+
+def test_the_demo_runs_and_writes_a_file_without_the_calls_of_posix(tmp_path: Path) -> None:
+    (tmp_path / "ops.py").write_text(STOPS_AFTER_WRITING)
+    (tmp_path / "t.j2").write_text("{{ agent.name }}")
+    options = ["--app", "ops:router", "--template", "t.j2:out", "--state", "state"]
+    result = run_python(tmp_path, "-c", WITHOUT_POSIX, "demo", *options)
+    assert "Traceback" not in result.stderr
+    assert (tmp_path / "out").read_text() == "web-01"
