@@ -82,7 +82,8 @@ class NewFile:
                             raise  # because writing in place keeps the owner
             if mode is None:
                 mode = _MODE if old is None else stat.S_IMODE(old.st_mode)
-            os.fchmod(fd, mode)  # after the owner, because changing the owner clears some permissions
+            if hasattr(os, "fchmod"):  # Windows has no such permissions
+                os.fchmod(fd, mode)  # last, because changing the owner clears some permissions
             os.fsync(fd)
 
     def replace(self) -> None:
