@@ -29,6 +29,11 @@ def _check_tags(name: str, tags: Mapping[str, str]) -> None:
     if too_large(tags, TAGS_LIMIT):
         raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
 
+# RFC 5737 reserves these networks for examples, so a program that connects to a member reaches
+# nobody. Larger clusters use the addresses again, with the next port.
+_NETWORKS = ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
+_ADDRESSES = [host for network in _NETWORKS for host in ipaddress.IPv4Network(network).hosts()]
+
 
 class EmbeddedCluster:
     """
@@ -43,7 +48,7 @@ class EmbeddedCluster:
     :param encrypt_key: the key that encrypts the gossip, from ``serf keygen``. None: no encryption. All key commands
         then fail.
     :param default_bind: whether the agents behave as if they were started without ``-bind``. Each then has a separate
-        address (``10.0.0.1`` and so on), which it sends in 16 bytes. Otherwise, all use 127.0.0.1, and send 4 bytes.
+        address (``192.0.2.1`` and so on), which it sends in 16 bytes. Otherwise, all use 127.0.0.1, and send 4 bytes.
     """
 
     @hides_arguments
@@ -120,7 +125,9 @@ class EmbeddedCluster:
     def _new_agent(self, name: str, tags: Mapping[str, str]) -> EmbeddedAgent:
         number = len(self._agents)
         if self._default_bind:
-            address, port = ipaddress.IPv4Address("10.0.0.1") + number, _FIRST_PORT
+            port_offset, index = divmod(number, len(_ADDRESSES))
+            address = _ADDRESSES[index]
+            port = _FIRST_PORT + port_offset
         else:
             address, port = ipaddress.IPv4Address("127.0.0.1"), _FIRST_PORT + number
         keyring = None if self._encrypt_key is None else Keyring(self._encrypt_key)
