@@ -3,7 +3,7 @@ Keep a hosts file of the members that are alive, until it is ended.
 
     SERF_RPC_ADDR=10.0.0.1,10.0.0.2 python hosts_file.py /etc/hosts.serf [COMMAND]
 
-It writes the file again when members come and go, and runs the command then. It needs ``txserf[templates]``.
+It writes the file again when members come and go, and runs the command then. It needs ``pip install jinja2``.
 """
 
 from __future__ import annotations

@@ -18,7 +18,8 @@ import click
 import pytest
 
 import txserf
-from tests.agents import Agent
+from tests.agents import Agent, holds_in_time
+from tests.apps.program import running
 from txserf import constant, embedded
 from txserf.cli.main import PROGRAM
 from txserf.client.requests import Request
@@ -92,19 +93,19 @@ def output(argv: list[str], folder: Path, environ: dict[str, str], until: str | 
     lines = []
     with subprocess.Popen(
         argv, cwd=folder, env=environ, text=True, start_new_session=True, **streams
-    ) as running:  # type: ignore[call-overload]
+    ) as process:  # type: ignore[call-overload]
         try:
-            for line in running.stdout:
+            for line in process.stdout:
                 lines.append(line)
                 if until is not None and until in line:
                     until = ""
-                    os.killpg(running.pid, signal.SIGINT)
+                    os.killpg(process.pid, signal.SIGINT)
                     break
-            lines += running.stdout
-            code = running.wait()
+            lines += process.stdout
+            code = process.wait()
         finally:
-            if running.poll() is None:
-                os.killpg(running.pid, signal.SIGKILL)
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
     printed = "".join(lines)
     assert code == 0 or until == "", printed
     assert not until, f"it never printed {until!r}: {printed}"
@@ -240,20 +241,45 @@ def test_every_block_says_its_language() -> None:
         assert plain == [], f"{page}: write '.. code-block:: shell' with a marker, or '.. code-block:: text'"
 
 
-def test_the_pages_of_this_project_that_are_linked_are_there() -> None:
-    """Sphinx itself refuses a link to a page or a name that is not there (``nitpicky``, ``-W``)."""
-    text = "".join(page.read_text() for page in [*PAGES, *ROOT.glob("*.rst")])
-    files = set(re.findall(r"github.com/txserf/txserf/(?:blob|tree)/main/([^>#\s]+)", text))
-    pages = set(re.findall(r"txserf.readthedocs.io/en/(?:latest|stable)/([^>#\s]+)", text))
-    files.discard("CHANGELOG.rst")  # towncrier makes it at a release
-    assert files and pages
-    assert [name for name in files if not (ROOT / name).exists()] == []
-    assert [name for name in pages if not (DOCS / name.replace(".html", ".rst")).exists()] == []
+@pytest.mark.parametrize("page", ["README.rst", "CONTRIBUTING.rst"])
+def test_relative_links_and_pictures_exist(page: str) -> None:
+    """Sphinx checks those of the other pages."""
+    text = (ROOT / page).read_text()
+    targets = re.findall(r"<([^:>]+)>`_", text) + re.findall(r"image:: (\S+)", text)
+    assert targets
+    assert [target for target in targets if not (ROOT / target).exists()] == []
 
 
-def test_the_files_that_the_readme_links_are_there() -> None:
-    linked = re.findall(r"<([^:>]+)>`_", (ROOT / "README.rst").read_text())
-    assert [name for name in linked if not (ROOT / name).exists()] == []
+def test_nobody_is_told_to_install_txserf_by_name() -> None:
+    """On a package index, the name may belong to a stranger."""
+    by_name = re.compile(r"pipx? install\s+'?txserf|txserf\[")
+    files = [*PAGES, *ROOT.glob("txserf/**/*.py"), *ROOT.glob("examples/**/*.py")]
+    assert [file for file in files if by_name.search(file.read_text())] == []
+
+
+def readme_program(containing: str) -> str:
+    programs = [block.code for block in blocks() if block.place.startswith("README.rst:")]
+    (program,) = [program for program in programs if containing in program]
+    return program
+
+
+def test_the_tac_file_of_the_readme_receives_an_event(tmp_path: Path, agent: Agent) -> None:
+    source = readme_program("Application(").replace("127.0.0.1:7373", agent.rpc)
+    (tmp_path / "deploy.tac").write_text(source)
+    with running("twistd", "-ny", "deploy.tac", folder=tmp_path, agents=[agent]) as program:
+        program.says("connected to")
+
+        def deploys() -> bool:
+            agent.serf("event", "-coalesce=false", "deploy", "v2")
+            return "deploying v2" in program.output
+
+        assert holds_in_time(deploys), program.output
+
+
+def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
+    (tmp_path / "test_failover.py").write_text(readme_program("TestCase"))
+    printed = output(["trial", "./test_failover.py"], tmp_path, environment())
+    assert "PASSED (successes=1)" in printed
 
 
 @pytest.mark.parametrize("block", runnable("run: real", "run: alone"))

@@ -491,7 +491,7 @@ class RefusalTests(TemplateCase):
     def test_without_jinja2_the_error_names_the_extra(self) -> None:
         with mock.patch.dict(sys.modules, {"jinja2": None}):
             error = self.assertRaises(InvalidRequest, Template, self.view(), self.source, self.file)
-        self.assertIn("txserf[templates]", str(error))
+        self.assertIn("pip install jinja2", str(error))
 
 
 # With real commands, in the reactor.

@@ -34,7 +34,7 @@ class EndpointTests(SynchronousTestCase):
 
     def test_tls_without_pyopenssl_says_what_to_install(self) -> None:
         self.patch(service_agents, "find_spec", lambda name: None)
-        self.assertIn("run: pip install 'txserf[tls]'", self.refusal("tls:db1:x"))
+        self.assertIn("run: pip install 'twisted[tls]'", self.refusal("tls:db1:x"))
 
     def test_the_string_of_an_endpoint_is_one(self) -> None:
         for text, kind, label in (

@@ -30,7 +30,7 @@ _settings = settings(
 
 class OpenAPITests(WebCase):
     if find_spec("schemathesis") is None:
-        skip = "schemathesis is not installed; pip install 'txserf[test]' brings it"
+        skip = "schemathesis is not installed; pip install schemathesis brings it"
 
     def setUp(self) -> None:
         import schemathesis

@@ -124,7 +124,7 @@ class LoadTests(FileCase):
         path = self.file("")
         with mock.patch.dict(sys.modules, {"tomllib": None, "tomli": None}):
             told = str(self.assertRaises(ConfigError, settings.load, path))
-        self.assertRegex(told, r"^--config needs tomli; run: pip install 'txserf\[toml\]'$")
+        self.assertRegex(told, r"^--config needs tomli; run: pip install tomli$")
 
 
 class CheckTests(SynchronousTestCase):

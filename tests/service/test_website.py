@@ -241,4 +241,4 @@ class StateTests(WebCase):
         self.site = Site(self.live, reactor=self.clock)
         got = self.get("/metrics")
         self.assertEqual(got.status, 501)
-        self.assertIn("txserf[metrics]", got.json["error"])
+        self.assertIn("pip install prometheus_client", got.json["error"])

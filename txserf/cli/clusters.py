@@ -53,7 +53,7 @@ def read_clusters() -> dict[str, Cluster]:
     try:
         return msgspec.toml.decode(path.read_bytes(), type=dict[str, Cluster])
     except ImportError:
-        raise click.UsageError("--cluster needs tomli; run: pip install 'txserf[toml]'") from None
+        raise click.UsageError("--cluster needs tomli; run: pip install tomli") from None
     except OSError as error:
         raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
     except (ValueError, msgspec.MsgspecError) as error:

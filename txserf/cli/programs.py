@@ -40,7 +40,7 @@ async def template(
     mode: str | None,
     watch: bool,
 ) -> None:
-    """Write the members to a file, using a Jinja2 template. First run: pip install 'txserf[templates]'"""
+    """Write the members to a file, using a Jinja2 template. First run: pip install jinja2"""
     from twisted.internet.defer import Deferred
 
     from txserf.cluster.template import Template

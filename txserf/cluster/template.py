@@ -55,7 +55,7 @@ class Template(Service):
                                    check="haproxy -c -f %s", reload="systemctl reload haproxy")
         template.setServiceParent(application)
 
-    A template is a service, and starting it also starts its view. It needs the extra ``txserf[templates]``.
+    A template is a service, and starting it also starts its view. It needs ``pip install jinja2``.
 
     It renders the file when the view is ready, and again when members change. If the content is different, it writes a
     new file, checks it, and replaces the old file with it. While the agent is unreachable, it writes nothing. If the
@@ -338,7 +338,7 @@ def _compile(source: Path) -> Compiled:
         import jinja2
         from jinja2.sandbox import ImmutableSandboxedEnvironment
     except ImportError:
-        raise InvalidRequest("Template: Jinja2 is missing; run: pip install 'txserf[templates]'") from None
+        raise InvalidRequest("Template: Jinja2 is missing; run: pip install jinja2") from None
 
     try:
         kind = what_it_is(source)

@@ -29,6 +29,7 @@ def _check_tags(name: str, tags: Mapping[str, str]) -> None:
     if too_large(tags, TAGS_LIMIT):
         raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
 
+
 # RFC 5737 reserves these networks for examples, so a program that connects to a member reaches
 # nobody. Larger clusters use the addresses again, with the next port.
 _NETWORKS = ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")

@@ -109,7 +109,7 @@ def _endpoint(text: str) -> IStreamClientEndpoint:
 def _why_not(name: str, error: BaseException) -> str:
     """Say why an endpoint string is invalid, without values that may be keys."""
     if name.casefold() in ("tls", "ssl") and find_spec("OpenSSL") is None:
-        return "it needs pyOpenSSL; run: pip install 'txserf[tls]'"
+        return "it needs pyOpenSSL; run: pip install 'twisted[tls]'"
     if isinstance(error, OSError):
         return f"{error.strerror or type(error).__name__}: {error.filename}"
     return f"{type(error).__name__}; see 'client endpoints' in Twisted's documentation"

@@ -1,7 +1,7 @@
 """
 The metrics of ``twistd txserf`` for Prometheus.
 
-This module needs ``prometheus_client``, which you install with ``pip install 'txserf[metrics]'``. Labels never contain text
+This module needs ``prometheus_client``, which you install with ``pip install prometheus_client``. Labels never contain text
 from the network.
 """
 

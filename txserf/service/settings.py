@@ -275,7 +275,7 @@ def load(path: Path) -> dict[str, Any]:
     try:
         found: dict[str, Any] = toml.decode(text)
     except ImportError:
-        raise ConfigError("--config needs tomli; run: pip install 'txserf[toml]'") from None
+        raise ConfigError("--config needs tomli; run: pip install tomli") from None
     except ValueError as error:
         raise ConfigError(f"{path} is not TOML: {error}") from None
     except RecursionError:

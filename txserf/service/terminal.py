@@ -2,7 +2,7 @@
 Colors, columns and escaping for text on a terminal.
 
 Everything that txserf shows to people passes through this module. Colors need rich_, which you install with ``pip install
-'txserf[cli]'``. Without it, and if the output is not a terminal, text is plain.
+rich``. Without it, and if the output is not a terminal, text is plain.
 
 .. _rich: https://rich.readthedocs.io
 """

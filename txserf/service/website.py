@@ -261,7 +261,7 @@ class Pages(resource.Resource):
 
     def _exposed(self, request: server.Request) -> bytes:
         if self._metrics is None:
-            why = "metrics need prometheus_client; run: pip install 'txserf[metrics]'"
+            why = "metrics need prometheus_client; run: pip install prometheus_client"
             raise web.Refusal(http.NOT_IMPLEMENTED, why)
         body, kind = self._metrics.exposition((request.getHeader(b"accept") or b"").decode("latin-1"))
         request.setHeader("content-type", kind)
