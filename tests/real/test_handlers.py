@@ -9,40 +9,30 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from twisted.internet.threads import deferToThread
 
 from tests.agents import Agent, cluster, holds_in_time
 from tests.real.helpers import in_reactor
 from tests.real.routers import Handled, Run
-from txserf import Serf
 from txserf.handlers.work import Outcome
 
 # -- losses
 
 
 @in_reactor
-async def test_after_a_restart_of_the_whole_cluster_equal_events_are_handled_again(
-    run: Run, two_agents: list[Agent], log: list[str]
-) -> None:
-    near, far = two_agents
-    handled, running = Handled(), run(near)
+async def test_a_lone_agent_can_repeat_an_event_after_its_restart(run: Run, agent: Agent) -> None:
+    handled = Handled()
+    running = run(agent)
     running.router.user_event("deploy")(handled)
     await running.start()
-    for count in (3, 6):
-        async with Serf(far.rpc) as sender:
-            for _ in range(3):
-                await sender.event("deploy", b"v1", coalesce=False)
-        await handled.count(count)
-        if count == 3:
-            for agent in two_agents:
-                agent.kill()
-            far.start()
-            near.start(join=[far])
-            await deferToThread(near.wait_for_member, far.name, "alive")
-            await running.serf.ping()
-            await running.service.when_active()
-    assert [event.ltime for event in handled.events] == [1, 2, 3, 1, 2, 3]
-    assert len([line for line in log if "all agents were restarted" in line]) == 1
+    await running.serf.event("deploy", b"v1")
+    await handled.count(1)
+    agent.kill()
+    agent.start()
+    await running.serf.ping()
+    await running.service.when_active()
+    await running.serf.event("deploy", b"v1")
+    await handled.count(2)
+    assert [event.ltime for event in handled.events] == [1, 1]
 
 
 # -- scripts: environment and input
@@ -108,19 +98,21 @@ async def test_a_script_gets_the_same_environment_and_input_byte_by_byte(
         monkeypatch.setenv("SIDE", ours.name)
         # The agent's own join comes before ours has started.
         assert holds_in_time((theirs / "member-join-.in").exists)
-        (theirs / "member-join-.in").unlink()
         running = run(agent)
         await running.start(spec)
-        for number, (name, payload) in enumerate(EVENTS, 1):
+        await running.ended.count(1)
+        assert standard_input(ours, "member-join-") == standard_input(theirs, "member-join-")
+        (theirs / "member-join-.in").unlink()
+        for number, (name, payload) in enumerate(EVENTS, 2):
             await running.serf.event(name, payload, coalesce=False)
             await running.ended.count(number)
         await running.serf.query("load", b"15m", timeout=0.5)
-        await running.ended.count(len(EVENTS) + 1)
+        await running.ended.count(len(EVENTS) + 2)
         # The environment has the tags that the node has when the script starts.
         await running.serf.set_tags({"new": "1"}, delete=["straße"])
         await running.serf.event("after", coalesce=False)
         with joined(agent, tmp_path, tags={"role": "db"}):
-            assert await running.ended.count(len(EVENTS) + 4) == [Outcome.OK] * (len(EVENTS) + 4)
+            assert await running.ended.count(len(EVENTS) + 5) == [Outcome.OK] * (len(EVENTS) + 5)
             names = [f"user-{number}" for number in range(1, len(EVENTS) + 2)]
             names += ["query-1", "member-update-", "member-join-"]
             assert holds_in_time(lambda: len(list(theirs.glob("*.in"))) == len(names))

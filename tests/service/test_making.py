@@ -61,10 +61,9 @@ class MakeServiceTests(OptionsCase):
             logfile="x",
         )
         made: Any = making.makeService(options)
-        lock, handling = made.services[3:5]
-        self.assertEqual(lock.path, self.folder / "s.lock")
+        handling = made.services[3]
         self.assertEqual((handling.concurrency, handling.handler_timeout, handling._drain), (4, None, 2.5))
-        self.assertEqual(handling._handled._path, self.folder / "s")
+        self.assertEqual(handling._deduplicator._path, self.folder / "s")
 
     def test_simulated_agents_do_not_get_the_key_of_the_real_ones(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "real"})

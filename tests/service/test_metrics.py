@@ -154,7 +154,7 @@ class HandlerTests(MetricsCase):
         self.router.any(self.got.append)
         service = self.observed()
         self.send("a")
-        service._take(self.got[0])
+        service._event_received(self.got[0])
         self.turn(0.1)
         self.assertEqual(self.value('txserf_duplicates_total{type="user"}'), 1)
         self.assertEqual(len(self.got), 1)
@@ -206,7 +206,7 @@ class ExpositionTests(MetricsCase):
         self.metrics.live = self.live()
         service = self.observed()
         self.send("a")
-        service._take(self.got[0])
+        service._event_received(self.got[0])
         self.turn(0.5)
         told = dict(re.findall(r"^# TYPE (\S+) (\S+)$", self.scrape(), re.MULTILINE))
         told = {name: kind for name, kind in told.items() if not name.endswith("_created")}

@@ -14,7 +14,7 @@ from txserf.cluster.matching import Match, TagMatch
 from txserf.connection.hosts import may_switch_nodes
 from txserf.errors import Disconnected, InvalidRequest
 from txserf.filters import EventFilter
-from txserf.handlers.routes import FunctionHandler, Route, Routes, ScriptHandler
+from txserf.handlers.routes import Audience, FunctionHandler, Route, Routes, ScriptHandler
 from txserf.handlers.running import RouterService
 from txserf.handlers.scripts import parse_spec
 from txserf.handlers.work import Observer
@@ -111,17 +111,21 @@ class Router:
         return self._decorator("query", "query", names)
 
     def member_event(
-        self, *kinds: str, tags: Mapping[str, TagMatch] | None = None
+        self, *kinds: str, tags: Mapping[str, TagMatch] | None = None, existing: bool = False
     ) -> Callable[[MemberHandler], MemberHandler]:
         """
         Decorate a function that handles member events.
 
-        The function returns None or an awaitable, as for `user_event`.
+        The function returns None or an awaitable, as for `user_event`. It also receives the changes
+        for which no event has arrived, for example because the agent was unreachable.
 
         :param kinds: ``join``, ``leave``, ``failed``, ``update`` or ``reap``. Without kinds, the function handles all.
         :param tags: handle only members with these tags, as for `ClusterView.select`. The event then contains only the
             members that match. If none match, the function is not called.
-        :raises InvalidRequest: for an invalid kind or tag, and otherwise as for `user_event`.
+        :param existing: whether the function receives all living members as one ``join`` at the
+            start, as scripts do.
+        :raises InvalidRequest: for an invalid kind or tag, for *existing* without ``join``,
+            and otherwise as for `user_event`.
         """
         match = None if tags is None else Match("member_event", None, tags)
         for kind in kinds:
@@ -129,9 +133,13 @@ class Router:
                 raise InvalidRequest(
                     f"member_event: {kind!r} is not a kind of member event; use {', '.join(MEMBER_KINDS)}"
                 )
+        if existing and "join" not in (kinds or MEMBER_KINDS):
+            raise InvalidRequest("member_event: existing members arrive as a join; add 'join'")
 
         def decorate(function: MemberHandler) -> MemberHandler:
             handler = _function("member_event", function, answers=False, match=match)
+            if existing:
+                handler.audience = Audience.EXISTING
             for kind in dict.fromkeys(kinds or MEMBER_KINDS):
                 self._routes.append(Route(EventFilter(f"member-{kind}"), handler))
             return function
@@ -214,6 +222,7 @@ class Router:
         :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in ``dropped``.
         :param state: a file in which handled events are remembered, so that they are recognized after a restart.
+            ``startService()`` locks it, and raises `SerfError` if it is in use or not writable.
         :param observer: receives reports about events and handlers, for example for metrics.
         :raises InvalidRequest: for an invalid argument, or if the handlers need *any_node*.
         """

@@ -3,30 +3,37 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict, deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
 from txserf.errors import Disconnected, SerfError, reason_text
-from txserf.handlers.agent import Identity
-from txserf.handlers.handled import Handled, Key, key_of
-from txserf.handlers.routes import Handler, Routes
+from txserf.handlers.deduplication import Deduplicator
+from txserf.handlers.local_node import LocalNodeCache
+from txserf.handlers.membership import MemberTracker
+from txserf.handlers.routes import Audience, Handler, Routes
 from txserf.handlers.scripts import Myself
 from txserf.handlers.work import Observer, Outcome, Work, describe, tell
 from txserf.log import Logger
-from txserf.model import Event, Gap, QueryEvent, UserEvent
+from txserf.model import Event, Gap, MemberEvent, QueryEvent, UserEvent
 from txserf.serf.serf import Serf
 from txserf.serf.streams import EventStream
 
 _log = Logger(namespace="txserf.handlers")
 
 _SEVERITY = list(Outcome)
+
+# Seconds between two readings of the members. Above 1,000 members, they grow with the cluster.
+_RESYNC = 4.0
+
+_T = TypeVar("_T")
 
 
 class Lane:
@@ -44,22 +51,21 @@ class Lane:
         self.working: int = 0
         self.is_starting: bool = False
         self._size = size
-        self._events: deque[Event] = deque()
+        self._events: deque[tuple[Event, Audience]] = deque()
         self._overflows = False
 
     def __len__(self) -> int:
         return len(self._events)
 
-    def put(self, event: Event) -> None:
+    def put(self, event: Event, audience: Audience) -> None:
         """Add an event at the end of the queue."""
-        self._events.append(event)
+        self._events.append((event, audience))
         if len(self._events) > self._size:
-            self._drop(self._events.popleft())
+            oldest, _ = self._events.popleft()
+            self._drop(oldest)
 
-    def next(self) -> Event | None:
-        """Remove and return the oldest event, or None if the queue is empty."""
-        if not self._events:
-            return None
+    def next(self) -> tuple[Event, Audience]:
+        """Remove and return the oldest event."""
         self._overflows = False
         return self._events.popleft()
 
@@ -120,15 +126,19 @@ class RouterService(Service):
         self._stream: EventStream | None = None
         self._started_serf = False
         self._events = Lane(buffer)
-        # By the label of the handler. Queries do not wait for events, and "load" does not wait for "deploy".
-        self._queries: defaultdict[str, Lane] = defaultdict(partial(Lane, buffer))
+        # By the keys of all their handlers, so that "load" does not wait for "deploy".
+        self._queries: defaultdict[Hashable, Lane] = defaultdict(partial(Lane, buffer))
+        # Several of these queues can share a handler, for which *concurrency* still holds.
+        self._running_queries: Counter[Hashable] = Counter()
+        self._blocked_queries: defaultdict[Hashable, deque[Deferred[None]]] = defaultdict(deque)
         self._works: set[Work] = set()
-        self._since = 0.0  # when events began to arrive from the current agent
-        self._looking: Deferred[None] = succeed(None)  # events wait while this asks the agent if they are new
+        self._waiting: set[Deferred[Any]] = set()  # what events wait for before a handler starts
+        self._resyncing: Deferred[None] = succeed(None)
         self._all_handled: Deferred[None] = succeed(None)  # fires during a stop, after the last event
         self._stopped: Deferred[None] = succeed(None)
-        self._handled = Handled(state)
-        self._identity = Identity(serf)
+        self._deduplicator = Deduplicator(serf, state)
+        self._members = MemberTracker(self._enqueue)
+        self._local_node = LocalNodeCache(serf)
 
     def __repr__(self) -> str:
         return f"<RouterService: {self._routes}>"
@@ -169,8 +179,8 @@ class RouterService(Service):
         return self.serf.why_disconnected or (None if self._stream.is_active else "not subscribed")
 
     def myself(self) -> Deferred[Myself]:
-        """Return the name and tags of the agent's node. See `Identity.myself`."""
-        return self._identity.myself()
+        """Return the name and tags of the agent's node. See `LocalNodeCache.get`."""
+        return Deferred.fromCoroutine(self._local_node.get())
 
     def when_active(self, timeout: float | None = None) -> Deferred[None]:
         """
@@ -187,9 +197,15 @@ class RouterService(Service):
     # -- start and stop
 
     def startService(self) -> None:
-        """Start to follow the events."""
+        """
+        Start to follow the events.
+
+        :raises SerfError: if the state file is in use, is not writable, or has other content.
+        """
         if self.running:
             return
+        if self._all_handled.called:  # otherwise, the previous stop has not closed it yet
+            self._deduplicator.open()
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         if not self._all_handled.called:
             self._all_handled.callback(None)  # this ends the previous stop, and its events are still handled
@@ -198,7 +214,7 @@ class RouterService(Service):
             self._started_serf = True
             self.serf.startService()
         self.serf.close_hooks.append(self._delay_close)
-        self._handled.load()
+        self._members = MemberTracker(self._enqueue)
         Deferred.fromCoroutine(self._follow())
 
     def stopService(self) -> Deferred[None]:
@@ -228,7 +244,10 @@ class RouterService(Service):
         if deadline.active():
             deadline.cancel()
         self.serf.close_hooks.remove(self._delay_close)
-        if self._started_serf and not self.running:  # it runs if it was started again in the meantime
+        if self.running:  # it was started again in the meantime
+            return
+        self._deduplicator.close()
+        if self._started_serf:
             self._started_serf = False
             await self.serf.stopService()
 
@@ -248,9 +267,10 @@ class RouterService(Service):
     def _give_up(self) -> None:
         for lane in self._lanes:
             lane.drop_all()
+        for waiting in list(self._waiting):
+            waiting.cancel()
         for work in list(self._works):
             work.cancel(Outcome.CANCELLED)
-        self._looking.cancel()
 
     def replace(self, routes: Routes) -> None:
         """
@@ -270,9 +290,10 @@ class RouterService(Service):
         stream = None
         while stream is self._stream:
             # The stream contains all events, so that `replace` needs no new one.
-            self._stream = stream = self.serf.stream("*", gaps=True).add_callback(self._take)
-            Deferred.fromCoroutine(self._expect_events())
+            self._stream = stream = self.serf.stream("*", gaps=True).add_callback(self._event_received)
+            self._agent_changed()
             await stream.finished
+            self._resyncing.cancel()
             if type(stream.error) is Disconnected:
                 await self.serf._session.when_started_again()
             elif stream.error is not None:
@@ -280,41 +301,70 @@ class RouterService(Service):
                 self.failed(stream.error)
                 return
 
-    async def _expect_events(self) -> None:
-        """Wait until events arrive from an agent, which may be another one than before."""
-        self._since = self.clock.seconds()
-        try:
-            await self.when_active(math.inf)
-        except SerfError:  # `_follow` knows the reason, too
-            return
-        _log.info("ready: handling events")
-        self._look(self._forget_old_cluster())
-
-    def _look(self, looking: Coroutine[Any, Any, None]) -> None:
-        """Let events wait until a coroutine has asked the agent."""
-        self._looking = Deferred.fromCoroutine(looking)
-        self._looking.addErrback(lambda failure: failure.trap(CancelledError))
-        self._looking.addCallback(lambda _: self._handle_next(self._events))
-
-    async def _forget_old_cluster(self) -> None:
-        if await self._identity.is_in_new_cluster(self._handled):
-            _log.warn(
-                "all agents were restarted and count their events from 1 again; they are handled as new ones"
-            )
-            self._handled.forget_from(1)
-
-    def _take(self, item: Event | Gap) -> None:
+    def _event_received(self, item: Event | Gap) -> None:
         if isinstance(item, Gap):
             tell(self.observer.resumed)
-            seconds = item.resumed_at - item.lost_at
             _log.warn(
-                "the stream was interrupted for up to {seconds:.3f} s; events may be missing", seconds=seconds
+                "the stream was interrupted for up to {seconds:.3f} s; events may be missing",
+                seconds=item.resumed_at - item.lost_at,
             )
-            Deferred.fromCoroutine(self._expect_events())
-        elif handlers := self._routes.matching(item):
-            lane = self._queries[handlers[0].label] if isinstance(item, QueryEvent) else self._events
-            lane.put(item)
-            self._handle_next(lane)
+            self._agent_changed()
+        elif isinstance(item, MemberEvent):
+            self._deduplicator.update_members(item.members)
+            self._members.event_received(item)
+        else:
+            self._enqueue(item)
+
+    def _agent_changed(self) -> None:
+        """Read the members again, because events now arrive through another connection."""
+        self._resyncing.cancel()
+        self._members.agent_changed()
+        self._deduplicator.agent_changed()
+        self._resyncing = Deferred.fromCoroutine(self._resync())
+        # A SerfError is the end of the stream, which `_follow` reports.
+        self._resyncing.addErrback(Failure.trap, CancelledError, SerfError)
+
+    async def _resync(self) -> None:
+        """Read the members and the event clock when the stream opens, then every few seconds."""
+        stream = self._stream
+        await self.when_active(math.inf)
+        assert stream is not None
+        _log.info("ready: handling events")
+        while stream.is_active:
+            member_count = 0
+            if self._routes.has_event_handlers:
+                try:
+                    member_count = await self._read_agent(stream)
+                except SerfError as error:
+                    if self.serf.running:
+                        _log.warn("cannot read the members: {reason}", reason=reason_text(error))
+            if stream.is_active:  # a handler may have stopped the service
+                await deferLater(self.clock, _RESYNC * max(1, member_count / 1000))
+
+    async def _read_agent(self, stream: EventStream) -> int:
+        """Pass on what the agent knows, and return the number of members."""
+        # After a loss, the next agent answers these calls before the stream reports its gap.
+        members = await self.serf.members()
+        if stream.is_active:
+            self._members.list_received(members, self.clock.seconds())
+        stats = await self.serf.stats()
+        self._local_node.update(stats)
+        event_clock = stats.get("serf", {}).get("event_time", "")
+        if stream.is_active and event_clock.isdecimal():
+            self._deduplicator.expire(members, int(event_clock))
+        return len(members)
+
+    # -- handlers
+
+    def _enqueue(self, event: Event, audience: Audience = Audience.ALL) -> None:
+        handlers = self._routes.matching(event)
+        if not handlers or not self.running:
+            return
+        lane = self._events
+        if isinstance(event, QueryEvent):
+            lane = self._queries[tuple(handler.key for handler in handlers)]
+        lane.put(event, audience)
+        self._handle_next(lane)
 
     def _handle_all(self) -> None:
         for lane in self._lanes:
@@ -326,59 +376,59 @@ class RouterService(Service):
             return  # a handler has ended inside the loop below, which continues anyway
         lane.is_starting = True
         try:
-            while lane.working < self.concurrency and (self._looking.called or lane is not self._events):
-                event = lane.next()
-                if event is None:
-                    break
-                self._begin(event, lane)
+            while lane and lane.working < self.concurrency:
+                event, audience = lane.next()
+                if handlers := self._routes.handlers(event, audience):
+                    Deferred.fromCoroutine(self._handle(event, handlers, lane))
         finally:
             lane.is_starting = False
-        if self._looking.called and not (
-            self.running or self.working or self._all_handled.called or self.queued
-        ):
+        draining = not self.running and not self._all_handled.called
+        if draining and not self.working and not self.queued:
             self._all_handled.callback(None)
 
-    def _begin(self, event: Event, lane: Lane) -> None:
-        handlers = self._routes.handlers(event)
-        if not handlers:
-            return
-        key = key_of(event) if isinstance(event, UserEvent) else None
-        if key is not None and key in self._handled:
-            self._look(self._check(event, handlers, key))
-        else:
-            Deferred.fromCoroutine(self._run(event, handlers, key, lane))
-
-    async def _check(self, event: Event, handlers: Sequence[Handler], key: Key) -> None:
-        """Skip an event that was already handled."""
-        if await self._identity.is_new(key, self._handled, self._since):
-            Deferred.fromCoroutine(self._run(event, handlers, key, self._events))
-        else:
-            tell(self.observer.duplicate, event.type)
-            _log.info("{event} was already handled", event=describe(event))
-
-    async def _run(self, event: Event, handlers: Sequence[Handler], key: Key | None, lane: Lane) -> None:
-        """Run the handlers of an event, one after the other."""
-        if key is not None:
-            self._handled.begin(key)
+    async def _handle(self, event: Event, handlers: Sequence[Handler], lane: Lane) -> None:
         lane.working += 1
+        try:
+            if isinstance(event, UserEvent):
+                await self._run_once(event, handlers)
+            else:
+                await self._run_handlers(event, handlers)
+        except CancelledError:
+            lane.dropped += 1
+            _log.error("time ran out while stopping; dropped {event}", event=describe(event))
+        lane.working -= 1
+        self._handle_next(lane)
+
+    async def _run_once(self, event: UserEvent, handlers: Sequence[Handler]) -> None:
+        """Run the handlers of a user event, unless it is a duplicate."""
+        if await self._wait(Deferred.fromCoroutine(self._deduplicator.is_duplicate(event))):
+            tell(self.observer.duplicate, event.type)
+            _log.warn(
+                "{event} was already handled and is skipped; if it is new, change its payload",
+                event=describe(event),
+            )
+            return
+        self._deduplicator.begin(event)
+        await self._run_handlers(event, handlers)
+
+    async def _run_handlers(self, event: Event, handlers: Sequence[Handler]) -> None:
+        """Run the handlers of an event, one after the other, and record the worst result."""
         tell(self.observer.arrived, event.type)
         began_at = self.clock.seconds()
         result = Outcome.OK
         for handler in handlers:
-            work = Work(handler, event, self)
-            self._works.add(work)
-            outcome, duration = await work.run(self.handler_timeout)
-            self._works.remove(work)
-            tell(self.observer.ended, event.type, handler.label, outcome, duration)
+            if isinstance(event, QueryEvent):
+                outcome = await self._run_query_handler(event, handler)
+            else:
+                outcome = await self._run_handler(event, handler)
             result = max(result, outcome, key=_SEVERITY.index)
             if outcome is Outcome.CANCELLED:
                 break
-        lane.working -= 1
-        if key is not None:
+        if isinstance(event, UserEvent):
             if result is Outcome.CANCELLED:
-                self._handled.discard(key)
+                self._deduplicator.discard(event)
             else:
-                self._handled.finish(key)
+                self._deduplicator.finish(event)
         _log.info(
             "{event} handled in {duration:.6f} s: {result}",
             event=describe(event),
@@ -386,4 +436,32 @@ class RouterService(Service):
             duration=self.clock.seconds() - began_at,
             result=result.value,
         )
-        self._handle_next(lane)
+
+    async def _run_query_handler(self, event: QueryEvent, handler: Handler) -> Outcome:
+        """Run a handler as soon as it works on fewer queries than *concurrency*."""
+        blocked = self._blocked_queries[handler.key]
+        if self._running_queries[handler.key] >= self.concurrency:
+            blocked.append(Deferred(blocked.remove))
+            await self._wait(blocked[-1])
+        self._running_queries[handler.key] += 1
+        outcome = await self._run_handler(event, handler)
+        self._running_queries[handler.key] -= 1
+        if blocked:
+            blocked.popleft().callback(None)
+        return outcome
+
+    async def _run_handler(self, event: Event, handler: Handler) -> Outcome:
+        work = Work(handler, event, self)
+        self._works.add(work)
+        outcome, duration = await work.run(self.handler_timeout)
+        self._works.remove(work)
+        tell(self.observer.ended, event.type, handler.label, outcome, duration)
+        return outcome
+
+    async def _wait(self, deferred: Deferred[_T]) -> _T:
+        """Wait for a Deferred, which is cancelled when the time for stopping is over."""
+        self._waiting.add(deferred)
+        try:
+            return await deferred
+        finally:
+            self._waiting.remove(deferred)

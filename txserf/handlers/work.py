@@ -17,6 +17,7 @@ from txserf.errors import SerfError, encodable, reason_text
 from txserf.handlers.routes import RESPONSES, Context, Handler, never_ran
 from txserf.log import Logger
 from txserf.model import Event, MemberEvent, QueryEvent
+from txserf.processes import ScriptFailed
 
 _P = ParamSpec("_P")
 
@@ -30,7 +31,11 @@ _BLOCKING = 1.0
 
 
 class HandlerFailed(SerfError):
-    """A handler returned something invalid, or its answer could not be sent."""
+    """A handler returned something invalid."""
+
+
+class ResponseFailed(SerfError):
+    """The answer to a query could not be sent, for example because it was not the first one."""
 
 
 class Outcome(str, enum.Enum):
@@ -141,7 +146,7 @@ class Work:
             try:
                 await event.respond(value)
             except SerfError as error:
-                raise HandlerFailed(f"not answered: {reason_text(error)}") from None
+                raise ResponseFailed(f"not answered: {reason_text(error)}") from None
         else:
             raise HandlerFailed(f"returned {type(value).__name__}; an answer must be bytes, str or None")
 
@@ -174,8 +179,12 @@ class Work:
             )
             return
         assert failure is not None
-        if isinstance(failure.value, SerfError):
+        if isinstance(failure.value, ScriptFailed | ResponseFailed):
+            # No Python code of the user has failed, so a traceback would not help.
             _log.error("{event}: {handler}: {reason}", reason=reason_text(failure), **fields)
+        elif isinstance(failure.value, SerfError):
+            fields["reason"] = reason_text(failure)
+            _log.failure("{event}: {handler}: {reason}", _loggable(failure), **fields)
         else:
             _log.failure("{event}: {handler} failed", _loggable(failure), **fields)
 

@@ -6,7 +6,6 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import IService
@@ -31,7 +30,6 @@ from txserf.service.ending import Interrupts
 from txserf.service.follow import Follower
 from txserf.service.lifecycle import MainService, SequentialMultiService
 from txserf.service.lines import line_format
-from txserf.service.locking import StateLock
 from txserf.service.options import Options
 from txserf.service.output import Output
 from txserf.service.reload import Reloader
@@ -103,7 +101,6 @@ def makeService(options: Options) -> IService:
         live,
         web,
         templates,  # before the handlers, so that it stops after them: a reload may hang
-        None if config.state is None else StateLock(Path(config.state), failed),
         handling,
         follower,
     ]

@@ -1,0 +1,239 @@
+"""Each event is handled once: one that comes again is recognised, after a restart too."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from unittest import mock
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.fakes import Endpoint, Log, new_folder
+from tests.router_case import RouterCase
+from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
+from txserf.embedded import EmbeddedCluster
+from txserf.handlers.deduplication import Deduplicator
+from txserf.handlers.running import RouterService
+from txserf.model import Event
+
+
+class DuplicateTests(RouterCase):
+    def feed(self, service: RouterService, *events: Event) -> None:
+        for event in events:
+            service._event_received(event)
+        self.turn(0.5)
+
+    def test_two_queries_of_one_ltime_and_name_are_two_questions(self) -> None:
+        self.router.query()(self.got.append)
+        service = self.bind()
+        self.feed(service, QueryEvent(1, "q", b"", 1), QueryEvent(2, "q", b"", 1))
+        self.assertEqual(len(self.got), 2)
+
+    def test_a_restart_handles_nothing_twice_and_skips_nothing(self) -> None:
+        state = new_folder(self) / "state"
+        self.router.user_event()(self.got.append)
+        service = self.bind(state=state)
+        self.send("a", "b")
+        self.successResultOf(service.stopService())
+        again = self.bind(state=state)
+        self.feed(again, UserEvent("a", b"", 1), UserEvent("b", b"", 2), UserEvent("missed", b"", 2))
+        self.send("c")
+        self.assertEqual(self.names(), ["a", "b", "missed", "c"])
+        self.assertEqual([path.name for path in state.parent.iterdir()], ["state"])
+
+    def test_what_was_cut_off_at_work_is_not_taken_as_handled(self) -> None:
+        state = new_folder(self) / "state"
+
+        @self.router.user_event()
+        def hangs(event: UserEvent) -> Deferred[None]:
+            self.got.append(event)
+            return Deferred()
+
+        service = self.bind(state=state, drain=0.5)
+        self.send("a")
+        service.stopService()
+        self.turn(1.0)
+        service.startService()
+        self.feed(service, UserEvent("a", b"", 1))
+        self.assertEqual(self.names(), ["a", "a"])
+
+    def test_a_state_file_is_locked_until_the_last_handler_has_ended(self) -> None:
+        state = new_folder(self) / "state"
+        link = state.with_name("link")
+        link.symlink_to(state)
+        deploying: Deferred[None] = Deferred()
+        self.router.user_event()(lambda event: deploying)
+        first = self.bind(state=state)
+        self.send("deploy")
+        first.stopService()
+        second = Router().bind(self.serf, state=link)
+        with self.assertRaisesRegex(SerfError, "link: it is already used by another program"):
+            second.startService()
+        deploying.callback(None)
+        second.startService()
+        self.successResultOf(second.stopService())
+
+    def deploy_on_new_cluster(self, state: object, nodes: int, after: float) -> None:
+        cluster = EmbeddedCluster(self.clock, nodes=nodes)
+        serf = Serf(cluster.endpoints(), reactor=self.clock)
+        service = self.bind(serf, state=state)
+        self.turn(after)
+        serf.event("deploy")
+        self.turn(0.5)
+        service.stopService()
+        self.turn(0.5)
+
+    def test_a_restarted_cluster_can_repeat_an_event_after_a_minute(self) -> None:
+        state = new_folder(self) / "state"
+        self.router.user_event()(self.got.append)
+        self.deploy_on_new_cluster(state, nodes=2, after=0)
+        self.deploy_on_new_cluster(state, nodes=2, after=55)
+        self.assertEqual((len(self.got), len(self.logged("is skipped"))), (1, 1))
+        self.deploy_on_new_cluster(state, nodes=2, after=65)
+        self.assertEqual(len(self.got), 2)
+
+    def test_a_restarted_part_of_a_cluster_cannot(self) -> None:
+        state = new_folder(self) / "state"
+        self.router.user_event()(self.got.append)
+        for nodes in (5, 2, 1):
+            self.deploy_on_new_cluster(state, nodes, after=130)
+        self.assertEqual(len(self.got), 1)
+
+    def test_an_agent_that_was_always_alone_can_repeat_it_immediately(self) -> None:
+        state = new_folder(self) / "state"
+        self.router.user_event()(self.got.append)
+        for _ in range(3):
+            self.deploy_on_new_cluster(state, nodes=1, after=0)
+        self.assertEqual(len(self.got), 3)
+
+
+DEPLOY = UserEvent("deploy", b"s3cret", 5)
+
+
+class DeduplicatorCase(SynchronousTestCase):
+    """A test with a `Deduplicator` that knows the members n1, n2 and n3."""
+
+    def setUp(self) -> None:
+        self.path = new_folder(self) / "state"
+        self.log = Log(self)
+        self.clock = Clock()
+        self.serf = Serf([Endpoint()], reactor=self.clock)
+        self.deduplicator = Deduplicator(self.serf, self.path)
+        self.deduplicator.open()
+        self.addCleanup(lambda: self.deduplicator.close())
+        self.observe("alive alive alive", event_clock=1, seconds=5)
+
+    def observe(self, statuses: str, event_clock: int, seconds: int) -> None:
+        numbered = enumerate(statuses.split(), 1)
+        members = [Member.new(f"n{number}", status=status) for number, status in numbered]
+        for _ in range(seconds // 5):
+            self.deduplicator.expire(members, event_clock)
+            self.clock.advance(5)
+
+    def restart(self) -> None:
+        self.deduplicator.close()
+        self.deduplicator = Deduplicator(self.serf, self.path)
+        self.deduplicator.open()
+        self.deduplicator.agent_changed()
+
+    def handle(self, *events: UserEvent) -> None:
+        for event in events:
+            self.deduplicator.begin(event)
+            self.deduplicator.finish(event)
+
+    def skips(self, event: UserEvent) -> bool:
+        return self.successResultOf(Deferred.fromCoroutine(self.deduplicator.is_duplicate(event)))
+
+
+class RuleTests(DeduplicatorCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.handle(DEPLOY)
+        self.restart()
+
+    def test_the_minute_begins_again_after_a_partition(self) -> None:
+        self.observe("alive alive alive", event_clock=1, seconds=30)
+        self.observe("failed alive alive", event_clock=1, seconds=300)
+        self.observe("alive alive alive", event_clock=1, seconds=55)
+        self.assertTrue(self.skips(DEPLOY))
+
+    def test_an_event_that_the_clock_has_passed_is_never_forgotten(self) -> None:
+        self.observe("alive alive alive", event_clock=6, seconds=300)
+        self.assertTrue(self.skips(DEPLOY))
+
+    def test_nobody_waits_for_a_member_that_has_left(self) -> None:
+        self.observe("alive alive left", event_clock=5, seconds=65)
+        self.restart()
+        self.assertFalse(self.skips(DEPLOY))
+
+    def test_nobody_waits_for_a_member_that_was_reaped_before_the_restart(self) -> None:
+        self.observe("alive alive", event_clock=6, seconds=65)
+        self.restart()
+        self.observe("alive alive", event_clock=1, seconds=65)
+        self.assertFalse(self.skips(DEPLOY))
+
+    def test_an_agent_that_hears_gossip_before_it_has_rejoined_is_not_alone(self) -> None:
+        self.observe("alive", event_clock=6, seconds=30)
+        self.assertTrue(self.skips(DEPLOY))
+
+
+class FileTests(DeduplicatorCase):
+    def test_it_keeps_finished_events_without_names_and_payloads(self) -> None:
+        events = [UserEvent(name, b"s3cret", 5) for name in ("", "x\ny", "\udcff", "s3cret")]
+        self.restart()
+        self.deduplicator.begin(DEPLOY)
+        self.handle(*events)
+        self.restart()
+        self.assertEqual(list(filter(self.skips, [DEPLOY, *events])), events)
+        self.assertNotIn("s3cret", self.path.read_text())
+        self.assertEqual(self.path.stat().st_mode & 0o777, 0o600)
+
+    def test_a_line_that_was_cut_off_harms_no_other(self) -> None:
+        with self.path.open("a") as file:
+            file.write("\nmembers [12")
+        self.handle(DEPLOY)
+        self.restart()
+        self.assertTrue(self.skips(DEPLOY))
+
+    def test_it_does_not_grow_without_end(self) -> None:
+        events = [UserEvent("a", b"", ltime) for ltime in range(10_000)]
+        self.handle(*events)
+        self.restart()
+        self.assertEqual(list(filter(self.skips, events)), events[-2048:])
+        self.assertLess(self.path.stat().st_size, 110_000)
+
+    def test_another_kind_of_file_fails_the_start_and_stays_as_it_is(self) -> None:
+        self.path.write_text("{}")
+        self.assertRaisesRegex(SerfError, "not a state file", self.restart)
+        self.assertEqual(self.path.read_text(), "{}")
+        self.path.unlink()
+        os.mkfifo(self.path)
+        self.assertRaisesRegex(SerfError, "not a state file", self.restart)
+
+    def test_a_planted_link_is_not_followed_and_saving_resumes_without_it(self) -> None:
+        victim = self.path.with_name("victim")
+        victim.touch()
+        self.path.unlink()
+        self.path.symlink_to(victim)
+        self.handle(DEPLOY)
+        self.assertEqual(victim.read_text(), "")
+        self.assertIn("cannot save handled events", self.log.texts[-1])
+        self.path.unlink()
+        self.handle(UserEvent("next", b"", 6))
+        self.restart()
+        self.assertTrue(self.skips(DEPLOY))
+
+    def test_a_link_of_another_user_fails_the_start(self) -> None:
+        self.path.unlink()
+        self.path.symlink_to("victim")
+        if os.geteuid() == 0:
+            os.lchown(self.path, 65534, -1)
+        self.patch(os, "geteuid", lambda: 0)
+        self.assertRaisesRegex(SerfError, "link of another user", self.restart)
+
+    def test_a_file_system_without_locks_is_a_warning(self) -> None:
+        with mock.patch.object(fcntl, "flock", side_effect=OSError(95, "Operation not supported")):
+            self.restart()
+        self.assertIn("is not locked", self.log.texts[-1])

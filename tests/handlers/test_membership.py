@@ -1,0 +1,88 @@
+"""Member handlers learn about every change once, whatever the agent leaves unsaid."""
+
+from __future__ import annotations
+
+from tests.router_case import RouterCase
+from txserf import Host, InvalidRequest, MemberEvent, Serf
+from txserf.embedded import EmbeddedCluster
+
+
+class MembershipTests(RouterCase):
+    def record(self, *, existing: bool = False) -> list[str]:
+        lines: list[str] = []
+
+        @self.router.member_event(existing=existing)
+        def append(event: MemberEvent) -> None:
+            lines.append(" ".join([event.kind, *(member.name for member in event.members)]))
+
+        return lines
+
+    def test_the_living_members_are_one_join_and_a_late_event_does_not_repeat_it(self) -> None:
+        existing = self.record(existing=True)
+        changes = self.record()
+        self.cluster.fail("n2")
+        self.turn(5)
+        self.cluster.add("n3")
+        self.turn(0.3)
+        self.bind()
+        self.turn(10)
+        self.assertEqual(existing, ["join n1 n3"])
+        self.assertEqual(changes, ["join n3"])
+
+    def test_existing_needs_the_kind_join(self) -> None:
+        self.assertRaises(InvalidRequest, self.router.member_event, "failed", existing=True)
+
+    def test_after_a_gap_handlers_receive_what_has_changed(self) -> None:
+        self.cluster.add("n3")
+        self.cluster.add("n4")
+        self.turn(5)
+        changes = self.record()
+        self.bind()
+        self.serf.close()
+        self.peer.set_tags({"version": "2"})
+        self.cluster.fail("n3")
+        self.cluster.leave("n4")
+        self.turn(10)
+        self.cluster.add("n5")  # its event arrives after the member list
+        self.turn(0.3)
+        self.serf.startService()
+        for seconds in (0.3, 10):
+            self.turn(seconds)
+            self.assertEqual(changes, ["failed n3", "leave n4", "join n5", "update n2"])
+
+    def test_the_failure_of_the_own_node_is_not_missed(self) -> None:
+        changes = self.record()
+        self.bind(Serf(self.cluster.endpoints(), reactor=self.clock))
+        self.cluster.agents["n2"].pause()
+        self.cluster.fail("n1")
+        self.turn(4)
+        self.cluster.agents["n2"].resume()
+        self.turn(10)
+        self.assertEqual(changes, ["failed n1"])
+
+    def test_a_silent_return_with_new_tags_is_an_update(self) -> None:
+        changes = self.record()
+        self.bind()
+        self.cluster.restart("n2", {"version": "2"})
+        self.turn(10)
+        self.assertEqual(changes, ["update n2"])
+
+    def test_a_join_that_the_agent_merges_with_an_update_is_not_lost(self) -> None:
+        changes = self.record()
+        self.bind()
+        new = Serf(self.cluster.add("n3").endpoint(), reactor=self.clock)
+        self.turn(0.3)
+        new.set_tags({"http": "80"})
+        self.turn(10)
+        self.assertEqual(changes, ["join n3", "update n3"])
+
+    def test_members_that_a_restarted_agent_does_not_know_fail_only_after_a_minute(self) -> None:
+        changes = self.record()
+        self.bind()
+        (restarted,) = EmbeddedCluster(self.clock).endpoints()
+        self.serf.factory.hosts = (Host(endpoint=restarted),)
+        self.cluster.fail("n1")
+        self.turn(59)
+        self.assertEqual(changes, [])
+        self.turn(30)
+        self.assertEqual(changes, ["failed n2", "reap n2"])

@@ -1,0 +1,41 @@
+"""Reads the name and tags of the agent's own node, which scripts find in their environment."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from txserf.errors import SerfError, reason_text
+from txserf.handlers.scripts import Myself
+from txserf.processes import ScriptFailed
+from txserf.serf.serf import Serf
+
+# Seconds for which a script waits for the current tags.
+_STATS_TIMEOUT = 2.0
+
+
+class LocalNodeCache:
+    """The agent's node, whose last known state is used while the agent is unreachable."""
+
+    def __init__(self, serf: Serf) -> None:
+        self._serf = serf
+        self._node: Myself | None = None
+
+    async def get(self) -> Myself:
+        """Return the node. Raise `ScriptFailed` if no agent has ever answered."""
+        if self._node is not None and self._serf.why_disconnected is not None:
+            return self._node
+        try:
+            return self.update(await self._serf.stats(timeout=_STATS_TIMEOUT))
+        except SerfError as error:
+            if self._node is None:
+                message = f"not started: the agent's name is unknown: {reason_text(error)}"
+                raise ScriptFailed(message) from None
+            return self._node
+
+    def update(self, stats: Mapping[str, Mapping[str, str]]) -> Myself:
+        """Remember and return the node from a reply to ``stats`` that has just arrived."""
+        factory = self._serf.factory
+        label = factory.open_connection and factory.open_connection.host
+        agent = next((host for host in factory.hosts if host.label == label), None)
+        self._node = Myself.from_stats(stats, agent)
+        return self._node
