@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred
 from tests.browser import Browser, Page
 from tests.in_reactor import reactor, wait_for
 from txserf.serf.serf import Serf
+from txserf.service.api import make_site
 from txserf.service.live import Live
-from txserf.service.website import Site
 
 #: The token of the site's actions.
 TOKEN = b"open sesame"
@@ -28,7 +28,7 @@ class Shown:
     :param hosts: the agents, or their endpoints.
     :ivar serf: the site's connection.
     :ivar live: what the site shows.
-    :ivar pages: the site's paths.
+    :ivar broadcaster: the site's readers of events.
     """
 
     def __init__(self, browser: Browser, hosts: Any, token: bytes | None = TOKEN) -> None:
@@ -36,8 +36,8 @@ class Shown:
         self.serf = Serf(hosts)
         self.serf.factory.maxDelay = 0.2  # else it looks for a lost agent less and less often
         self.live = Live(self.serf)
-        self._site = Site(self.live, token=lambda: token)
-        self.pages = self._site.pages
+        self._site = make_site(self.live, token=lambda: token)
+        self.broadcaster = self._site.resource.broadcaster
         self._pages: list[Page] = []
         self._may_fail = False
         self.serf.startService()

@@ -25,8 +25,8 @@ from tests.agents import Agent
 from tests.real.helpers import Watched, in_reactor, reactor, wait_for
 from tests.real.processes import ROOT
 from txserf import Serf
+from txserf.service.api import make_site
 from txserf.service.live import Live
-from txserf.service.website import Site
 
 
 class Served:
@@ -35,7 +35,7 @@ class Served:
     def __init__(self, *hosts: str) -> None:
         self.serf = Serf(",".join(hosts))
         self.live = Live(self.serf)
-        self.site = Site(self.live)
+        self.site = make_site(self.live)
         self._port: Any = reactor.listenTCP(0, self.site, interface="127.0.0.1")
         self.port: int = self._port.getHost().port
         self.serf.startService()

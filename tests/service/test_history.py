@@ -6,15 +6,16 @@ from typing import Any
 from unittest import mock
 
 from tests.fakes import Log
-from tests.service.test_webactions import ActionCase
+from tests.service.test_webactions import TOKEN, ActionCase
 from txserf.model import Member
-from txserf.service import web, website
+from txserf.service import sse
+from txserf.service.api import make_site
 from txserf.service.history import History
 
 
 class EventCase(ActionCase):
     def history(self) -> Any:
-        return self.get("/history").json
+        return self.get("/history", Authorization=f"Bearer {TOKEN}").json
 
     def send(self, name: str, payload: bytes = b"") -> None:
         done = self.serf.event(name, payload)
@@ -108,6 +109,31 @@ class HistoryTests(EventCase):
         self.assertEqual(history.samples, [(600_000, 1, 0), (611_000, 0, 1), (615_000, 1, 0)])
 
 
+class PrivateAnswerTests(EventCase):
+    def ask_for_secret(self) -> None:
+        self.nodes.agents["n1"].handle_query("dsn", lambda query: b"hunter2")
+        self.assertIn("hunter2", self.act("/query", {"name": "dsn", "expect": 1}).body)
+
+    def test_every_path_that_shows_answers_needs_the_token(self) -> None:
+        for authorization in ("", "Bearer wrong", f"Bearer {TOKEN}"):
+            stream = self.follow(Authorization=authorization)
+            self.ask_for_secret()
+            replay = self.follow(Authorization=authorization, Last_Event_ID="0")
+            history = self.get("/history", Authorization=authorization)
+            for text in (stream.text, replay.text, history.body):
+                self.assertIn('"done": true', text)
+                self.assertEqual("hunter2" in text, TOKEN in authorization)
+
+    def test_an_open_stream_receives_no_answers_after_its_token_is_replaced(self) -> None:
+        token = b"old"
+        self.site = make_site(self.live, token=lambda: token)
+        stream = self.follow(Authorization="Bearer old")
+        token = TOKEN.encode()
+        self.ask_for_secret()
+        self.assertIn('"done": true', stream.text)
+        self.assertNotIn("hunter2", stream.text)
+
+
 class EventsTests(EventCase):
     def test_each_record_is_an_object_of_json_in_an_event(self) -> None:
         reader = self.follow()
@@ -156,7 +182,7 @@ class EventsTests(EventCase):
         self.assertLessEqual(asked["members"].call_count, 600 / 5)  # only the resync
 
     def test_a_reader_that_comes_back_gets_what_it_has_missed_or_a_gap(self) -> None:
-        self.patch(web, "WAITING_LIMIT", 500)
+        self.patch(sse, "BACKLOG_LIMIT", 500)
         reader = self.follow()
         self.send("one")
         reader.lose()
@@ -177,21 +203,19 @@ class EventsTests(EventCase):
         self.assertEqual(reader.got.body, ":\n\n" * 3)
 
     def test_more_readers_than_there_may_be_are_refused_and_leave_their_place_to_others(self) -> None:
-        self.patch(website, "READERS_LIMIT", 2)
+        self.patch(sse, "SUBSCRIBERS_LIMIT", 2)
         readers = [self.follow() for _ in range(2)]
         refused = self.connect_reader()
         refused.send("GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
         self.assertEqual((refused.got.status, refused.transport.disconnecting), (503, True))
-        self.assertEqual(self.act("/query", {"name": "load"}).status, 503)
-        self.run_for(0.5)
-        self.assertEqual(self.live.counts["query"], 0)
+        self.assertEqual(self.act("/query", {"name": "load", "timeout": 0.1}).status, 200)
         for path in ("/health", "/sd?port=1"):
             self.assertEqual(self.get(path).status, 200)
         readers[0].lose()
         self.assertEqual(self.follow().got.status, 200)
 
     def test_a_reader_that_is_too_slow_is_cut_off_and_others_miss_nothing(self) -> None:
-        self.patch(web, "WAITING_LIMIT", 300)  # less than an event, as one of 5,000 members is
+        self.patch(sse, "BACKLOG_LIMIT", 300)  # less than an event, as one of 5,000 members is
         log = Log(self)
         slow, fast = self.follow(), self.follow()
         producer = slow.transport.producer

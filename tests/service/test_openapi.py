@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from tests.service.test_webactions import TOKEN
 from tests.service.web_case import WebCase
-from txserf.service.website import Site
+from txserf.service.server import LimitedSite
 
 FILE = Path(__file__).parents[2] / "docs" / "openapi.json"
 
@@ -40,7 +40,7 @@ class OpenAPITests(WebCase):
         self.run_for(3.0)
         self.schema = schemathesis.openapi.from_path(str(FILE))
 
-    def make_site(self, **options: Any) -> Site:
+    def make_site(self, **options: Any) -> LimitedSite:
         from txserf.service.metrics import Metrics
 
         return super().make_site(token=TOKEN.encode, metrics=Metrics(self.serf))
@@ -99,9 +99,9 @@ class OpenAPITests(WebCase):
         return statuses
 
     def test_each_path_is_there_and_no_other_one(self) -> None:
-        pages = self.site.pages
-        served = {path.decode(): "GET" for path in pages.reads} | {
-            path.decode(): "POST" for path in pages.acts
+        pages = self.site.resource
+        served = {path.decode(): "GET" for path in pages.get_routes} | {
+            path.decode(): "POST" for path in pages.post_routes
         }
         told = {
             path: method.upper() for path, item in self.schema.raw_schema["paths"].items() for method in item

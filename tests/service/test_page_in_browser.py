@@ -77,7 +77,7 @@ async def test_a_page_whose_events_have_stopped_reads_everything_again(
     shown = show()
     page = await shown.open()
     await page.until_text("#headline", "All 3 alive")
-    for reader in shown.pages.readers:
+    for reader in shown.broadcaster.subscribers:
         reader.write = lambda data: None  # as behind a proxy that hangs
     cluster.fail("n3")
     await page.until_text("#headline", "1 failed")
@@ -292,6 +292,7 @@ async def test_the_answers_to_a_query_are_one_line(show: Any, cluster: EmbeddedC
     await page.until_text("#composer-about", "Recipients: 3 living members.")
     await fill_in(page, name="load", token=TOKEN.decode())
     await page.until_text("#feed", "load 3 asked, all answered")
+    await page.until_text("#feed", "0.2 · 1")
     assert await page.run("document.querySelectorAll('#feed .entry.query').length") == 1
 
 

@@ -14,10 +14,11 @@ from zope.interface import implementer
 from tests.fakes import Log
 from tests.service.web_case import WebCase
 from txserf.serf.serf import Serf
-from txserf.service import website
+from txserf.service import server
+from txserf.service.api import make_site
 from txserf.service.live import Live
 from txserf.service.settings import ConfigError
-from txserf.service.website import Site, WebService, parse_endpoint
+from txserf.service.website import WebService, parse_endpoint
 
 
 class EndpointTests(SynchronousTestCase):
@@ -49,7 +50,7 @@ class ServiceTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.failures: list[BaseException] = []
         self.reactor = MemoryReactorClock()
-        self.site = Site(Live(Serf("127.0.0.1", reactor=self.reactor)), reactor=self.reactor)
+        self.site = make_site(Live(Serf("127.0.0.1", reactor=self.reactor)))
 
     def test_it_listens_before_privileges_are_given_up_and_not_twice(self) -> None:
         service = WebService(parse_endpoint(self.reactor, "80"), self.site, self.failures.append)
@@ -67,14 +68,15 @@ class ServiceTests(SynchronousTestCase):
 
 
 class SenderTests(WebCase):
-    def test_on_loopback_only_its_names_are_a_host(self) -> None:
-        for address in ("127.0.0.1", "::1", "::ffff:127.0.0.1"):
-            for host in ("LOCALHOST:9100", "127.0.0.1", "[::1]:9100"):
+    def test_the_host_must_be_an_ip_address_localhost_or_allowed(self) -> None:
+        self.site = self.make_site(allowed_hosts=lambda: ["Ops.example"])
+        for address in ("127.0.0.1", "10.0.0.1"):
+            for host in ("LOCALHOST:9100", "10.0.0.2", "[::1]:9100", "ops.example.:443"):
                 self.assertEqual(self.get("/health", Host=host, address=address).status, 200, host)
-            for host in ("evil.example", "localhost.evil.example", "10.0.0.1", "", "\xff", "a@127.0.0.1"):
+            for host in ("evil.ops.example", "localhost.evil.example", "", "\xff", "a@127.0.0.1"):
                 got = self.get("/members", Host=host, address=address)
-                self.assertEqual((got.status, "Host" in got.json["error"]), (403, True), host)
-        self.assertEqual(self.get("/health", Host="ops.example", address="10.0.0.1").status, 200)
+                self.assertEqual(got.status, 403, host)
+                self.assertIn("--http-allowed-host", got.json["error"])
 
     def test_a_page_of_another_site_may_only_link_to_the_page(self) -> None:
         def status(path: str, site: str, mode: str) -> int:
@@ -161,11 +163,11 @@ class ConnectionTests(WebCase):
 
     def test_an_idle_connection_is_closed_and_a_reader_of_events_may_stay(self) -> None:
         idle, reader = self.connect_reader(), self.follow()
-        self.run_for(website.IDLE_LIMIT + 1.0)
+        self.run_for(server.IDLE_TIMEOUT + 1.0)
         self.assertEqual((idle.transport.disconnecting, reader.transport.disconnecting), (True, False))
 
     def test_the_end_of_the_site_ends_answers_and_connections(self) -> None:
         readers = [self.connect_reader(), self.follow()]
         self.site.close()
         self.assertEqual([reader.transport.disconnecting for reader in readers], [True, True])
-        self.assertEqual(self.site.pages.readers, {})
+        self.assertEqual(self.site.resource.broadcaster.subscribers, [])

@@ -13,15 +13,16 @@ from tests.fakes import Log
 from tests.service.web_case import Got, Reader, WebCase
 from txserf.model import QueryEvent, UserEvent
 from txserf.serf.query import Query
-from txserf.service import web
-from txserf.service.website import Site
+from txserf.service import messages
+from txserf.service.api import make_site
+from txserf.service.server import LimitedSite
 
 TOKEN = "t0ken-s3cret"
 ACTS = {"/event": {"name": "deploy"}, "/query": {"name": "load"}, "/force-leave": {"node": "n3"}}
 
 
 class ActionCase(WebCase):
-    def make_site(self, **options: Any) -> Site:
+    def make_site(self, **options: Any) -> LimitedSite:
         return super().make_site(token=TOKEN.encode, **options)
 
     def post(self, path: str, fields: object, **headers: str) -> Reader:
@@ -61,26 +62,29 @@ class EventTests(ActionCase):
 
     def test_fields_that_can_not_be_are_refused_by_name(self) -> None:
         for path, fields, told in (
-            ("/event", {"payload": "x"}, "'name'"),
-            ("/event", {"name": 1}, "name"),
-            ("/event", {"name": "x", "nam": 1}, "'nam' (did you mean name?)"),
-            ("/event", {"name": "x", "payload": 1}, "payload"),
+            ("/event", {"payload": "x"}, "`name`"),
+            ("/event", {"name": 1}, "$.name"),
+            ("/event", {"name": "x", "nam": 1}, "`nam`; the fields are name,"),
+            ("/event", {"name": "x", "payload": 1}, "$.payload"),
             ("/event", {"name": "x", "payload": "\ud800"}, "payload"),
             ("/event", {"name": "x", "payload": "x" * 2000}, "1024"),
             ("/event", {"name": "\ud800"}, ""),
-            ("/event", {"name": "x", "coalesce": "no"}, "coalesce"),
+            ("/event", {"name": "x", "coalesce": "no"}, "$.coalesce"),
             ("/event", [], "object"),
             ("/event", "{", "JSON"),
             ("/event", "[" * 60_000, "JSON"),
             ("/event", "\xff", "JSON"),
             ("/query", {"name": "x", "timeout": -1}, "timeout"),
             ("/query", '{"name": "x", "timeout": NaN}', "timeout"),
-            ("/query", {"name": "x", "nodes": "n1"}, "nodes"),
-            ("/query", {"name": "x", "tags": []}, "tags"),
-            ("/query", {"name": "x", "expect": "some"}, "expect"),
+            ("/query", {"name": "x", "nodes": "n1"}, "$.nodes"),
+            ("/query", {"name": "x", "nodes": []}, "nodes is empty"),
+            ("/query", {"name": "x", "nodes": None}, "$.nodes"),
+            ("/query", {"name": "x", "tags": {"role": ""}}, "empty"),
+            ("/query", {"name": "x", "tags": []}, "$.tags"),
+            ("/query", {"name": "x", "expect": "some"}, "$.expect"),
             ("/query", {"name": "x", "relay_factor": 1000}, "relay_factor"),
-            ("/force-leave", {"prune": True}, "node"),
-            ("/force-leave", {"node": ["n3"]}, "node"),
+            ("/force-leave", {"prune": True}, "`node`"),
+            ("/force-leave", {"node": ["n3"]}, "$.node"),
         ):
             got = self.act(path, fields)
             self.assertEqual(got.status, 400, (path, fields, got.body))
@@ -263,7 +267,7 @@ class GuardTests(ActionCase):
 
     def test_a_token_that_has_changed_counts_from_the_next_request_on(self) -> None:
         tokens: list[bytes | None] = [b"new", None, TOKEN.encode()]
-        self.site = Site(self.live, reactor=self.clock, token=lambda: tokens[0])
+        self.site = make_site(self.live, token=lambda: tokens[0])
         for status in (401, 403, 200):
             self.assertEqual(self.act("/event", ACTS["/event"]).status, status)
             tokens.pop(0)
@@ -273,7 +277,7 @@ class GuardTests(ActionCase):
         for body, kind in (
             ("name=deploy", form),
             ("x", "multipart/form-data"),
-            ("x" * web.BODY_LIMIT * 2, form),
+            ("x" * messages.BODY_LIMIT * 2, form),
         ):
             got = self.act("/event?x=1", body, Content_Type=kind, Authorization="")
             self.assertEqual(got.status, 401, kind)
@@ -285,13 +289,15 @@ class GuardTests(ActionCase):
         reader.send(f"{head}Transfer-Encoding: chunked\r\n\r\n{len(body):x}\r\n{body}\r\n")
         for _ in range(5):
             reader.send(f"8000\r\n{' ' * 0x8000}\r\n")
-        self.assertLess(reader.protocol.requests[0].content.tell(), 2 * web.BODY_LIMIT)  # it fills no disk
+        self.assertLess(
+            reader.protocol.requests[0].content.tell(), 2 * messages.BODY_LIMIT
+        )  # it fills no disk
         reader.send("0\r\n\r\n")
         self.run_for(0.5)
         self.assertEqual((reader.got.status, self.live.counts["user"]), (413, 0))
 
     def test_the_token_is_in_no_repr(self) -> None:
-        self.assertNotIn(TOKEN, repr(self.site) + repr(self.site.pages))
+        self.assertNotIn(TOKEN, repr(self.site) + repr(self.site.resource))
 
     def test_a_request_with_parameters_is_refused(self) -> None:
         self.assertEqual(self.act("/event?token=x", ACTS["/event"]).status, 400)

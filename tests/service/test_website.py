@@ -12,7 +12,8 @@ from twisted.internet.defer import succeed
 
 from tests.service.web_case import WebCase
 from txserf.model import Coordinate
-from txserf.service.website import Site
+from txserf.service.api import make_site
+from txserf.service.server import LimitedSite
 
 
 class MembersTests(WebCase):
@@ -177,7 +178,7 @@ class FakeMetrics:
 class StateTests(WebCase):
     reason: str | None = None
 
-    def make_site(self, **options: Any) -> Site:
+    def make_site(self, **options: Any) -> LimitedSite:
         return super().make_site(unready=lambda: self.reason, metrics=FakeMetrics())
 
     def test_health_is_503_with_the_reason_while_the_agent_is_unreachable(self) -> None:
@@ -238,7 +239,7 @@ class StateTests(WebCase):
         )
 
     def test_without_metrics_the_extra_is_named(self) -> None:
-        self.site = Site(self.live, reactor=self.clock)
+        self.site = make_site(self.live)
         got = self.get("/metrics")
         self.assertEqual(got.status, 501)
         self.assertIn("pip install prometheus_client", got.json["error"])

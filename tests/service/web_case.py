@@ -11,8 +11,9 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from tests.cluster.view_case import ViewCase
+from txserf.service.api import make_site
 from txserf.service.live import Live
-from txserf.service.website import Site
+from txserf.service.server import LimitedSite
 
 
 class Got(NamedTuple):
@@ -47,7 +48,7 @@ class ReaderTransport(StringTransport):
 class Reader:
     """A connection to a site, by the address that the site listens on."""
 
-    def __init__(self, site: Site, address: str = "127.0.0.1") -> None:
+    def __init__(self, site: LimitedSite, address: str = "127.0.0.1") -> None:
         self.transport = ReaderTransport(address)
         self.protocol: Any = site.buildProtocol(None)
         self.protocol.makeConnection(self.transport)
@@ -112,8 +113,8 @@ class WebCase(ViewCase):
             self.live.startService()
             self.run_for(0.5)
 
-    def make_site(self, **options: Any) -> Site:
-        return Site(self.live, reactor=self.clock, **options)
+    def make_site(self, **options: Any) -> LimitedSite:
+        return make_site(self.live, **options)
 
     def end(self, serf: Any) -> None:
         if self.live.running:

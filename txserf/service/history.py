@@ -7,7 +7,8 @@ When the web page opens, it reads ``/members``, ``/history`` and ``/state``. The
   8601 dates, which other programs rely on.
 - Every record has a higher id than the one before, even after a restart of txserf.
 - A record with a known id replaces the earlier record. txserf sends its own queries again while answers arrive, until
-  they are ``done``. Queries from other programs have no ``answers``.
+  they are ``done``. Queries from other programs have no ``asked``.
+- Only clients with the token receive ``answers``.
 - ``members`` contains names in ``/history``. In ``/events``, it contains members without ``last``.
 - ``last.before`` is null for a new member.
 - Some changes cause no event, because txserf finds them only when it reads all members again. Read ``/members`` again when
@@ -37,6 +38,11 @@ _CHANGES = {
 }
 
 
+def without_answers(record: dict[str, Any]) -> dict[str, Any]:
+    """Return what a client without the token may see of a record."""
+    return {field: value for field, value in record.items() if field != "answers"}
+
+
 class History:
     """
     The last events and changes, and the number of members over time.
@@ -45,14 +51,13 @@ class History:
     :ivar began: when all members were known, in milliseconds since 1970. Only later changes are recorded.
     :ivar last: the last change of every member that has changed, by name.
     :ivar by_status: the number of members by status.
-    :ivar tell: called with the fields of every new record, and of a query whenever its fields change.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.began: int | None = None
         self.last: dict[str, dict[str, Any]] = {}
         self.by_status: Counter[str] = Counter()
-        self.tell: Callable[[dict[str, Any]], object] = lambda record: None
+        self._subscribers: list[Callable[[dict[str, Any]], None]] = []
         self._now = now
         self._last_id = 0
         self._records: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=_KEPT))
@@ -60,6 +65,14 @@ class History:
         self._echoes: list[tuple[str, bytes]] = []  # our own queries, which the agent also reports as events
 
     # -- records
+
+    def subscribe(self, callback: Callable[[dict[str, Any]], None]) -> None:
+        """Call a function with every new record, and with a query's record whenever it changes."""
+        self._subscribers.append(callback)
+
+    def _publish(self, record: dict[str, Any]) -> None:
+        for callback in self._subscribers:
+            callback(record)
 
     @property
     def records(self) -> list[dict[str, Any]]:
@@ -81,7 +94,7 @@ class History:
         if isinstance(item, MemberEvent):
             kept["members"] = [member["name"] for member in record["members"]]
         self._records[record["type"]].append(kept)
-        self.tell(record)
+        self._publish(record)
 
     @contextmanager
     def asking(self, name: str, payload: bytes) -> Iterator[Callable[[Ack | Answer | list[str]], None]]:
@@ -100,7 +113,7 @@ class History:
         def tell(done: bool) -> None:
             answered = sum(map(len, answers.values()))
             record.update(asked=answered + len(silent), answers=answers, missing=list(silent), done=done)
-            self.tell({**record, "time": iso_date(now)})
+            self._publish({**record, "time": iso_date(now)})
 
         def take(item: Ack | Answer | list[str]) -> None:
             nonlocal received, reported

@@ -158,7 +158,7 @@ def _web(
     options: Options, handling: RouterService, templates: Templates, failed: Callable[[BaseException], object]
 ) -> tuple[Live, WebService]:
     """Return the services for ``--http``."""
-    from txserf.service import website  # here, because only --http needs it
+    from txserf.service import api, website  # here, because only --http needs it
     from txserf.service.live import Live
 
     live, metrics = Live(handling.serf), None
@@ -170,8 +170,12 @@ def _web(
         metrics = Metrics(live.serf)
         metrics.live, metrics.service = live, handling
         handling.observer = metrics
-    site = website.Site(
-        live, lambda: handling.unready or templates.unready, metrics, lambda: options.config.http_token
+    site = api.make_site(
+        live,
+        unready=lambda: handling.unready or templates.unready,
+        metrics=metrics,
+        token=lambda: options.config.http_token,
+        allowed_hosts=lambda: options.config.http_allowed_host,
     )
     return live, website.WebService(options.http, site, failed)
 

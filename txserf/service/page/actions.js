@@ -6,11 +6,13 @@ import { count, exactly } from "./format.js";
 export class Actions {
   #token = ""; // never stored outside this page
   #job = null;
+  #cluster;
   #dialog = byId("composer");
   #form = byId("composer-form");
 
   /** @param reach returns the chosen tags, and the number of living members that have them. */
-  constructor(reach) {
+  constructor(cluster, reach) {
+    this.#cluster = cluster;
     byId("send").addEventListener("click", () =>
       this.#open({ title: "Send an event", about: "All members receive it and run their handlers.", go: "Send", path: "event", fields: {} }),
     );
@@ -82,6 +84,7 @@ export class Actions {
       if (!answer.ok) throw new Error((await answer.json()).error);
       this.#dialog.close();
       await answer.text(); // keep reading, because txserf ends the query if this request ends
+      if (path === "query") await this.#cluster.loadAnswers(this.#token);
     } catch (error) {
       setText(byId("composer-status"), error.message);
       byId("composer-go").disabled = false;

@@ -17,6 +17,7 @@ export class Cluster {
   #changed;
   #byName = new Map(); // the members
   #records = []; // the oldest first
+  #answers = new Map(); // by the id of their query
   #began = null; // when txserf began to watch, in ms since 1970
   #samples = []; // [ms since 1970, alive, failed], for each change of these numbers
   #state = null; // the last answer of /state
@@ -47,6 +48,7 @@ export class Cluster {
    * All times are in ms since 1970.
    */
   look() {
+    for (const record of this.#records) record.answers = this.#answers.get(record.id);
     const members = [...this.#byName.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
     const size = (status) => members.reduce((sum, member) => sum + (member.status === status), 0);
     const [alive, failed] = [size("alive"), size("failed")];
@@ -55,6 +57,14 @@ export class Cluster {
     while (this.#samples[1]?.[0] < now() - DAY) this.#samples.shift();
     const [samples, isolated] = [this.#samples, isolations(this.#samples)];
     return { members, began: this.#began, records: this.#records, samples, isolated, state: this.#state, lostSince: this.#lostSince };
+  }
+
+  /** Read the answers to queries, which txserf shows only to clients with the token. */
+  async loadAnswers(token) {
+    const response = await fetch("history", { headers: { Authorization: `Bearer ${token}` } });
+    const { records } = await response.json();
+    this.#answers = new Map(records.map(({ id, answers }) => [id, answers]));
+    this.#changed();
   }
 
   // -- the state of txserf

@@ -40,7 +40,7 @@ const groups = new Groups(choice);
 const timeline = new Timeline(choice);
 const members = new Members(choice);
 const feed = new Feed(byId("feed"), choice, about);
-const details = new Details(choice, new Actions(reach));
+const details = new Details(choice, new Actions(cluster, reach));
 
 function show() {
   known = cluster.look();

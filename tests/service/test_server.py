@@ -1,0 +1,124 @@
+"""No HTTP client can take the files, the memory or the time that handlers need."""
+
+from __future__ import annotations
+
+import resource
+
+from tests.service.test_webactions import ActionCase
+from tests.service.web_case import Reader
+from txserf.service import api, server
+
+MEMBERS = "GET /members HTTP/1.1\r\n\r\n"
+
+
+def count_responses(client: Reader) -> int:
+    return client.text.count("HTTP/1.1 200 ")
+
+
+class ConnectionLimitTests(ActionCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(resource, "getrlimit", lambda limit: (5, 5))  # three connections
+
+    def test_a_new_connection_replaces_the_one_that_is_idle_for_the_longest_time(self) -> None:
+        clients = [self.follow(), self.connect_reader(), self.connect_reader()]
+        self.run_for(1.0)
+        clients[1].send(MEMBERS)
+        self.assertEqual(self.get("/health").status, 200)
+        self.assertEqual([client.transport.aborted for client in clients], [False, False, True])
+
+    def test_readers_of_events_do_not_displace_an_action(self) -> None:
+        clients = [self.post("/query", {"name": "load"}), self.follow(), self.follow()]
+        self.follow()
+        self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
+
+
+class InputTests(ActionCase):
+    def test_a_request_that_trickles_in_is_ended_like_an_idle_connection(self) -> None:
+        for start in ("GET / HTTP/1.1\r\nX: ", "POST / HTTP/1.1\r\nContent-Length: 999\r\n\r\n"):
+            client = self.connect_reader()
+            client.send(start)
+            for _ in range(int(server.IDLE_TIMEOUT) + 3):
+                client.send("x")
+                self.run_for(1.0)
+            self.assertTrue(client.transport.aborted)
+
+    def test_a_body_without_the_token_takes_no_file_and_no_memory(self) -> None:
+        client = self.connect_reader()
+        client.send("POST /event HTTP/1.1\r\nContent-Length: 1000000\r\n\r\nxxx")
+        self.assertEqual(client.protocol.requests[0].content.getvalue(), b"")
+
+    def test_a_chunked_body_without_the_token_is_neither_read_nor_taken_for_a_request(self) -> None:
+        client = self.connect_reader()
+        client.send(f"POST /event HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{MEMBERS}")
+        self.assertEqual(client.got.status, 401)
+        self.assertEqual(count_responses(client), 0)
+        self.assertTrue(client.transport.disconnecting)
+
+    def test_huge_numbers_in_headers_cause_no_traceback(self) -> None:
+        self.assertEqual(self.follow(Last_Event_ID="9" * 5000).got.body, ":\n\n")
+        self.assertEqual(self.get("/state").json["readers"], 1)
+        self.assertTrue(self.follow(Content_Length="9" * 5000).transport.disconnecting)
+
+    def test_a_long_pipeline_is_cut_short(self) -> None:
+        client = self.connect_reader()
+        client.protocol.pauseProducing()
+        client.send(MEMBERS * 1000)
+        client.protocol.resumeProducing()
+        self.run_for(0.1)
+        self.assertEqual(count_responses(client), 1)
+        self.assertTrue(client.transport.disconnecting)
+
+
+class OutputTests(ActionCase):
+    def stalled_subscriber(self) -> Reader:
+        client = self.follow()
+        client.protocol.pauseProducing()
+        self.serf.event("deploy", "x" * 300)
+        self.run_for(0.5)
+        return client
+
+    def test_pipelined_requests_wait_until_the_client_reads(self) -> None:
+        client = self.connect_reader()
+        client.protocol.pauseProducing()
+        client.send(MEMBERS * 300)
+        self.run_for(1.0)
+        self.assertEqual(count_responses(client), 0)
+        client.protocol.resumeProducing()
+        self.run_for(0.1)
+        self.assertEqual(count_responses(client), 300)
+
+    def test_too_much_unread_output_delays_responses_until_its_clients_are_gone(self) -> None:
+        self.patch(server, "OUTPUT_LIMIT", 100)
+        stalled = self.stalled_subscriber()
+        self.stalled_subscriber()
+        waiting = self.follow("/members")
+        self.assertEqual(waiting.text, "")
+        self.assertEqual(self.get("/health").status, 200)
+        self.run_for(3.0)
+        self.assertTrue(stalled.transport.aborted)
+        self.assertEqual(waiting.got.status, 200)
+
+    def test_a_single_response_may_be_larger_than_the_limit(self) -> None:
+        self.patch(server, "OUTPUT_LIMIT", 100)
+        stalled = self.stalled_subscriber()
+        self.run_for(5.0)
+        self.assertFalse(stalled.transport.aborted)
+
+    def test_the_reactor_has_a_turn_between_expensive_requests(self) -> None:
+        def slow_health_check() -> None:
+            self.clock.rightNow += 0.1
+
+        self.site = self.make_site(unready=slow_health_check)
+        client = self.connect_reader()
+        client.send("GET /health HTTP/1.1\r\n\r\n" * 3)
+        self.assertEqual(count_responses(client), 1)
+        self.run_for(0.1)
+        self.assertEqual(count_responses(client), 3)
+
+    def test_only_a_few_requests_may_wait_for_coordinates(self) -> None:
+        for _ in range(api.COORDINATE_REQUESTS_LIMIT):
+            self.follow("/coordinates")
+        self.assertEqual(self.get("/coordinates").status, 503)
+        self.run_for(1.0)
+        self.assertEqual(self.get("/coordinates").status, 200)
