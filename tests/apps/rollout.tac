@@ -1,0 +1,25 @@
+"""A node of the rolling restart. Its restart lasts until the file ``restarted`` exists."""
+
+from pathlib import Path
+
+from twisted.application.service import Application
+from twisted.internet import reactor
+from twisted.internet.defer import inlineCallbacks
+from twisted.internet.task import deferLater
+
+import txserf
+from tests.apps.rollout import make_service
+
+
+@inlineCallbacks
+def restart():
+    print("restarting")
+    while not Path("restarted").exists():
+        yield deferLater(reactor, 0.05)
+
+
+application = Application("rollout")
+services = make_service(txserf.Serf(), restart)
+services.setServiceParent(application)
+handlers = services.getServiceNamed("handlers")
+reactor.callWhenRunning(lambda: handlers.when_active().addCallback(lambda _: print("subscribed")))
