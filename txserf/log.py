@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+from contextvars import ContextVar
 from typing import IO, Any
 
 from twisted.python.failure import Failure
@@ -12,13 +13,20 @@ from twisted.python.reflect import safe_repr, safe_str
 from twisted import logger
 from txserf.errors import printable
 
+# If a thread sets this, its events go there instead of to Twisted's global observers.
+thread_observer: ContextVar[logger.ILogObserver | None] = ContextVar("observer", default=None)
+
 
 class Logger(logger.Logger):
     """A logger that escapes every field of an event, whichever observer writes it."""
 
     def emit(self, level: Any, format: str | None = None, **fields: object) -> None:
         escaped = {name: _escape(value) for name, value in fields.items()}
-        super().emit(level, format, **escaped)
+        observer = thread_observer.get()
+        if observer is None:
+            super().emit(level, format, **escaped)
+        else:
+            logger.Logger(self.namespace, observer=observer).emit(level, format, **escaped)
 
 
 def _escape(value: object) -> object:

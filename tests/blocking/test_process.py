@@ -1,0 +1,196 @@
+"""Forks, signals, exits and other event loops, each in a process of its own."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Callable
+from textwrap import dedent
+from typing import Any
+
+import pytest
+
+from txserf import blocking
+
+Run = Callable[[str], str]
+
+PRELUDE = """
+import os, signal, sys, threading
+import txserf
+from txserf import blocking
+address = sys.argv[1]
+serf = blocking.Serf(address)
+view = blocking.ClusterView(serf)
+"""
+
+
+@pytest.fixture
+def run(blocking_cluster: blocking.EmbeddedCluster) -> Run:
+    """Run a program that must succeed without any error message, and return its output."""
+    address: Any = blocking_cluster.listen()[0].getHost()
+
+    def run(program: str) -> str:
+        argv = [sys.executable, "-u", "-W", "ignore:This process", "-c", PRELUDE + dedent(program)]
+        done = subprocess.run(
+            [*argv, f"127.0.0.1:{address.port}"], capture_output=True, text=True, timeout=50
+        )
+        assert done.stderr == ""
+        assert done.returncode == 0
+        return done.stdout.strip()
+
+    return run
+
+
+def test_nothing_starts_before_the_first_call_and_no_reactor_is_installed(run: Run) -> None:
+    run("""
+        blocking.Client()
+        assert threading.active_count() == 1
+        view.select()
+        assert "twisted.internet.reactor" not in sys.modules
+    """)
+
+
+def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(run: Run) -> None:
+    output = run("""
+        with serf, view, serf.handling(txserf.Router()), serf.stream("user", gaps=True) as stream:
+            serf.advertise({"role": "web"}).when_set()
+            if os.fork() == 0:
+                serf.event(view.select()[0].name)
+                try:
+                    next(stream)
+                except txserf.Disconnected as error:
+                    print(error)
+                sys.exit()
+            os.wait()
+            assert serf.me().tags == {"role": "web"}
+            assert next(stream).name == "n1"
+    """)
+    assert "before fork()" in output
+
+
+def test_a_child_does_not_keep_the_connection_of_its_parent_open(run: Run) -> None:
+    run("""
+        import pathlib
+        def sockets():
+            return [path for path in pathlib.Path("/dev/fd").iterdir() if path.is_socket()]
+        before = sockets()
+        serf.ping()
+        assert sockets() != before
+        if os.fork() == 0:
+            assert sockets() == before
+        else:
+            os.wait()
+    """)
+
+
+def test_a_normal_exit_withdraws_the_tags(run: Run, blocking_serf: blocking.Serf) -> None:
+    run("""
+        import multiprocessing
+        def advertise(tag):
+            blocking.Serf(address.replace("127.0.0.1", "localhost")).advertise({tag: "1"}).when_set()
+        advertise("parent")
+        child = multiprocessing.get_context("fork").Process(target=advertise, args=["child"])
+        child.start()
+        child.join()
+        assert serf.me().tags == {"parent": "1"}
+    """)
+    assert blocking_serf.me().tags == {}
+
+
+def test_ctrl_c_interrupts_every_wait(run: Run) -> None:
+    output = run("""
+        view.when_ready()
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        for wait in [
+            lambda: next(serf.stream("user")),
+            lambda: serf.query("load", timeout=100),
+            lambda: view.wait_for(2),
+            lambda: blocking.Client(address).stream().watch(),
+        ]:
+            try:
+                signal.setitimer(signal.ITIMER_REAL, 0.1)
+                wait()
+            except KeyboardInterrupt:
+                print(serf.me().name)
+    """)
+    assert output.split() == ["n1"] * 4
+
+
+def test_a_signal_handler_can_close_the_serf(run: Run) -> None:
+    run("""
+        stream = serf.stream("user")
+        signal.signal(signal.SIGTERM, lambda *_: serf.close())
+        threading.Timer(0.05, signal.raise_signal, [signal.SIGTERM]).start()
+        assert list(stream) == []
+    """)
+
+
+def test_a_call_while_python_exits_raises(run: Run) -> None:
+    output = run("""
+        class Late:
+            def __del__(self):
+                try:
+                    serf.ping()
+                except RuntimeError as error:
+                    print(error)
+        late = Late()
+        serf.ping()
+    """)
+    assert "while Python exits" in output
+
+
+def test_logging_receives_errors_escaped_and_stderr_nothing(run: Run) -> None:
+    output = run(r"""
+        import logging
+        logging.basicConfig(stream=sys.stdout)
+        router = txserf.Router()
+        @router.user_event()
+        def fail(event):
+            raise ValueError(event.name)
+        written = threading.Event()
+        last = logging.Handler()
+        last.emit = lambda record: written.set()
+        logging.root.addHandler(last)
+        with serf.handling(router):
+            serf.event("red\x1b[31m")
+            written.wait()
+    """)
+    assert output.startswith("ERROR:txserf.handlers:")
+    assert "ValueError: red" in output
+    assert "\x1b" not in output
+
+
+def test_it_works_beside_the_global_reactor(run: Run) -> None:
+    run("""
+        from twisted.internet.task import react
+        from twisted.python.threadable import isInIOThread
+        async def main(reactor):
+            async with txserf.Serf(address) as other:
+                assert await other.members() == serf.members()
+            assert isInIOThread()
+        react(main)
+    """)
+
+
+def test_it_works_inside_an_event_loop_as_in_jupyter(run: Run) -> None:
+    run("""
+        import asyncio
+        async def main():
+            async with txserf.aio.Serf(address) as other:
+                assert serf.members() == await other.members()
+        asyncio.run(main())
+    """)
+
+
+def test_it_survives_a_late_monkey_patch_and_a_fork_under_gevent(run: Run) -> None:
+    pytest.importorskip("gevent", reason="gevent not installed here; .ci/run installs it")
+    run("""
+        import gevent.monkey
+        gevent.monkey.patch_all(ssl=False)
+        serf.ping()
+        child = os.fork()
+        for _ in range(100):
+            serf.ping()
+        if child:
+            os.waitpid(child, 0)
+    """)

@@ -1,0 +1,208 @@
+"""`blocking.Serf` and `blocking.ClusterView`, on the embedded cluster."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from queue import Queue
+from typing import Any
+
+import pytest
+from twisted.internet.endpoints import TCP4ClientEndpoint
+from twisted.internet.task import Clock
+from typing_extensions import assert_type
+
+import txserf
+from tests.agents import holds_in_time
+from txserf import blocking
+from txserf.blocking import ClusterView, EmbeddedCluster, Serf
+
+
+def test_calls_return_values_and_raise_errors(blocking_serf: Serf) -> None:
+    members = assert_type(blocking_serf.members(), list[txserf.Member])
+    assert [member.name for member in members] == ["n1"]
+    with pytest.raises(txserf.InvalidRequest):
+        blocking_serf.event(1)  # type: ignore[arg-type]  # mypy knows the arguments
+    blocking_serf.close()
+    with pytest.raises(txserf.Disconnected):
+        blocking_serf.members()
+
+
+def test_threads_get_the_answers_to_their_own_queries(
+    blocking_serf: Serf, blocking_cluster: EmbeddedCluster
+) -> None:
+    blocking_cluster.agents["n1"].handle_query("echo", lambda query: query.payload)
+
+    def ask(number: int) -> int:
+        result = blocking_serf.query("echo", str(number), expect="all", timeout=30)
+        return int(assert_type(result, txserf.QueryResult).responses["n1"])
+
+    with ThreadPoolExecutor(16) as pool:
+        assert list(pool.map(ask, range(64))) == list(range(64))
+    assert blocking_cluster.agents["n1"].connections == 1
+
+
+def test_iteration_continues_after_a_timeout(blocking_serf: Serf) -> None:
+    stream = blocking_serf.stream("user", timeout=0)
+    with pytest.raises(txserf.RequestTimeout, match="nothing arrived"):
+        next(stream)
+    blocking_serf.event("deploy")
+    stream.timeout = None
+    assert next(stream).name == "deploy"
+
+
+def test_closing_ends_the_iteration_of_another_thread(blocking_serf: Serf) -> None:
+    with ThreadPoolExecutor() as pool:
+        stream = blocking_serf.stream("user")
+        events = pool.submit(lambda: list(stream))
+        stream.when_active()
+        blocking_serf.close()
+        assert events.result() == []
+
+
+def test_callbacks_make_calls_in_one_thread_that_ends_with_the_stream(blocking_serf: Serf) -> None:
+    threads = set()
+
+    def record(_: object) -> None:
+        threads.add(threading.current_thread())
+
+    def answer(query: blocking.QueryEvent) -> None:
+        record(query)
+        query.respond(blocking_serf.me().name)
+
+    blocking_serf.stream("query").add_callback(record).add_callback(answer)
+    for _ in range(2):
+        assert blocking_serf.query("name", expect=1, timeout=30).responses == {"n1": b"n1"}
+    blocking_serf.close()
+    (thread,) = threads
+    assert holds_in_time(lambda: not thread.is_alive())
+
+
+def test_a_forgotten_serf_is_closed_with_its_last_stream(blocking_cluster: EmbeddedCluster) -> None:
+    stream = Serf(blocking_cluster.endpoints()).stream()
+    stream.when_active()
+    del stream
+    assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
+
+
+def test_handlers_run_concurrently_and_call_the_client(blocking_cluster: EmbeddedCluster) -> None:
+    router = txserf.Router()
+    all_running = threading.Barrier(3, timeout=30)
+
+    @router.user_event("deploy", "dep*")
+    def deploy(event: txserf.UserEvent) -> None:
+        all_running.wait()
+        router.serf.set_tags({event.payload.decode(): "done"})
+
+    serf = Serf(blocking_cluster.endpoints())
+    with serf.handling(router, concurrency=2) as service:
+        serf.event("deploy", "a")
+        serf.event("deploy", "b")
+        assert holds_in_time(lambda: service.working == 2)
+        all_running.wait()
+    assert serf.me().tags == {"a": "done", "b": "done"}
+    assert all_running.n_waiting == 0
+
+
+@pytest.mark.serf_cluster(nodes=2)
+def test_a_router_with_several_hosts_cannot_set_tags(blocking_cluster: EmbeddedCluster) -> None:
+    addresses: list[Any] = [port.getHost() for port in blocking_cluster.listen()]
+    router = txserf.Router()
+    with Serf([f"127.0.0.1:{each.port}" for each in addresses]) as serf, serf.handling(router):
+        with pytest.raises(txserf.InvalidRequest, match="any_node"):
+            router.serf.set_tags({"role": "web"})
+        serf.set_tags({"role": "web"})
+
+
+@pytest.mark.serf_cluster(nodes=2)
+def test_a_script_answers_a_query(blocking_serf: Serf) -> None:
+    router = txserf.Router()
+    router.add_script("query:load=printf 0.3; exec >&- 2>&- <&-; sleep 0.05")
+    with blocking_serf.handling(router):
+        assert blocking_serf.query("load", expect=1, timeout=20).responses == {"n1": b"0.3"}
+
+
+def test_a_call_returns_while_a_log_handler_is_locked(
+    blocking_serf: Serf, caplog: pytest.LogCaptureFixture
+) -> None:
+    blocking_serf.when_connected()
+    caplog.set_level(logging.INFO, "txserf")
+    assert caplog.handler.lock is not None
+    with caplog.handler.lock:
+        blocking_serf.close()
+    assert holds_in_time(lambda: "closed" in caplog.text)
+
+
+def test_a_view_waits_for_its_first_reading_and_then_needs_no_agent(
+    blocking_serf: Serf, blocking_cluster: EmbeddedCluster
+) -> None:
+    view = ClusterView(blocking_serf)
+    assert view.select() == blocking_serf.members()
+    blocking_cluster.fail("n1")
+    assert holds_in_time(lambda: view.stale)
+    assert list(view.members) == ["n1"]
+    view.close()
+    with pytest.raises(txserf.Disconnected):
+        view.select()
+
+
+def test_a_view_without_an_agent_raises(blocking_cluster: EmbeddedCluster) -> None:
+    blocking_cluster.fail("n1")
+    with Serf(blocking_cluster.endpoints(), timeout=0.01) as serf:
+        with pytest.raises(txserf.RequestTimeout):
+            ClusterView(serf).select()
+
+
+def test_a_view_follows_changes(blocking_serf: Serf, blocking_cluster: EmbeddedCluster) -> None:
+    selected: Queue[list[txserf.Member]] = Queue()
+    with ClusterView(blocking_serf, resync=0.05) as view:
+        assert view.select(role="web") == []
+        view.on_change(lambda old, new: selected.put(view.select(role="web")))
+        changes = view.changes()
+        blocking_cluster.add("web1", {"role": "web"})
+        assert next(changes).name == "web1"
+        assert [member.name for member in selected.get()] == ["web1"]
+    assert list(changes) == []
+
+
+def test_a_blocking_call_in_a_predicate_raises(blocking_serf: Serf) -> None:
+    with pytest.raises(RuntimeError, match="predicate"):
+        ClusterView(blocking_serf).wait_for(lambda _: blocking_serf.ping())
+
+
+def test_coroutine_functions_are_refused(blocking_serf: Serf) -> None:
+    router = txserf.Router()
+
+    @router.user_event()
+    async def handle(*_: object) -> None: ...
+
+    with pytest.raises(txserf.InvalidRequest, match="async def"), blocking_serf.handling(router):
+        pass
+    with pytest.raises(txserf.InvalidRequest, match="async def"):
+        ClusterView(blocking_serf).on_change(handle)
+
+
+def test_objects_of_another_reactor_are_refused() -> None:
+    with pytest.raises(txserf.InvalidHostURL, match=r"blocking\.EmbeddedCluster"):
+        Serf(txserf.embedded.EmbeddedCluster(Clock()).endpoints())
+    with pytest.raises(txserf.InvalidHostURL, match=r"blocking\.Endpoint"):
+        blocking.Client(TCP4ClientEndpoint(Clock(), "127.0.0.1", 7373))
+    with pytest.raises(txserf.InvalidRequest, match=r"blocking\.Serf"):
+        ClusterView(txserf.Serf())  # type: ignore[arg-type]  # the mistake
+
+
+def test_a_custom_endpoint_receives_the_private_reactor(blocking_cluster: EmbeddedCluster) -> None:
+    address: Any = blocking_cluster.listen()[0].getHost()
+    endpoint = blocking.Endpoint(lambda reactor: TCP4ClientEndpoint(reactor, address.host, address.port))
+    with Serf(endpoint) as serf:
+        assert serf.me().name == "n1"
+
+
+@pytest.mark.parametrize("timeout", [None, -1])
+def test_no_traceback_shows_a_key(blocking_serf: Serf, timeout: float | None) -> None:
+    with pytest.raises(txserf.SerfError) as raised:
+        blocking_serf.install_key("c2VjcmV0c2VjcmV0c2VjcQ==", timeout=timeout)
+    variables = [frame.f_locals for frame, _ in traceback.walk_tb(raised.tb.tb_next)]
+    assert "c2VjcmV0" not in repr(variables)

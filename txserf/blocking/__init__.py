@@ -1,0 +1,55 @@
+"""
+txserf with blocking calls, for scripts, Django, Flask, Celery and the REPL.
+
+These classes pass their calls to the Twisted classes of the same name, which run on a private
+reactor in a background thread. You can share them between threads, and use them after a fork.
+"""
+
+from __future__ import annotations
+
+from txserf import constant
+from txserf import errors as _exception  # serf-python's name for it
+from txserf.blocking.client import Client
+from txserf.blocking.embedded import EmbeddedAgent, EmbeddedCluster
+from txserf.blocking.endpoint import Endpoint
+from txserf.blocking.serf import Advertisement, RouterService, Serf
+from txserf.blocking.streams import Feed, QueryEvent, Stream
+from txserf.blocking.view import ClusterView
+from txserf.errors import (
+    AuthenticationError,
+    ConnectError,
+    ConnectionLost,
+    Disconnected,
+    InvalidHostURL,
+    InvalidRequest,
+    RequestTimeout,
+    RpcError,
+    SerfError,
+    StopReceiveData,
+)
+
+__all__ = [
+    "Advertisement",
+    "AuthenticationError",
+    "Client",
+    "ClusterView",
+    "ConnectError",
+    "ConnectionLost",
+    "Disconnected",
+    "EmbeddedAgent",
+    "EmbeddedCluster",
+    "Endpoint",
+    "Feed",
+    "InvalidHostURL",
+    "InvalidRequest",
+    "QueryEvent",
+    "RequestTimeout",
+    "RouterService",
+    "RpcError",
+    "Serf",
+    "SerfError",
+    "StopReceiveData",
+    "Stream",
+    "_exception",
+    "constant",
+]

@@ -1,0 +1,58 @@
+"""Passes the log of the private reactor to the standard library's ``logging``."""
+
+from __future__ import annotations
+
+import logging
+import queue
+import threading
+
+from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
+from zope.interface import implementer
+
+_LEVELS = {
+    LogLevel.debug: logging.DEBUG,
+    LogLevel.info: logging.INFO,
+    LogLevel.warn: logging.WARNING,
+    LogLevel.error: logging.ERROR,
+    LogLevel.critical: logging.ERROR,  # Twisted's level for every exception
+}
+
+# Seconds for which the reactor waits until a record is written.
+_WRITE_TIMEOUT = 0.1
+
+
+@implementer(ILogObserver)
+class LoggingObserver:
+    """
+    Writes log events to the loggers of their namespaces.
+
+    The handlers run in another thread. Otherwise, a blocking call in a signal handler would
+    deadlock if the signal arrived while the program held the lock of a log handler.
+    """
+
+    def __init__(self) -> None:
+        self._records: queue.SimpleQueue[tuple[logging.LogRecord, threading.Event]] = queue.SimpleQueue()
+        threading.Thread(target=self._write, name="txserf-log", daemon=True).start()
+
+    def __call__(self, event: LogEvent) -> None:
+        name = event["log_namespace"]
+        level = _LEVELS[event["log_level"]]
+        logger = logging.getLogger(name)
+        if not logger.isEnabledFor(level):
+            return
+        record = logger.makeRecord(name, level, "", 0, formatEvent(event), (), None)
+        if failure := event.get("log_failure"):
+            record.exc_info = (failure.type, failure.value, failure.value.__traceback__)
+            record.exc_text = failure.getTraceback().rstrip()  # with escaped control characters
+        written = threading.Event()
+        self._records.put((record, written))
+        written.wait(_WRITE_TIMEOUT)
+
+    def _write(self) -> None:
+        while True:
+            record, written = self._records.get()
+            try:
+                logging.getLogger(record.name).handle(record)
+            except Exception:
+                logging.Handler().handleError(record)
+            written.set()

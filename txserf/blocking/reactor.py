@@ -1,0 +1,62 @@
+"""
+A reactor that runs beside the global one.
+
+This is the only module of `txserf.blocking` that uses private names of Twisted:
+``_registerAsIOThread`` and ``_poller``. ``.ci/run`` tests it with the oldest and newest Twisted.
+"""
+
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+import threading
+from contextlib import suppress
+
+if sys.platform == "win32":
+    from twisted.internet.selectreactor import SelectReactor as BaseReactor
+else:
+    # Unlike epoll and kqueue, poll has no state in the kernel that a forked child would share.
+    from twisted.internet.pollreactor import PollReactor as BaseReactor
+
+# In seconds. poll() refuses a timeout of more than 24 days.
+_LONGEST_WAIT = 3600.0
+
+
+class PrivateReactor(BaseReactor):
+    """A reactor that is never installed, and that a forked child can abandon."""
+
+    _registerAsIOThread = False  # isInIOThread() belongs to the global reactor
+    _abandoned = False
+
+    def installWaker(self) -> None:
+        if sys.platform != "win32":
+            # gevent may have patched poll() since Twisted imported it, as in gunicorn --preload.
+            self._poller = select.poll()
+        super().installWaker()
+
+    def timeout(self) -> float:
+        delay = super().timeout()
+        if delay is None:
+            return _LONGEST_WAIT
+        return min(delay, _LONGEST_WAIT)
+
+    def runUntilCurrent(self) -> None:
+        if self._abandoned:
+            # Under gevent, this thread is a greenlet and survives the fork. If it ended, the
+            # threading module would raise KeyError, because it has forgotten the thread.
+            threading.Event().wait()
+        super().runUntilCurrent()
+
+    def abandon(self) -> None:
+        """In a forked child, release the parent's connections without shutting them down."""
+        self._abandoned = True
+        with open(os.devnull, "rb") as null:
+            for selectable in {*self.getReaders(), *self.getWriters()}:
+                self.removeReader(selectable)
+                self.removeWriter(selectable)
+                # Replaced and not closed, because its Python object still owns the number.
+                with suppress(OSError):  # the parent was just closing it
+                    os.dup2(null.fileno(), selectable.fileno(), inheritable=False)

@@ -1,0 +1,150 @@
+"""Events, log lines and changes, for a ``for`` loop or for callbacks."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from txserf import model
+from txserf.arguments import seconds
+from txserf.blocking.proxy import Attribute, proxy_of, wait
+from txserf.blocking.thread import reactor_thread
+from txserf.blocking.workers import WorkerPool, check_plain_functions
+from txserf.callbacks import Callback
+from txserf.errors import RequestTimeout
+from txserf.serf import feed, streams
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+
+
+class QueryEvent(model.QueryEvent, frozen=True):
+    """A `txserf.QueryEvent` that was received by `txserf.blocking`."""
+
+    def respond(self, payload: bytes | str = b"") -> None:  # type: ignore[override]  # it waits
+        """Answer, and wait until the agent has accepted it; see `txserf.QueryEvent.respond`."""
+        super().respond(payload)
+
+
+def for_threads(item: Any) -> Any:
+    """Return an item that any thread can use. Only a query needs a replacement."""
+    if not isinstance(item, model.QueryEvent):
+        return item
+    thread = reactor_thread()
+    query = QueryEvent(item.id, item.name, item.payload, item.ltime)
+    return query.bound(lambda _, payload: thread.call(lambda: item.respond(payload)))
+
+
+def in_worker(workers: WorkerPool, function: Callable[[Any], object]) -> Callable[[Any], Deferred[Any]]:
+    """Return a callback for the reactor, which passes its item to *function* in a worker."""
+    check_plain_functions(function)
+    return lambda item: workers.run(function, for_threads(item))
+
+
+class Feed(Generic[T]):
+    """
+    Items in order, such as the changes of a view. Iterate over them, or add callbacks.
+
+    ``with`` stops the feed at the end of the block. A feed without callbacks also stops when it
+    is garbage collected. In a forked child, its methods raise `Disconnected`.
+
+    :ivar timeout: seconds to wait for the next item; None for no limit. After that, the iteration
+        raises `RequestTimeout`, and you can continue it. You can change this attribute.
+    """
+
+    dropped = Attribute[int]()
+    unreadable = Attribute[int]()
+    error = Attribute[BaseException | None]()
+
+    def __init__(self, owner: object, target: feed.Feed[T], timeout: float | None) -> None:
+        self.proxy = proxy_of(target, _stop)
+        self.timeout = timeout
+        self._time_limit()  # raises for an invalid one
+        self._owner = owner  # it would be closed if it were garbage collected
+        self._workers: WorkerPool | None = None
+        # Items wait here, because Ctrl-C would lose them if they were the result of a call.
+        self._received: deque[T] = deque()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if not self.proxy.is_inherited:
+            self.stop()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        while True:
+            try:
+                # Python checks for Ctrl-C after a call of popleft(), but not after a step of `for`.
+                for item in iter(self._received.popleft, None):
+                    return item
+            except IndexError:
+                pass
+            if not self.proxy.call(self._receive):
+                raise StopIteration
+
+    def _receive(self, target: feed.Feed[T]) -> Deferred[bool]:
+        """Move the next item to `_received`. The result is False after the last one."""
+        limit = self._time_limit()
+
+        async def receive() -> bool:
+            async for item in target:
+                self._received.append(for_threads(item))
+                return True
+            return False
+
+        def timed_out(*_: object) -> NoReturn:
+            raise RequestTimeout(f"{target!r}: nothing arrived within {limit} s")
+
+        received = Deferred.fromCoroutine(receive())
+        if limit < math.inf:
+            received.addTimeout(limit, reactor_thread().reactor, timed_out)
+        return received
+
+    def _time_limit(self) -> float:
+        if self.timeout is None:
+            return math.inf
+        return seconds(self.timeout, "timeout")
+
+    def add_callback(self, *functions: Callback[T]) -> Self:
+        """
+        Add functions that receive every item, in order, in a thread of this feed.
+
+        :param functions: they may block and call txserf. An exception is logged, and
+            `StopReceiveData` stops the feed.
+        :raises InvalidRequest: for anything but a plain function.
+        """
+
+        def add(target: feed.Feed[T]) -> None:
+            if self._workers is None:
+                self._workers = workers = WorkerPool(self)
+                target.finished.addCallback(lambda _: workers.close())
+            target.add_callback(*[in_worker(self._workers, function) for function in functions])
+
+        self.proxy.call(add)
+        return self
+
+    def stop(self) -> None:
+        """Discard the waiting items, and end the iteration, also in other threads."""
+        self.proxy.call(_stop)
+        self._received.clear()
+
+
+def _stop(target: Any) -> object:
+    return target.stop()
+
+
+class Stream(Feed[T]):
+    """A `Feed` of events or log lines, like `txserf.EventStream` and `txserf.LogStream`."""
+
+    is_active = Attribute[bool]()
+    when_active = wait(streams.Stream.when_active)

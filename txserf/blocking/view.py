@@ -1,0 +1,206 @@
+"""`txserf.ClusterView` with blocking calls."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
+
+from twisted.internet.defer import CancelledError
+from twisted.python.failure import Failure
+
+from txserf.blocking.proxy import Attribute, Proxy, wait
+from txserf.blocking.serf import Serf
+from txserf.blocking.streams import Feed
+from txserf.blocking.thread import reactor_thread
+from txserf.blocking.workers import WorkerPool, check_plain_functions
+from txserf.cluster import view
+from txserf.cluster.changes import Change
+from txserf.cluster.matching import TagMatch
+from txserf.cluster.ring import Ring
+from txserf.connection.hosts import Host
+from txserf.errors import InvalidRequest, SerfError
+from txserf.model import Member
+from txserf.serf.serf import Serf as TwistedSerf
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+
+# How many results of `select` are cached.
+_CACHE_SIZE = 128
+
+
+class _Selection(NamedTuple):
+    """The result of ``select()`` at a revision of a view."""
+
+    source: view.ClusterView
+    revision: int
+    members: list[Member]
+
+    @property
+    def is_current(self) -> bool:
+        return self.source.revision == self.revision and not self.source.stale
+
+
+class ClusterView:
+    """
+    The members of a cluster, kept up to date in the background.
+
+    ::
+
+        view = txserf.blocking.ClusterView(txserf.blocking.Serf())
+        print(view.select(role="web"))
+
+    It has the arguments, methods and errors of `txserf.ClusterView`, and starts at its first use
+    in every process. `members`, `select` and `ring` wait for the first reading, like `when_ready`.
+    After that, they read from memory.
+
+    Predicates run in txserf's thread. They must be quick, and cannot call txserf.
+    """
+
+    def __init__(
+        self,
+        serf: Serf,
+        *,
+        status: str | None = None,
+        tags: Mapping[str, TagMatch] | None = None,
+        resync: float | Literal["auto"] | None = "auto",
+        grace: float = 60.0,
+    ) -> None:
+        if not isinstance(serf, Serf):
+            raise InvalidRequest("ClusterView: serf must be a txserf.blocking.Serf")
+        create = partial(view.ClusterView, status=status, tags=tags, resync=resync, grace=grace)
+        create(TwistedSerf(Host()))  # this checks all arguments
+        self.serf = serf
+        self._cache: dict[object, _Selection] = {}
+        self.proxy = Proxy(lambda _: create(serf.proxy.target()), view.ClusterView.stopService)
+
+    def __enter__(self) -> Self:
+        self.proxy.call(view.ClusterView.startService)  # also after `close`
+        try:
+            return self.when_ready()
+        except BaseException:
+            self.close()
+            raise
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop following the cluster in this process. The `Serf` stays open."""
+        self.proxy.call(view.ClusterView.stopService)
+
+    def when_ready(self, timeout: float | None = None) -> Self:
+        """Wait until the members are known; see `txserf.ClusterView.when_ready`."""
+        self.proxy.call(lambda target: target.when_ready(timeout))
+        return self
+
+    @property
+    def members(self) -> Mapping[str, Member]:
+        """A copy of the current members by name, sorted by name."""
+        return self._read(lambda target: dict(target.members))
+
+    def select(
+        self, *, status: str | None = "alive", tags: Mapping[str, TagMatch] = {}, **more_tags: TagMatch
+    ) -> list[Member]:
+        """Return the members with this status and these tags; see `txserf.ClusterView.select`."""
+
+        def select(target: view.ClusterView) -> _Selection:
+            members = target.select(status=status, tags=tags, **more_tags)
+            return _Selection(target, target.revision, members)
+
+        if not _only_patterns(status, tags, more_tags):
+            return self._read(select).members
+        # The cache saves two thread switches, which makes a call about ten times as fast.
+        key = (reactor_thread(), status, *tags.items(), *more_tags.items())
+        selection = self._cache.get(key)
+        if selection is None or not selection.is_current:
+            if len(self._cache) >= _CACHE_SIZE:
+                self._cache.clear()
+            selection = self._cache[key] = self._read(select)
+        return list(selection.members)
+
+    def ring(
+        self, *, status: str | None = "alive", tags: Mapping[str, TagMatch] = {}, **more_tags: TagMatch
+    ) -> Ring[Member]:
+        """Return a `Ring` of the members that match; see `txserf.ClusterView.ring`."""
+        return self._read(lambda target: target.ring(status=status, tags=tags, **more_tags))
+
+    def _read(self, function: Callable[[view.ClusterView], T]) -> T:
+        def read(target: view.ClusterView) -> Any:
+            if target.stale:
+                return target.when_ready().addCallback(function)
+            return function(target)
+
+        result: T = self.proxy.call(read)
+        return result
+
+    @property
+    def stale(self) -> bool:
+        """Whether the members may be out of date. This never waits for an agent."""
+        return self.proxy.call(lambda target: _started(target).stale)
+
+    @property
+    def isolated(self) -> bool:
+        """Whether the agent is cut off; see `txserf.ClusterView.isolated`."""
+        return self.proxy.call(lambda target: _started(target).isolated)
+
+    repairs = Attribute[int]()
+
+    nearest = wait(view.ClusterView.nearest)  # type: ignore[arg-type]  # no tag is called self
+    wait_for = wait(view.ClusterView.wait_for)  # type: ignore[arg-type]  # no tag is called self
+
+    def changes(self, *, buffer: int | None = None, timeout: float | None = None) -> Feed[Change]:
+        """
+        Iterate over the changes from now on; see `txserf.ClusterView.changes`.
+
+        :param timeout: seconds to wait for each change; see `Feed`.
+        """
+
+        def start(target: view.ClusterView) -> Feed[Change]:
+            return Feed(self, target.changes(buffer=buffer), timeout)
+
+        return self.proxy.call(start)
+
+    def on_change(self, function: Callable[[Member | None, Member | None], object]) -> Callable[[], None]:
+        """
+        Call a function for every change, in a worker thread; see `txserf.ClusterView.on_change`.
+
+        :returns: a function that ends the calls.
+        """
+        check_plain_functions(function)
+        thread = reactor_thread()
+        workers = WorkerPool(self)
+
+        def subscribe(target: view.ClusterView) -> Callable[[], None]:
+            unsubscribe = _started(target).on_change(partial(workers.run, function))
+            assert target.stream is not None
+            target.stream.finished.addCallback(lambda _: workers.close())
+            return unsubscribe
+
+        unsubscribe = self.proxy.call(subscribe)
+
+        def end() -> None:
+            thread.call(unsubscribe)
+            thread.call(workers.close)
+
+        return end
+
+
+def _only_patterns(status: object, tags: object, more_tags: Mapping[str, object]) -> bool:
+    """Return whether a selection can be cached. A predicate may give another answer next time."""
+    if not isinstance(tags, dict):
+        return False
+    criteria = [status, *tags.values(), *more_tags.values()]
+    return all(isinstance(each, str | None) for each in criteria)
+
+
+def _started(target: view.ClusterView) -> view.ClusterView:
+    """Start a view without waiting for it. Unlike ``startService()``, this reopens nothing."""
+    ready = target.when_ready(math.inf)
+    ready.addErrback(Failure.trap, CancelledError, SerfError)
+    ready.cancel()
+    return target
