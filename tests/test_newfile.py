@@ -6,6 +6,7 @@ import errno
 import os
 import shutil
 import stat
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -64,6 +65,24 @@ class NewFileTests(SynchronousTestCase):
         self.assertEqual((self.path.stat().st_ino, self.mode()), (old.st_ino, 0o644))
         self.assertEqual(os.listdir(self.path.parent), ["file"])
 
+    def test_it_has_the_acl_of_the_old_one_and_not_that_of_the_folder(self) -> None:
+        def readable_by(user: int) -> bytes:
+            # Linux's format: a version, and entries for owner, user, group, mask and others.
+            entries = [(1, 6, -1), (2, 4, user), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
+            return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *each) for each in entries)
+
+        acl = "system.posix_acl_access"
+        self.write(b"1")
+        try:
+            os.setxattr(self.path.parent, "system.posix_acl_default", readable_by(1001))
+        except (AttributeError, OSError):
+            raise SkipTest("this file system has no ACLs") from None
+        self.write(b"2")
+        self.assertNotIn(acl, os.listxattr(self.path))
+        os.setxattr(self.path, acl, readable_by(1002))
+        self.write(b"3")
+        self.assertEqual(os.getxattr(self.path, acl), readable_by(1002))
+
     def test_a_link_stays_and_what_it_leads_to_is_replaced(self) -> None:
         target = new_folder(self) / "target"
         self.path.symlink_to(target)
@@ -105,7 +124,7 @@ import tempfile
 from pathlib import Path
 from txserf.newfile import NewFile
 
-new = NewFile(Path(sys.argv[1]), b"new", 0o600)
+new = NewFile(Path(sys.argv[1]), b"new", None)
 assert Path(new.path).read_bytes() == b"new"
 new.replace()
 new.drop()
@@ -175,14 +194,21 @@ class InPlaceTests(SynchronousTestCase):
         new.drop()
         self.assertEqual(self.path.read_bytes(), b"old, and longer")
 
-    def test_a_file_that_only_its_owner_may_write_is_replaced_without_keeping_the_owner(self) -> None:
-        before = self.path.stat().st_ino
-        with (
-            mock.patch("os.fstat", return_value=mock.Mock(st_uid=12345, st_gid=12345)),
-            mock.patch("os.fchown", side_effect=PermissionError(1, "Operation not permitted")),
-            mock.patch("os.access", return_value=False),
-        ):
+    def test_it_gets_the_permissions_that_are_given(self) -> None:
+        new = NewFile(self.path, b"new", 0o600)
+        with mock.patch("os.replace", side_effect=OSError(errno.EBUSY, "Device or resource busy")):
+            new.replace()
+        self.assertEqual(stat.S_IMODE(self.path.stat().st_mode), 0o600)
+
+    def test_a_file_that_only_another_user_may_write_is_not_taken_from_that_user(self) -> None:
+        if os.geteuid() != 0:
+            raise SkipTest("only root can act as two users")
+        self.path.chmod(0o644)
+        self.folder.chmod(0o777)
+        os.seteuid(65534)
+        self.addCleanup(os.seteuid, 0)
+        with mock.patch("os.access", return_value=False):  # It ignores the effective user.
             new = NewFile(self.path, b"new", None)
-        new.replace()
-        self.assertEqual(self.path.read_bytes(), b"new")
-        self.assertNotEqual(self.path.stat().st_ino, before)
+        self.addCleanup(new.drop)
+        self.assertRaises(PermissionError, new.replace)
+        self.assertEqual(self.path.stat().st_uid, 0)

@@ -18,6 +18,10 @@ _MODE = 0o644
 # with another owner.
 _NOT_REPLACED = {errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS}
 
+# The extended attributes that decide on Linux who can read a file.
+_POSIX_ACL = "system.posix_acl_access"
+_ACCESS_ATTRIBUTES = {_POSIX_ACL, "system.nfs4_acl", "security.selinux"}
+
 
 class NewFile:
     """
@@ -28,7 +32,8 @@ class NewFile:
     :param path: the file to replace. It does not have to exist. If it is a link, the target of the link is replaced.
     :param content: the content of the new file.
     :param mode: the permissions of the new file; None keeps those of the old one.
-    :param keeps_owner: whether the new file gets the owner and group of the old one instead of those of this process.
+    :param keeps_owner: whether the new file gets the owner, group and ACL of the old one. If
+        this process may not set them, the old file is overwritten instead.
     :raises OSError: if the new file cannot be written.
     :ivar differs: whether the old file has another content or does not exist. If false, no new file was written.
     :ivar path: the name of the new file.
@@ -37,6 +42,7 @@ class NewFile:
     def __init__(self, path: Path, content: bytes, mode: int | None, *, keeps_owner: bool = True) -> None:
         self._target = os.path.realpath(path)  # os.replace() would replace the link
         self._content = content
+        self._mode = mode
         self._in_place = False
         self.path: str = ""
         old = self._old()
@@ -75,11 +81,8 @@ class NewFile:
             if keeps_owner and old is not None:
                 new = os.fstat(fd)
                 if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
-                    try:
-                        os.fchown(fd, old.st_uid, old.st_gid)
-                    except PermissionError:
-                        if os.access(self._target, os.W_OK):
-                            raise  # because writing in place keeps the owner
+                    os.fchown(fd, old.st_uid, old.st_gid)
+                _copy_access_attributes(self._target, fd)
             if mode is None:
                 mode = _MODE if old is None else stat.S_IMODE(old.st_mode)
             if hasattr(os, "fchmod"):  # Windows has no such permissions
@@ -100,9 +103,20 @@ class NewFile:
                 if error.errno not in _NOT_REPLACED:
                     raise
         with open(self._target, "r+b") as file:
+            self.apply_mode()
             self._reserve(file.fileno())
             file.write(self._content)
             file.truncate()
+
+    def apply_mode(self) -> None:
+        """
+        Give the old file the permissions that were asked for, if any.
+
+        :raises OSError: if it has other permissions, and they cannot be changed.
+        """
+        current = stat.S_IMODE(os.stat(self._target).st_mode)
+        if self._mode is not None and self._mode != current:
+            os.chmod(self._target, self._mode)
 
     def _reserve(self, fd: int) -> None:
         """Raise an error if the disk has no room for the content, while the old content is still complete."""
@@ -118,3 +132,25 @@ class NewFile:
         """Delete the new file, unless it has replaced the old one. Errors are ignored."""
         with contextlib.suppress(OSError):
             os.unlink(self.path)
+
+
+def _copy_access_attributes(source: str, fd: int) -> None:
+    wanted = _access_attributes(source)
+    inherited = _access_attributes(fd)  # from the folder
+    if _POSIX_ACL in inherited and _POSIX_ACL not in wanted:
+        os.removexattr(fd, _POSIX_ACL)
+    for name, value in wanted.items():
+        if inherited.get(name) != value:
+            os.setxattr(fd, name, value)
+
+
+def _access_attributes(file: str | int) -> dict[str, bytes]:
+    if not hasattr(os, "listxattr"):  # Only Linux has it.
+        return {}
+    try:
+        names = os.listxattr(file)
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return {}
+    return {name: os.getxattr(file, name) for name in names if name in _ACCESS_ATTRIBUTES}

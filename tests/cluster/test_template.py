@@ -15,6 +15,7 @@ from unittest import SkipTest, mock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.task import deferLater
 
 from tests.agents import holds_in_time
 from tests.cluster.view_case import ViewCase
@@ -110,6 +111,27 @@ class OnceTests(TemplateCase):
         self.assertIn("the check failed: exit code 1: line 3: no such thing", str(error))
         self.assertFalse(self.file.exists())
         self.assertEqual(self.logged("the check failed"), 0)
+
+    def test_the_next_run_repeats_a_failed_reload_until_it_succeeds(self) -> None:
+        self.answer = self.refuse
+        for _ in range(2):
+            self.failureResultOf(self.writing(self.once(reload="reload")), SerfError)
+        self.answer = lambda command: succeed(b"")
+        for _ in range(2):
+            self.successResultOf(self.writing(self.once(reload="reload")))
+        self.assertEqual(self.ran(), ["reload"] * 3)
+        self.assertEqual(sorted(os.listdir(self.folder)), ["out", "t.j2"])
+
+    def test_every_run_reloads_if_the_folder_is_read_only(self) -> None:
+        self.file.write_text("n1\nn2\nn3\n")
+        with mock.patch("os.access", return_value=False):
+            self.successResultOf(self.writing(self.once(reload="reload")))
+        self.assertEqual(self.ran(), ["reload"])
+
+    def test_the_mode_is_set_even_if_the_content_is_right(self) -> None:
+        for mode in (0o644, 0o600):
+            self.successResultOf(self.writing(self.once(mode=mode)))
+        self.assertEqual(self.file.stat().st_mode & 0o777, 0o600)
 
     def test_a_cancel_ends_the_check(self) -> None:
         self.answer = lambda command: Deferred()
@@ -440,6 +462,54 @@ class CommandTests(TemplateCase):
         self.assertNoResult(stopped)
         waiting[1].callback(b"")
         self.successResultOf(stopped)
+
+
+class SeveralFilesTests(TemplateCase):
+    def start(self, **files: dict[str, Any]) -> None:
+        """Start a template of the same view for each file name, with its options."""
+        view = self.ready()
+        for name, options in files.items():
+            template = Template(view, self.source, self.folder / name, **options)
+            self.addCleanup(template.stopService)
+            template.startService()
+        self.run_for(5.0)
+
+    def test_all_files_of_a_change_are_written_and_then_each_command_runs_once(self) -> None:
+        reloads = []
+
+        def run(command: str) -> Deferred[bytes]:
+            if command != "check":
+                reloads.append((command, {(self.folder / name).read_text() for name in "abc"}))
+            return deferLater(self.clock, 1.0, bytes)
+
+        self.answer = run
+        self.start(
+            a={"reload": "proxy"},
+            b={"reload": "proxy", "check": "check", "settle": 5.0},
+            c={"reload": "dns"},
+        )
+        self.assertEqual(len(reloads), 2)
+        reloads.clear()
+        self.nodes.fail("n3")
+        self.run_for(20.0)
+        self.assertCountEqual(reloads, [("proxy", {"n1\nn2\n"}), ("dns", {"n1\nn2\n"})])
+
+    def test_a_slow_reload_holds_back_its_own_files_only(self) -> None:
+        durations = {"slow": 20.0, "quick": 0.0}
+        self.answer = lambda command: deferLater(self.clock, durations[command], bytes)
+        self.start(a={"reload": "slow"}, b={"reload": "slow"}, c={"reload": "quick"})
+        self.nodes.fail("n3")
+        self.run_for(10.0)
+        outdated = [name for name in "abc" if "n3" in (self.folder / name).read_text()]
+        self.assertEqual(outdated, ["a", "b"])
+        self.run_for(30.0)
+        self.assertEqual(self.ran().count("slow"), 2)
+
+    def test_a_shared_reload_that_fails_runs_once_a_minute(self) -> None:
+        self.answer = lambda command: deferLater(self.clock, 0.1, self.refuse, command)
+        self.start(a={"reload": "proxy"}, b={"reload": "proxy"})
+        self.run_for(60.0)
+        self.assertEqual(self.ran(), ["proxy", "proxy"])
 
 
 class RefusalTests(TemplateCase):

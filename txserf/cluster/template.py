@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 import re
@@ -10,9 +11,10 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, succeed
 from twisted.python.failure import Failure
 
 from txserf import constant, wire
@@ -39,6 +41,9 @@ _SHOWN = 1000
 _NAME = re.compile("[A-Za-z0-9._-]+")
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 
+# The templates that were started, in order. Those of one view share their reloads.
+_started: WeakKeyDictionary[Template, None] = WeakKeyDictionary()
+
 
 class _Unfit(SerfError):
     """The file cannot be rendered. Only a change can help."""
@@ -61,6 +66,9 @@ class Template(Service):
     new file, checks it, and replaces the old file with it. While the agent is unreachable, it writes nothing. If the
     agent reaches no other member, the old file stays until a minute after the last peer was failed.
     If anything fails, it logs the reason and keeps the old file.
+
+    Templates of one view first write all their files, and then run each distinct *reload* once.
+    Those with the same *reload* are always rendered together, after the shortest *settle*.
 
     Templates do not see members whose name contains anything other than ASCII letters, digits, ``-``, ``.`` and ``_``,
     or whose tags contain control characters. The log names them.
@@ -122,6 +130,9 @@ class Template(Service):
         self._ready: Deferred[Any] = succeed(None)
         self._work: Deferred[None] = succeed(None)  # the latest update, until the end of its reload
         self._needs_reload = False
+        # This file exists from a write until its reload has succeeded, so the next process knows.
+        self._marker = self._destination.parent / f".{self._destination.name}.txserf-reload"
+        self._writing = DeferredLock()
         self._reloading = False
         self._on_hold = False  # whether the log says that the old file stays
         self._left_out: set[str] = set()  # members that were left out, and named in the log
@@ -139,6 +150,7 @@ class Template(Service):
         if not self.view.running:
             self.view.startService()
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        _started[self] = None
         self._needs_reload = True  # the last process may have ended after it wrote the file
         # After a restart of the machine, the agent needs some time to join its cluster.
         self.doubts_until = self.view.serf.clock.seconds() + _RETRY
@@ -166,6 +178,8 @@ class Template(Service):
         """
         Update the file once, without following the view. The view must be ready.
 
+        If the last *reload* of this file failed, even in another process, it runs again.
+
         :returns: a Deferred that fires when the file is up to date. If the file was written, *reload* has also
             succeeded by then. It fails with a `SerfError` that contains the reason. Cancelling it kills a running
             check.
@@ -175,6 +189,10 @@ class Template(Service):
             raise InvalidRequest(
                 "Template: write_once() cannot be used while the template is running as a service"
             )
+
+        # In a read-only folder, the last process could not leave a marker.
+        read_only = not os.access(self._marker.parent, os.W_OK)
+        self._needs_reload = read_only or os.path.lexists(self._marker)
 
         async def write() -> None:
             try:
@@ -205,20 +223,36 @@ class Template(Service):
 
     def _begin(self) -> None:
         self._timer = None
-        if self.view.stale or not self._work.called:
+        busy = any(not template._work.called for template in self._reload_group())
+        if self.view.stale or busy:
             self._schedule(_STALE)
             return
         now = self.view.serf.clock.seconds()
         if len(self.view.members) > 1:
             self.doubts_until = 0.0
         in_doubt = now < self.doubts_until or self.view.isolation.in_doubt
-        if in_doubt and self._destination.exists():
+        if in_doubt and any(template._destination.exists() for template in self._reload_group()):
             if not self._on_hold:
                 message = "{file}: the old file stays, because the agent reaches no other member"
                 _log.info(message, file=str(self._destination))
             self._on_hold = True
             self._schedule(_STALE)
             return
+        for template in self._reload_group():
+            if template.running:
+                template._start_update()
+
+    def _reload_group(self) -> list[Template]:
+        """Return this template, and the others of its view that have the same reload command."""
+        if self._reload is None or self not in _started:
+            return [self]
+        return [template for template in self._same_view() if template._reload == self._reload]
+
+    def _same_view(self) -> list[Template]:
+        return [template for template in _started if template.view is self.view]
+
+    def _start_update(self) -> None:
+        self._unschedule()
         self._on_hold = False
         self.doubts_until = 0.0
         self._changed_at = None
@@ -245,6 +279,26 @@ class Template(Service):
 
     async def _update(self) -> None:
         """Render, check and write the file, and run the reload. Raise if a step fails."""
+        async with self._writing:
+            await self._write()
+        if self._reload is None or not self._needs_reload:
+            return
+        if any(template._reloading for template in self._reload_group()):
+            return  # That template has waited for this file, and runs the command for both.
+        self._reloading = True
+        try:
+            for template in self._same_view():
+                await template._when_written()
+            await self._run("reload", self._reload)
+        finally:
+            self._reloading = False
+        for template in self._reload_group():
+            template._reloaded()
+
+    def _when_written(self) -> Deferred[None]:
+        return self._writing.run(lambda: None)
+
+    async def _write(self) -> None:
         content = self._render(await self.view.serf.me())
         try:
             new = NewFile(self._destination, content, self._mode)
@@ -254,20 +308,26 @@ class Template(Service):
                         await self._run("check", self._check.replace("%s", shlex.quote(new.path)))
                     if self.view.stale:
                         raise Disconnected("the agent is unreachable")
+                    self._mark_reload_pending()
                     new.replace()
                     self._needs_reload = True
                     _log.info("{file} was written", file=str(self._destination))
+                else:
+                    new.apply_mode()
             finally:
                 new.drop()
         except OSError as error:
             raise SerfError(f"cannot write the file: {reason_text(error)}") from None
-        if self._needs_reload and self._reload is not None:
-            self._reloading = True
-            try:
-                await self._run("reload", self._reload)
-            finally:
-                self._reloading = False
-            self._needs_reload = False
+
+    def _mark_reload_pending(self) -> None:
+        if self._reload is not None and os.access(self._marker.parent, os.W_OK):
+            with contextlib.suppress(FileExistsError):
+                self._marker.touch(exist_ok=False)  # This does not follow a link.
+
+    def _reloaded(self) -> None:
+        self._needs_reload = False
+        with contextlib.suppress(OSError):  # A marker that stays only repeats the reload.
+            self._marker.unlink()
 
     def _variables(self, agent: Member) -> dict[str, object]:
         """Return the variables that a template can use."""
