@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import clientFromString
 from twisted.internet.testing import MemoryReactorClock
 
 from tests.cluster.endpoint_case import FACTORY, EndpointCase
 from txserf.cluster import client_string
-from txserf.cluster.client_string import endpoint_from_string
+from txserf.cluster.client_string import close_shared_views, endpoint_from_string
 from txserf.cluster.endpoint import ServiceEndpoint
 from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, InvalidHostURL, InvalidRequest
@@ -75,6 +76,28 @@ class ClientStringTests(EndpointCase):
         self.shut_down()
         self.assertFalse(view.running or view.serf.running)
         self.failureResultOf(endpoint.connect(FACTORY), Disconnected)
+
+    def test_one_call_leaves_a_clean_reactor_after_each_test(self) -> None:
+        self.hosts_are_of_the_cluster()
+        for _ in range(2):
+            connecting = self.from_string("serf:port=80").connect(FACTORY)
+            self.run_for(0.5)
+            self.accept(connecting)
+            closed = close_shared_views(self.clock)
+            self.run_for(0.1)
+            self.successResultOf(closed)
+            self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_the_shutdown_does_not_wait_for_a_connection_that_never_closes(self) -> None:
+        self.hosts_are_of_the_cluster()
+        endpoint = self.from_string("serf:port=80")
+        endpoint.connect(FACTORY)
+        self.run_for(0.5)
+        never_closes = self.patch(view_of(endpoint).serf.factory, "disconnect", Deferred)
+        closed = close_shared_views(self.clock)
+        self.run_for(2.1)
+        never_closes.restore()
+        self.successResultOf(closed)
 
     def test_a_bad_description_is_refused_at_once(self) -> None:
         for description, named in [

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, DeferredList
 
 from txserf.cluster.endpoint import ServiceEndpoint
 from txserf.cluster.view import ClusterView
@@ -15,6 +15,9 @@ from txserf.serf.serf import Serf
 # The attribute of a reactor that contains its shared views. A dict in this module would keep every reactor alive, even
 # with weak keys, because a view refers to its reactor.
 _VIEWS = "_txserf_views"
+
+# Seconds to wait for a connection to close. One that trial has removed from the reactor never does.
+_CLOSE_TIMEOUT = 2.0
 
 
 @hides_arguments
@@ -51,13 +54,28 @@ def _shared_view(reactor: Any, agent: str | None) -> ClusterView:
     hosts = parse_hosts(agent)
     if not hasattr(reactor, _VIEWS):
         setattr(reactor, _VIEWS, {})
+        reactor.addSystemEventTrigger("before", "shutdown", close_shared_views, reactor)
     views: dict[object, ClusterView] = getattr(reactor, _VIEWS)
     if hosts not in views:
-        view = views[hosts] = ClusterView(Serf(hosts, reactor=reactor))
-
-        def stop() -> Deferred[list[None]]:
-            # Both at the same time, because stopService() alone could wait for an agent that does not answer.
-            return gatherResults([view.stopService(), view.serf.close()])
-
-        reactor.addSystemEventTrigger("before", "shutdown", stop)
+        views[hosts] = ClusterView(Serf(hosts, reactor=reactor))
     return views[hosts]
+
+
+def close_shared_views(reactor: Any) -> Deferred[None]:
+    """
+    Close the connections to the agents that ``clientFromString(reactor, "serf:...")`` keeps open.
+
+    This happens by itself when the reactor stops. In a trial test, leave a clean reactor with
+    ``self.addCleanup(txserf.close_shared_views, reactor)``. Endpoints that were created before then
+    fail with `Disconnected`, and new ones connect again.
+
+    :returns: a Deferred that fires when the connections are closed, or after two seconds.
+    """
+    views: dict[object, ClusterView] = getattr(reactor, _VIEWS, {})
+    closing = []
+    while views:
+        _, view = views.popitem()
+        # Both at the same time, because stopService() alone could wait for a silent agent.
+        closing += [view.stopService(), view.serf.close()]
+    closed = DeferredList(closing, consumeErrors=True).addTimeout(_CLOSE_TIMEOUT, reactor)
+    return closed.addCallback(lambda _: None)
