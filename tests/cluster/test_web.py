@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
+from unittest import skipUnless
 
 from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionAborted
+from twisted.internet.interfaces import ISystemHandle
 from twisted.internet.testing import StringTransport
+from twisted.python.failure import Failure
 from twisted.web.client import HTTPConnectionPool
 from twisted.web.error import SchemeNotSupported
 from twisted.web.iweb import IAgent, IResponse
+from zope.interface import alsoProvides
 from zope.interface.verify import verifyObject
 
 from tests.cluster.endpoint_case import EndpointCase
@@ -67,6 +73,56 @@ class RequestTests(EndpointCase):
         self.get(agent)
         self.assertEqual(len(self.dials), 2)
         pool.closeCachedConnections()
+
+    def hang(self, agent: ServiceAgent) -> StringTransport:
+        """Send a request that is never answered, and return its transport."""
+        self.get(agent)
+        transport = StringTransport()
+        self.dials[-1][2].buildProtocol(None).makeConnection(transport)
+        return transport
+
+    def test_connections_to_a_failed_member_are_aborted_but_not_to_one_that_left(self) -> None:
+        transports = []
+        for status in (None, "alive"):
+            agent = ServiceAgent(self.ready(status=status), port_tag="http")
+            transports += [self.hang(agent), self.hang(agent)]
+        self.nodes.fail("w1")
+        self.nodes.leave("w2")
+        self.nodes.settle(self.clock)
+        self.assertEqual([each.disconnected for each in transports], [True, False, True, False])
+
+    def test_connections_stay_while_the_own_agent_is_isolated(self) -> None:
+        self.serf = self.new_serf("n1")
+        transport = self.hang(self.agent(port_tag="http"))
+        self.nodes.partition(["n1"])
+        self.nodes.settle(self.clock)
+        self.assertFalse(transport.disconnected)
+
+    def test_an_aborted_get_of_a_pool_goes_to_the_next_member_immediately(self) -> None:
+        pool = HTTPConnectionPool(self.clock)
+        agent = self.agent(port_tag="http", pool=pool)
+        self.get(agent)
+        protocol = self.dials[-1][2].buildProtocol(None)
+        protocol.makeConnection(StringTransport())
+        protocol.dataReceived(b"HTTP/1.1 204 No Content\r\n\r\n")
+        self.hang(agent)
+        response = self.get(agent)
+        self.nodes.fail("w1")
+        self.nodes.settle(self.clock)
+        protocol.connectionLost(Failure(ConnectionAborted()))
+        self.answer(response)
+        self.assertEqual([port for _, port in self.dialled], [8001, 8002, 8002])
+        pool.closeCachedConnections()
+
+    @skipUnless(hasattr(socket, "TCP_USER_TIMEOUT"), "only Linux has TCP_USER_TIMEOUT")
+    def test_the_kernel_is_told_to_give_up_a_silent_connection(self) -> None:
+        self.get(self.agent())
+        with socket.socket() as handle:
+            transport: Any = StringTransport()
+            transport.getHandle = lambda: handle
+            alsoProvides(transport, ISystemHandle)
+            self.dials[-1][2].buildProtocol(None).makeConnection(transport)
+            self.assertEqual(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT), 15_000)
 
     def test_the_port_is_that_of_the_url_if_no_other_is_given(self) -> None:
         self.get(self.agent(), b"http://web:8080/")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TypeVar
+from weakref import WeakKeyDictionary
 
 from twisted.internet import error
 from twisted.internet.defer import Deferred
@@ -34,6 +36,13 @@ _log = Logger(namespace="txserf.cluster")
 POLICIES = ("random", "round-robin", "nearest")
 
 HIGHEST_PORT = 65535
+
+# Seconds for which a member is tried last after a failure, like nginx's fail_timeout.
+_FAIL_TIMEOUT = 10.0
+
+# For each view and port (or its tag): until when a member is tried last. Endpoints share this,
+# because many programs create a new endpoint for every connection.
+_avoided: WeakKeyDictionary[ClusterView, dict[object, dict[str, float]]] = WeakKeyDictionary()
 
 
 @implementer(IStreamClientEndpoint)
@@ -89,6 +98,7 @@ class ServiceEndpoint:
         self._policy = policy
         self._tags = {**tags, **more_tags}
         self._last = ""  # the name of the member that was chosen last
+        self._avoid_until = _avoided.setdefault(view, {}).setdefault(port or port_tag, {})
 
     def __repr__(self) -> str:
         return f"<ServiceEndpoint: {self._wanted()}>"
@@ -98,33 +108,44 @@ class ServiceEndpoint:
         Connect to a member, or to the next one if that fails.
 
         It first waits until the view is ready. It tries every member at most once, for ``constant.CONNECT_TIMEOUT``
-        seconds.
+        seconds. After a failed attempt, that member is tried last for ten seconds.
 
         :returns: a Deferred of the protocol, which you can cancel. It fails with `NoMember` if no member is alive and
             has the tags, and with `ConnectError` if none of them could be reached. A stopped view fails it with
             `Disconnected`. An exception in *protocolFactory* also fails it, without trying the next member.
         """
 
-        def dial(host: Host) -> Deferred[IProtocol]:
+        def dial(name: str, host: Host) -> Deferred[IProtocol]:
             return host.dialled_by(self._view.serf.clock, constant.CONNECT_TIMEOUT).connect(protocolFactory)
 
-        return Deferred.fromCoroutine(self._reach(dial))
+        return self.try_members(dial)
 
-    async def _reach(self, attempt: Callable[[Host], Deferred[T]]) -> T:
-        """Return the result of *attempt* with the first member to which it can connect."""
+    def try_members(self, attempt: Callable[[str, Host], Deferred[T]]) -> Deferred[T]:
+        """
+        Call *attempt* with the name and host of each member until it connects. Return its result.
+
+        :meta private:
+        """
+        return Deferred.fromCoroutine(self._try_members(attempt))
+
+    async def _try_members(self, attempt: Callable[[str, Host], Deferred[T]]) -> T:
         await self._view.when_ready()
+        for name in tuple(self._avoid_until):
+            if name not in self._view.members:
+                del self._avoid_until[name]
         near = await self._by_distance() if self._policy == "nearest" else []
         tried: set[str] = set()
         failures: list[tuple[str, BaseException]] = []
         # Select again after every attempt, because one may take seconds, in which members fail and join.
         while left := [each for each in self._view.select(tags=self._tags) if each.name not in tried]:
-            member = self._choose(left, near)
+            member = self._choose(self._healthy(left) or left, near)
             tried.add(member.name)
             label = member.name
             try:
                 host = self._host_of(member)
                 label += f" ({host.label})"
-                return await attempt(host)
+                with self._recording_failure(member.name):
+                    return await attempt(member.name, host)
             except (error.ConnectError, ConnectError, OSError) as reason:
                 failures.append((encodable(label), reason))
         if failures:
@@ -132,6 +153,26 @@ class ServiceEndpoint:
             raise ConnectError(text, failures=tuple(failures))
         stale = "; this may be out of date, because the agent is unreachable" if self._view.stale else ""
         raise NoMember(f"no member is alive and has {self._wanted()}{stale}")
+
+    def _healthy(self, members: list[Member]) -> list[Member]:
+        """Return the members without a recent failure."""
+        now = self._view.serf.clock.seconds()
+        return [member for member in members if self._avoid_until.get(member.name, now) <= now]
+
+    @contextmanager
+    def _recording_failure(self, name: str) -> Iterator[None]:
+        """Avoid a member if the block fails, and stop avoiding it if the block succeeds."""
+        if name in self._avoid_until:
+            self._avoid(name)  # Only one caller has to wait to find out whether it is back.
+        try:
+            yield
+        except Exception:  # Cancelling counts, because the caller's timeout may be the shorter one.
+            self._avoid(name)
+            raise
+        self._avoid_until.pop(name, None)
+
+    def _avoid(self, name: str) -> None:
+        self._avoid_until[name] = self._view.serf.clock.seconds() + _FAIL_TIMEOUT
 
     async def _by_distance(self) -> list[str]:
         """Return the names of the members with a known distance, the nearest first."""
