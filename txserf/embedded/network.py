@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from txserf.embedded.agenda import Agenda, Entry
-from txserf.embedded.events import QUIET
 from txserf.embedded.membership import Knowledge
 from txserf.model import Coordinate, MemberStatus
 
@@ -247,7 +246,7 @@ class Network:
         # by one. The interval is too long for the agent to combine their events.
         interval = 0.0
         if self._in_minority(node):
-            interval = self.detection + QUIET
+            interval = self.detection + PROBE_INTERVAL
         for position, name in enumerate(self._cut_off_from(node), start=1):
             if name in node.knowledge.present:
                 times[name] = self._cut_at + self.detection + position * interval
