@@ -32,6 +32,9 @@ _PUSH_PULL_DELAY = 2.0
 _SCORE_ISOLATED = 7
 _SCORE_MINORITY = 6
 
+# With two or three nodes, a real agent fails its peers before its score can grow any further.
+_SCORE_ISOLATED_IN_TINY_CLUSTER = 2
+
 
 class Seat:
     """
@@ -198,6 +201,8 @@ class Network:
         if MemberStatus.FAILED in statuses:
             reachable = knowledge.present.keys() - suspects.keys()
             if reachable == {node.name}:
+                if len(knowledge.members) <= 3:
+                    return _SCORE_ISOLATED_IN_TINY_CLUSTER
                 return _SCORE_ISOLATED
             if suspects and self._in_minority(node):
                 return _SCORE_MINORITY
