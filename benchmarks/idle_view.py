@@ -1,0 +1,46 @@
+"""
+Measure the share of a core that an idle view costs: ``python -m benchmarks.idle_view``.
+
+A simulated hour passes on a ``Clock``. The CPU time includes the prepared answers of the agent, but
+no socket.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+
+import txserf
+from benchmarks.decoding import connected, fed
+from tests.fakes import MEMBER, reply
+from txserf import wire
+
+SECONDS = 3600
+TAGS = {"role": "web", "zone": "eu-west-1a", "version": "1.24.3", "http": "8080"}
+
+
+def idle_share(size: int) -> float:
+    """Return the CPU seconds that a view of *size* members needs per second."""
+    members = [{**MEMBER, "Name": f"node-{number:06}", "Tags": TAGS} for number in range(size)]
+    random.shuffle(members)  # agents do not sort them
+    body = wire.pack({"Members": members})
+    serf, agent = connected(txserf.Serf)
+    view = txserf.ClusterView(serf)
+    view.startService()
+
+    start = time.process_time()
+    for _ in range(SECONDS):
+        for request in agent.asked():
+            if request.command == "members":
+                fed(agent.protocol.dataReceived, reply(request.seq) + body)
+            else:
+                agent.reply(request.seq)
+        serf.clock.advance(1)
+    elapsed = time.process_time() - start
+    assert len(view.members) == size and not view.stale
+    return elapsed / SECONDS
+
+
+if __name__ == "__main__":
+    for size in (100, 1000, 10_000):
+        print(f"an idle view of {size:,} members: {idle_share(size):.3%} of a core")
