@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { doing, groupingTags, groups, isolations, judge, matches, roundTrip, sample, sections, sharedTag } from "../../txserf/service/page/model.js";
+import { doing, groupingTags, groups, judge, matches, roundTrip, sample, sections, sharedTag } from "../../txserf/service/page/model.js";
 import { HOUR, many, member, MINUTE, NOW } from "./members.mjs";
 
 const healthy = { healthy: true, agent: "10.0.0.1:7373", since: NOW - HOUR, started: NOW - 2 * HOUR };
@@ -47,13 +47,6 @@ test("an agent that sees nobody else alive may be cut off itself", () => {
   const cut = verdict([member("n1"), ...many(300, "web", {}, "failed")], { state });
   assert.deepEqual([cut.how, cut.headline], ["agent", "n1 reaches no other member"]);
   assert.equal(cut.about, "Either n1 is cut off, or all 300 others have failed.");
-});
-
-test("it reaches nobody from the first to the last of the failures that it reports close together", () => {
-  const samples = [[0, 9, 0], [1, 8, 1], [2, 9, 0], [50, 5, 4], [60, 1, 8], [9000, 4, 5], [9010, 9, 0], [9500, 1, 8]];
-  const inSeconds = samples.map(([at, ...sizes]) => [at * 1000, ...sizes]);
-  assert.deepEqual(isolations(inSeconds), [[50_000, 9_010_000, 60_000], [9_500_000, Infinity, 9_500_000]]);
-  assert.deepEqual(isolations([[0, 2, 0], [1000, 1, 1]]), []); // one of two: it has probably failed
 });
 
 test("a tag that most members have, or that two failed ones share, says nothing", () => {

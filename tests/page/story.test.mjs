@@ -50,7 +50,7 @@ test("a member that fails again and again is one entry, which ends when it is ba
 
 test("only what an agent reported when it was cut off is doubtful, not what the next agent reports", () => {
   const all = records([9000, "member-failed", "b", "c"], [8900, "gap"], [7000, "member-failed", "a"]);
-  const failures = tell(all.map((each) => (each.type === "gap" ? { ...each, members: undefined } : each)), undefined, [[NOW - 8990, NOW - 5000, NOW - 8990]]).filter(({ kind }) => kind === "failed");
+  const failures = tell(all.map((each) => (each.type === "gap" ? { ...each, members: undefined } : each)), undefined, [[NOW - 8990, NOW - 8900]]).filter(({ kind }) => kind === "failed");
   assert.deepEqual(failures.map(({ falls, isDoubtful }) => [[...falls.keys()].join(""), isDoubtful]), [["a", false], ["bc", true]]);
 });
 

@@ -181,6 +181,8 @@ async def test_an_agent_that_is_cut_off_does_not_make_the_others_failed(
     await page.until_text("#headline", "All 3 alive")
     cluster.partition(["n1"])
     await page.until_text("#headline", "n1 reaches no other member")
+    await wait_for_status(page, "n2", "unknown")
+    await wait_for_status(page, "n3", "unknown")
     await page.until_text("#feed", "n2 and n3 could not be reached by the agent")
     await page.until_text("#past-text", "no known failures")
     cluster.heal()

@@ -273,6 +273,7 @@ class APIResource(Resource):
             "now": int(time_of_day(live.serf.clock) * 1000),
             "stale": live.view.stale,
             "isolated": live.view.isolated,
+            "isolations": live.isolations(),
             "repairs": live.view.repairs,
             "members": live.by_status(),
             "events": live.counts,

@@ -86,6 +86,18 @@ class Live(Service):
         connection = self.serf.factory.open_connection
         return None if connection is None else str(connection.host)
 
+    def isolations(self) -> list[tuple[int, int | None]]:
+        """Return the start and the end of the latest isolations, in milliseconds since 1970."""
+        found = []
+        for period in self.view.isolation.periods:
+            # The start is rounded down, so that it is before the sample of the first failure.
+            start = int(time_of_day(self.serf.clock, period.start)) * 1000
+            end = None
+            if period.end is not None:
+                end = int(time_of_day(self.serf.clock, period.end) * 1000)
+            found.append((start, end))
+        return found
+
     def by_status(self) -> Counter[str]:
         """Return the number of members for every status that occurs."""
         return +self.history.by_status  # the plus removes zeros

@@ -1,6 +1,6 @@
 // What the page knows about the cluster. It reads everything once, and then applies the events.
 
-import { isolations } from "./model.js";
+import { maskUnknown } from "./model.js";
 
 const POLL = 1000; // ms between two requests for the state, which show whether the agent is reachable
 const DOUBTS = 3; // answers in a row that differ from the page, before the page opens the events again
@@ -43,8 +43,8 @@ export class Cluster {
   /**
    * Return the current members, events and state.
    *
-   * `members` are sorted by name, `records` and `samples` by time. `began` is when txserf began to watch. `isolated` is the
-   * result of `isolations`. `state` is null until txserf answers for the first time. `lostSince` is null while txserf answers.
+   * `members` are sorted by name, `records` and `samples` by time. `began` is when txserf began to watch. `isolated` lists
+   * the agent's isolations as [from, to]. `state` is null until txserf answers for the first time. `lostSince` is null while txserf answers.
    * All times are in ms since 1970.
    */
   look() {
@@ -55,8 +55,16 @@ export class Cluster {
     const last = this.#samples.at(-1);
     if (members.length > 0 && (last?.[1] !== alive || last[2] !== failed)) this.#samples.push([now(), alive, failed]);
     while (this.#samples[1]?.[0] < now() - DAY) this.#samples.shift();
-    const [samples, isolated] = [this.#samples, isolations(this.#samples)];
-    return { members, began: this.#began, records: this.#records, samples, isolated, state: this.#state, lostSince: this.#lostSince };
+    const isolations = this.#state?.isolations ?? [];
+    return {
+      members: maskUnknown(members, this.#state),
+      began: this.#began,
+      records: this.#records,
+      samples: this.#samples,
+      isolated: isolations.map(([from, to]) => [from, to ?? Infinity]),
+      state: this.#state,
+      lostSince: this.#lostSince,
+    };
   }
 
   /** Read the answers to queries, which txserf shows only to clients with the token. */
@@ -101,7 +109,7 @@ export class Cluster {
   // Read everything again, unless the events have reported all changes since the last time.
   async #readAll(isWrong = false) {
     const { members = {}, stale, gaps, repairs } = this.#state ?? {};
-    const current = [this.#connections, stale, gaps, repairs].join();
+    const current = [this.#connections, stale, gaps, repairs, members.failed].join();
     const isReading = this.#held !== null;
     const isNew = current !== this.#read && this.#connections > 0;
     if (isReading || !(isNew || isWrong) || Object.keys(members).length === 0) return;
@@ -156,6 +164,8 @@ export class Cluster {
   }
 
   #change({ type, time }, member) {
+    // A failure is read after /state has counted it, because only then is an isolation known.
+    if (type === "member-failed") return;
     const old = this.#byName.get(member.name);
     if (type === "member-reap") this.#byName.delete(member.name);
     else if (type === "member-update" || old?.status !== member.status) {

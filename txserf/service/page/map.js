@@ -66,7 +66,7 @@ function draw(found, members, node, tag, choice) {
     const group = makeSvg("g", { class: `spot ${isFailed ? "failed" : `c${color(member)}`}`, transform: `translate(${x} ${y})` });
     const title = makeSvg("title");
     setText(title, `${name}, ${status}`);
-    group.append(title, makeSvg("use", { href: isFailed ? "#s-failed" : "#s-alive", x: -6, y: -6, width: 12, height: 12 }));
+    group.append(title, makeSvg("use", { href: `#s-${status}`, x: -6, y: -6, width: 12, height: 12 }));
     group.addEventListener("click", () => choice.set({ member: name }, true));
     return { x, y, name, group };
   });
