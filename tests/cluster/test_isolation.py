@@ -8,6 +8,7 @@ from unittest import mock
 from twisted.internet.defer import succeed
 
 from tests.cluster.view_case import ViewCase
+from txserf import Router
 from txserf.model import Gap
 
 
@@ -85,6 +86,15 @@ class FailoverTests(ViewCase):
         self.serf = self.new_serf("n4", "n5", "n2")
         self.assertEqual(list(self.ready().members), ["n1", "n2", "n3"])
         self.assertEqual(self.serf.factory.connections, 2)
+
+    def test_a_router_leaves_a_lonely_agent_without_a_view(self) -> None:
+        self.nodes.add("n4", join=False)
+        self.serf = self.new_serf("n4", "n2")
+        service = Router().bind(self.serf)
+        service.startService()
+        self.addCleanup(service.stopService)
+        self.run_for(1.0)
+        self.assertEqual(list(self.agent_says()), ["n1", "n2", "n3"])
 
     def test_a_lonely_agent_is_kept_until_another_one_knows_the_cluster(self) -> None:
         self.nodes.add("n4", join=False)

@@ -14,6 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from txserf.cluster.isolation import IsolationDetector
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.local_node import LocalNodeCache
@@ -22,7 +23,7 @@ from txserf.handlers.routes import Audience, Handler, Routes
 from txserf.handlers.scripts import Myself
 from txserf.handlers.work import Observer, Outcome, Work, describe, tell
 from txserf.log import Logger
-from txserf.model import Event, Gap, MemberEvent, QueryEvent, UserEvent
+from txserf.model import Event, Gap, Member, MemberEvent, QueryEvent, UserEvent
 from txserf.serf.serf import Serf
 from txserf.serf.streams import EventStream
 
@@ -330,19 +331,24 @@ class RouterService(Service):
         await self.when_active(math.inf)
         assert stream is not None
         _log.info("ready: handling events")
+        can_fail_over = len(self.serf.factory.hosts) > 1
+        isolation = IsolationDetector(self.serf)
+        isolation.reset()
         while stream.is_active:
-            member_count = 0
-            if self._routes.has_event_handlers:
+            members = []
+            if self._routes.has_event_handlers or can_fail_over:
                 try:
-                    member_count = await self._read_agent(stream)
+                    members = await self._read_agent(stream)
+                    if can_fail_over and stream.is_active:
+                        await isolation.check(members)  # leaves an agent that knows nobody
                 except SerfError as error:
-                    if self.serf.running:
+                    if self.serf.factory.open_connection is not None:
                         _log.warn("cannot read the members: {reason}", reason=reason_text(error))
             if stream.is_active:  # a handler may have stopped the service
-                await deferLater(self.clock, _RESYNC * max(1, member_count / 1000))
+                await deferLater(self.clock, _RESYNC * max(1, len(members) / 1000))
 
-    async def _read_agent(self, stream: EventStream) -> int:
-        """Pass on what the agent knows, and return the number of members."""
+    async def _read_agent(self, stream: EventStream) -> list[Member]:
+        """Pass on what the agent knows, and return its members."""
         # After a loss, the next agent answers these calls before the stream reports its gap.
         members = await self.serf.members()
         if stream.is_active:
@@ -352,7 +358,7 @@ class RouterService(Service):
         event_clock = stats.get("serf", {}).get("event_time", "")
         if stream.is_active and event_clock.isdecimal():
             self._deduplicator.expire(members, int(event_clock))
-        return len(members)
+        return members
 
     # -- handlers
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from typing import Literal
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
@@ -22,6 +23,7 @@ class Live(Service):
     A service that shares one live view and one stream among all readers.
 
     :param serf: the connection. Its owner starts and stops it.
+    :param resync: see `ClusterView`.
     :ivar view: the members.
     :ivar is_read: whether the members have been read at least once.
     :ivar coordinates: the coordinates of members.
@@ -33,9 +35,9 @@ class Live(Service):
     :ivar started_at: when the service started, in seconds of the reactor's clock.
     """
 
-    def __init__(self, serf: Serf) -> None:
+    def __init__(self, serf: Serf, resync: float | Literal["auto"] = "auto") -> None:
         self.serf = serf
-        self.view = ClusterView(serf, on_event=self._take)
+        self.view = ClusterView(serf, resync=resync, on_event=self._take)
         self.is_read = False
         self.coordinates = Coordinates(serf)
         self.history = History(lambda: time_of_day(serf.clock))

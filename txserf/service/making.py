@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from twisted.application.service import IService
+from twisted.application.service import IService, Service
+from twisted.internet.defer import Deferred
 from twisted.logger import (
     FileLogObserver,
     FilteringLogObserver,
@@ -45,6 +46,17 @@ if TYPE_CHECKING:
 _log = Logger(namespace="txserf.service")
 
 
+class _CloseOnStop(Service):
+    """Closes a `Serf` without starting it, so that it only connects if somebody uses it."""
+
+    def __init__(self, serf: Serf) -> None:
+        self._serf = serf
+
+    def stopService(self) -> Deferred[None]:
+        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        return self._serf.close()
+
+
 @hides_arguments
 def makeService(options: Options) -> IService:
     """
@@ -71,6 +83,11 @@ def makeService(options: Options) -> IService:
             hosts = [Host("127.0.0.1", port + number, "") for number in range(config.embedded)]
     serf = Serf(hosts)
     serf.factory.maxDelay = MAX_RECONNECT_DELAY
+    view_serf = serf
+    if len(config.hosts) > 1:
+        # Views leave an isolated agent, but handlers stay for the events that it delivers later.
+        view_serf = Serf(hosts)
+        view_serf.factory.maxDelay = MAX_RECONNECT_DELAY
 
     def write(line: str) -> None:
         try:
@@ -92,8 +109,10 @@ def makeService(options: Options) -> IService:
         state=config.state,
     )
     handling.failed = failed
-    templates = Templates(serf, config.template)
-    live, web = (None, None) if options.http is None else _web(options, handling, templates, failed)
+    templates = Templates(view_serf, config.template, config.resync or "auto")
+    live, web = (
+        (None, None) if options.http is None else _web(options, view_serf, handling, templates, failed)
+    )
 
     order: list[Any] = [
         None if cluster is None else _demo(config, cluster, write, failed, web),
@@ -104,6 +123,8 @@ def makeService(options: Options) -> IService:
         handling,
         follower,
     ]
+    if view_serf is not serf:
+        order.insert(0, _CloseOnStop(view_serf))
     if options.owns_process:
         notifier = Notifier(serf, lambda: handling.unready)
         if not options.twistd.get("debug"):  # where Ctrl-C opens the debugger
@@ -155,19 +176,24 @@ def _warnings(console: Any) -> ILogObserver:
 
 
 def _web(
-    options: Options, handling: RouterService, templates: Templates, failed: Callable[[BaseException], object]
+    options: Options,
+    view_serf: Serf,
+    handling: RouterService,
+    templates: Templates,
+    failed: Callable[[BaseException], object],
 ) -> tuple[Live, WebService]:
     """Return the services for ``--http``."""
     from txserf.service import api, website  # here, because only --http needs it
     from txserf.service.live import Live
 
-    live, metrics = Live(handling.serf), None
+    live = Live(view_serf, options.config.resync or "auto")
+    metrics = None
     try:
         from txserf.service.metrics import Metrics
     except ImportError:  # /metrics then explains what is missing
         pass
     else:
-        metrics = Metrics(live.serf)
+        metrics = Metrics(handling.serf)
         metrics.live, metrics.service = live, handling
         handling.observer = metrics
     site = api.make_site(

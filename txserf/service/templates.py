@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.structs import asdict, replace
@@ -95,10 +95,13 @@ class Templates(Service):
 
     :param serf: the connection.
     :param wanted: the arguments for each template. Without templates, the view does not run.
+    :param resync: see `ClusterView`.
     """
 
-    def __init__(self, serf: Serf, wanted: Iterable[Wanted]) -> None:
-        self._view = ClusterView(serf)
+    def __init__(
+        self, serf: Serf, wanted: Iterable[Wanted], resync: float | Literal["auto"] = "auto"
+    ) -> None:
+        self._view = ClusterView(serf, resync=resync)
         self._next = [each.make(self._view) for each in wanted]
         self._at_work: list[Template] = []
         self._lock = DeferredLock()  # so that restarts do not overlap
