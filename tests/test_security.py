@@ -8,7 +8,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf import constant
+from tests.fakes import MEMBER
+from txserf import constant, wire
 
 PAGE = (Path(__file__).parents[1] / "SECURITY.rst").read_text()
 
@@ -24,6 +25,11 @@ class LimitTests(SynchronousTestCase):
         for name, value in limits().items():
             module, _, attribute = name.rpartition(".")
             self.assertEqual(getattr(import_module(module), attribute), value, name)
+
+    def test_the_recommended_message_size_has_room_for_the_largest_member(self) -> None:
+        member = {**MEMBER, "Addr": bytes(16), "Name": "n" * 128, "Tags": {"tag": "x" * 512}}
+        (recommended,) = re.findall(r"([\d,]+) bytes for every\smember", PAGE)
+        self.assertLess(len(wire.pack(member)), int(recommended.replace(",", "")))
 
     def test_each_limit_that_a_program_can_set_is_there(self) -> None:
         numbers = {

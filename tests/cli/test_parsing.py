@@ -171,6 +171,9 @@ class ClusterTests(CommandLineCase):
         self.file.write_text('[prod]\nagent = "h"\n')
         self.assertIn("no table [prd] (did you mean prod?)", self.refusal("--cluster", "prd", "members"))
 
+    def test_an_empty_name_does_not_mean_the_default_cluster(self) -> None:
+        self.assertIn("--cluster is empty", self.refusal("--cluster", "", "members"))
+
     def test_a_file_that_can_not_be_used_is_named(self) -> None:
         for text in (None, "[prod", "[prod]\nagent = 3\n", '[prod]\nagent = "h"\nauth-key = "s3cret"\n'):
             if text is not None:

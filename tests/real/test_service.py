@@ -102,7 +102,7 @@ async def test_a_json_log_has_a_line_for_each_event_and_neither_payload_nor_key(
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text(f"{key}\n")
     options = ("--agent", f"tcp:{auth_agent.rpc}", "--auth-key-file", "key", "--log-format", "json")
-    running = twistd(*options, "--handler", "user=cat", "--handler", "user=exit 3")
+    running = twistd(*options, "--handler", "user=cat", "--handler", "user=cat; exit 3")
     await running.logged("ready: ")
     auth_agent.serf("event", "deploy", "pay-load")
     await running.logged(" handled in ")
@@ -111,7 +111,7 @@ async def test_a_json_log_has_a_line_for_each_event_and_neither_payload_nor_key(
     (record,) = [record for record in running.logged_records if "result" in record]
     assert (record["type"], record["result"]) == ("user", "failed")
     (failure,) = [record for record in running.logged_records if record["level"] == "error"]
-    assert (failure["handler"], failure["reason"]) == ("exit 3", "exit code 3")
+    assert (failure["handler"], failure["reason"]) == ("cat; exit 3", "exit code 3")
     assert "pay-load" not in running.log and key not in running.log
     (tmp_path / "key").write_text("wr0ng")
     wrong = twistd(*options)

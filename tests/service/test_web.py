@@ -141,6 +141,8 @@ class AnswerTests(WebCase):
             self.assertIn("default-src 'none'; script-src 'self';", headers["content-security-policy"])
             self.assertIn("frame-ancestors 'none'", headers["content-security-policy"])
             self.assertEqual(headers["x-content-type-options"], "nosniff")
+            self.assertEqual(headers["cross-origin-resource-policy"], "same-origin")
+            self.assertNotIn("access-control-allow-origin", headers)
 
     def test_a_mistake_of_ours_is_500_without_its_text_and_the_log_has_it(self) -> None:
         self.patch(self.live, "by_status", mock.Mock(side_effect=KeyError("s3cret")))
