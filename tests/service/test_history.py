@@ -230,7 +230,7 @@ class EventsTests(EventCase):
             self.send("deploy", b"x" * 300)
         self.assertTrue(slow.transport.aborted)
         self.assertEqual((len(fast.events), fast.transport.aborted), (10, False))
-        self.assertIn("disconnected 127.0.0.1, because it reads events too slowly", log.texts)
         slow.lose()
+        self.assertIn("disconnected 127.0.0.1, because it reads events too slowly", log.texts)
         state = self.get("/state").json
         self.assertEqual((state["readers"], state["cut_off"]), (1, 1))

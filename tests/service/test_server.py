@@ -60,6 +60,12 @@ class InputTests(ActionCase):
         self.assertEqual(self.get("/state").json["readers"], 1)
         self.assertTrue(self.follow(Content_Length="9" * 5000).transport.disconnecting)
 
+    def test_a_request_cannot_have_many_lines(self) -> None:
+        for line in ("a: b\r\n", " \r\n"):
+            client = self.connect_reader()
+            client.send("GET / HTTP/1.1\r\na: b\r\n" + line * 100)
+            self.assertTrue(client.transport.disconnecting)
+
     def test_a_long_pipeline_is_cut_short(self) -> None:
         client = self.connect_reader()
         client.protocol.pauseProducing()
@@ -89,7 +95,7 @@ class OutputTests(ActionCase):
         self.assertEqual(count_responses(client), 300)
 
     def test_too_much_unread_output_delays_responses_until_its_clients_are_gone(self) -> None:
-        self.patch(server, "OUTPUT_LIMIT", 100)
+        self.patch(server, "OUTPUT_HIGH_WATER_MARK", 100)
         stalled = self.stalled_subscriber()
         self.stalled_subscriber()
         waiting = self.follow("/members")
@@ -98,6 +104,11 @@ class OutputTests(ActionCase):
         self.run_for(3.0)
         self.assertTrue(stalled.transport.aborted)
         self.assertEqual(waiting.got.status, 200)
+
+    def test_at_the_limit_the_client_that_is_furthest_behind_is_disconnected(self) -> None:
+        self.patch(server, "OUTPUT_LIMIT", 100)
+        clients = [self.follow(), self.stalled_subscriber(), self.stalled_subscriber()]
+        self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
 
     def test_a_single_response_may_be_larger_than_the_limit(self) -> None:
         self.patch(server, "OUTPUT_LIMIT", 100)

@@ -31,9 +31,10 @@ CONNECTIONS_LIMIT = 600
 IDLE_TIMEOUT = 30.0
 
 #: Bytes that may wait for all clients together, apart from the largest response.
-OUTPUT_LIMIT = 8 << 20
+OUTPUT_LIMIT = 16 << 20
 
-# Seconds that a client has to read its output, while there is more than OUTPUT_LIMIT.
+#: Above this many of those bytes, requests wait, and clients must read within the stall timeout.
+OUTPUT_HIGH_WATER_MARK = 4 << 20
 _STALL_TIMEOUT = 2.0
 
 # Bytes that are read at once, that a client may pipeline, and that count as a full output buffer.
@@ -98,6 +99,7 @@ class LimitedChannel(HTTPChannel):
         self.idle_since: float | None = site.reactor.seconds()
         self.stalled_since: float | None = None
         self.buffered = 0
+        self.is_aborted = False
         self._pipelined = 0
 
     def connectionMade(self) -> None:
@@ -119,10 +121,18 @@ class LimitedChannel(HTTPChannel):
 
     def abort(self) -> None:
         """Close the connection, and discard its output."""
+        self.is_aborted = True
         self.site.remove_channel(self)
         self.transport.abortConnection()
 
     # -- input
+
+    def lineReceived(self, line: bytes) -> None:
+        # Folded headers are obsolete (RFC 9112, 5.2), and maxHeaders does not count their lines.
+        if line.startswith((b" ", b"\t")):
+            self.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's own
+        else:
+            super().lineReceived(line)  # type: ignore[no-untyped-call]  # Twisted's own
 
     def headerReceived(self, line: bytes) -> Any:
         if line.find(b":") > 100:
@@ -164,7 +174,9 @@ class LimitedChannel(HTTPChannel):
     def writeSequence(self, iovec: Iterable[bytes]) -> None:
         self.transport.writeSequence(iovec)
         if self.stalled_since is not None:
-            self.buffered += sum(map(len, iovec))
+            size = sum(map(len, iovec))
+            self.buffered += size
+            self.site.output_buffered(size)
 
     def pauseProducing(self) -> None:
         if self.stalled_since is None:
@@ -210,6 +222,7 @@ class LimitedSite(Site):
         self._channels: list[LimitedChannel] = []
         self._priority_queue: _Queue = {}
         self._queue: _Queue = {}
+        self._unchecked_output = 0
         self._time_used = 0.0
         self._next_dispatch: IDelayedCall | None = None
         self._is_dispatching = False
@@ -255,7 +268,7 @@ class LimitedSite(Site):
 
     def _check_timeouts(self) -> None:
         now = self.reactor.seconds()
-        is_output_full = self._is_output_full()
+        is_output_full = self._output_size() > OUTPUT_HIGH_WATER_MARK
         for channel in list(self._channels):
             is_stalled = _has_passed(channel.stalled_since, _STALL_TIMEOUT, now)
             is_idle = _has_passed(channel.idle_since, IDLE_TIMEOUT, now)
@@ -266,9 +279,19 @@ class LimitedSite(Site):
             elif is_idle:
                 channel.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's own
 
-    def _is_output_full(self) -> bool:
+    def output_buffered(self, size: int) -> None:
+        """Disconnect the clients that are furthest behind if too much output waits."""
+        # Adding up all buffers at every write would make each event quadratic in its readers.
+        self._unchecked_output += size
+        if self._unchecked_output < OUTPUT_LIMIT // 100:
+            return
+        self._unchecked_output = 0
+        while self._output_size() > OUTPUT_LIMIT:
+            max(self._channels, key=lambda channel: channel.buffered).abort()
+
+    def _output_size(self) -> int:
         sizes = [channel.buffered for channel in self._channels]
-        return sum(sizes) - max(sizes, default=0) > OUTPUT_LIMIT
+        return sum(sizes) - max(sizes, default=0)
 
     # -- requests
 
@@ -302,7 +325,7 @@ class LimitedSite(Site):
             while self._time_used < _TIME_SLICE:
                 started = self.reactor.seconds()
                 answered = self._answer_next(self._priority_queue)
-                if not self._is_output_full():
+                if self._output_size() <= OUTPUT_HIGH_WATER_MARK:
                     answered |= self._answer_next(self._queue)
                 self._time_used += self.reactor.seconds() - started
                 if not answered:

@@ -77,7 +77,6 @@ class SSESubscriber:
     A client that reads server-sent events, and is disconnected if it is too slow.
 
     :param filters: select the events of the cluster that it receives.
-    :ivar is_cut_off: whether the client was disconnected because it was too slow.
     """
 
     def __init__(
@@ -88,7 +87,6 @@ class SSESubscriber:
     ) -> None:
         assert isinstance(request.channel, LimitedChannel)
         self.request = request
-        self.is_cut_off = False
         self._channel = request.channel
         self._filters = {(each.type, each.name) for each in filters}
         request.setHeader("content-type", "text/event-stream; charset=utf-8")
@@ -98,23 +96,30 @@ class SSESubscriber:
         self._keepalive.clock = clock
         self._keepalive.start(_KEEPALIVE_INTERVAL)
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the client was disconnected because it was too slow."""
+        return self._channel.is_aborted and self._channel.buffered > 0
+
     def wants(self, event_type: str, name: str | None) -> bool:
         # A lookup, so that a client cannot make every event expensive by sending many filters.
         return not self._filters.isdisjoint([("*", None), (event_type, None), (event_type, name)])
 
     def write(self, data: bytes) -> None:
         """Write an event, unless the client is too slow. A single event may exceed the limit."""
-        if self._channel.buffered <= BACKLOG_LIMIT:
-            self.request.write(data)
-        elif not self.is_cut_off:
-            self.is_cut_off = True
-            address = client_address(self.request)
-            _log.warn("disconnected {address}, because it reads events too slowly", address=address)
+        if self._channel.is_aborted:
+            return
+        if self._channel.buffered > BACKLOG_LIMIT:
             self._channel.abort()
+        else:
+            self.request.write(data)
 
     def finish(self) -> None:
         """End the response if the client is still connected."""
         self._keepalive.stop()
+        if self.is_cut_off:
+            address = client_address(self.request)
+            _log.warn("disconnected {address}, because it reads events too slowly", address=address)
         if self.request.channel is not None:
             self.request.finish()
 
