@@ -53,6 +53,13 @@ class Program:
     def output(self) -> str:
         return self._output.read_text()
 
+    def terminate(self) -> int:
+        """Send SIGTERM, and return the exit code. The output must not contain a traceback."""
+        self.process.terminate()
+        code = self.process.wait(25)  # after 30 s, gunicorn would kill a worker that hangs
+        assert "Traceback" not in self.output, self.output
+        return code
+
     def says(self, *texts: str) -> None:
         """Wait until its output contains each of the texts. These programs start slowly on a busy machine."""
         assert holds_in_time(lambda: all(text in self.output for text in texts), 90), self.output

@@ -227,7 +227,7 @@ class Router:
         :raises InvalidRequest: for an invalid argument, or if the handlers need *any_node*.
         """
         if not isinstance(serf, Serf):
-            raise InvalidRequest("bind: serf must be a txserf.Serf; on asyncio, use serf.handling(router)")
+            raise InvalidRequest("bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)")
         service = RouterService(
             serf,
             self.routes(),

@@ -1,0 +1,5 @@
+from django.db import models
+
+
+class Deploy(models.Model):
+    version = models.TextField()

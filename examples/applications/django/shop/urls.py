@@ -1,0 +1,5 @@
+from django.urls import path
+
+from shop import views
+
+urlpatterns = [path("members", views.members), path("deploy/<version>", views.deploy)]

@@ -1,0 +1,78 @@
+"""``examples/applications/django`` in gunicorn, in a command and in the parallel test runner."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.agents import Agent
+from tests.apps.program import EXAMPLES, Program, needs, running
+from tests.apps.web_server import check_in_gunicorn
+
+pytestmark = needs("django", "gunicorn")
+
+TESTS = """
+from django.test import TestCase
+from shop.views import cluster, serf
+from txserf import Gap
+
+cluster.select()  # the workers inherit a running view
+
+class First(TestCase):
+    def test_restart(self):
+        name = type(self).__name__
+        events = serf.stream("user:deploy", gaps=True)
+        self.check(events, f"{name}-before")
+        print(f"{name} waits", flush=True)
+        next(event for event in events if isinstance(event, Gap))
+        self.check(events, f"{name}-after")
+
+    def check(self, events, version):
+        self.assertEqual(list(cluster.members), ["n1"])
+        self.client.post(f"/deploy/{version}")
+        next(event for event in events if event.payload == version.encode())
+
+class Second(First):
+    pass
+"""
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")
+    shutil.copytree(EXAMPLES / "django", tmp_path, dirs_exist_ok=True)
+    (tmp_path / "shop" / "tests.py").write_text(TESTS)
+    return tmp_path
+
+
+def test_a_handler_stores_the_events_of_a_view_across_a_restart(project: Path, agent: Agent) -> None:
+    def received(_: Program, version: str) -> bool:
+        with closing(sqlite3.connect(project / "db.sqlite3")) as database:
+            return (version,) in database.execute("SELECT version FROM shop_deploy").fetchall()
+
+    with running("django-admin", "migrate", "--run-syncdb", folder=project, agents=[]) as migrate:
+        assert migrate.process.wait() == 0, migrate.output
+    with running("django-admin", "handle_events", folder=project, agents=[agent]) as command:
+        application = "django.core.wsgi:get_wsgi_application()"
+        check_in_gunicorn(application, folder=project, agent=agent, received=received)
+        assert command.terminate() == 0
+
+
+def test_parallel_tests_pass_across_a_restart(project: Path, agent: Agent) -> None:
+    with running("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
+        tests.says("First waits", "Second waits")
+        agent.restart()
+        assert tests.process.wait(60) == 0, tests.output
+
+
+def test_parallel_tests_end_on_sigterm(project: Path, agent: Agent) -> None:
+    with running("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
+        tests.says("First waits", "Second waits")
+        os.killpg(tests.process.pid, signal.SIGTERM)  # Django does not pass it on to its workers
+        assert tests.process.wait(20) == -signal.SIGTERM

@@ -1,0 +1,44 @@
+"""The same test for the examples of Flask and Django, in ``gunicorn --preload``."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+from tests.agents import Agent, free_ports, holds_in_time
+from tests.apps.program import Program, running
+
+
+def check_in_gunicorn(
+    *arguments: str, folder: Path, agent: Agent, received: Callable[[Program, str], bool]
+) -> None:
+    """
+    List members and deploy, before and after a restart of the agent, and end with SIGTERM.
+
+    :param received: receives the server and a version, and says whether its event was handled.
+    """
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+
+    def request(path: str, data: bytes | None = None) -> bytes:
+        with build_opener(ProxyHandler({})).open(f"http://{address}/{path}", data, 60) as response:
+            return bytes(response.read())
+
+    def check(version: str) -> None:
+        def deploy() -> bool:  # repeated, because the receivers may not have subscribed yet
+            request(f"deploy/{version}", b"")
+            return received(server, version)
+
+        assert holds_in_time(lambda: json.loads(request("members")) == []), server.output
+        agent.serf("tags", "-set", "role=web")  # a restart deletes it
+        assert holds_in_time(lambda: json.loads(request("members")) == ["n1"]), server.output
+        assert holds_in_time(deploy), server.output
+
+    argv = ["gunicorn", "--preload", "--workers=2", f"--bind={address}", *arguments]
+    with running(*argv, folder=folder, agents=[agent]) as server:
+        server.says("Booting worker")
+        check("v1")
+        agent.restart()
+        check("v2")
+        assert server.terminate() == 0
