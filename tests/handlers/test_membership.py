@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.fakes import Endpoint
 from tests.router_case import RouterCase
 from txserf import Host, InvalidRequest, MemberEvent, Serf
 from txserf.embedded import EmbeddedCluster
@@ -52,11 +53,10 @@ class MembershipTests(RouterCase):
 
     def test_the_failure_of_the_own_node_is_not_missed(self) -> None:
         changes = self.record()
-        self.bind(Serf(self.cluster.endpoints(), reactor=self.clock))
-        self.cluster.agents["n2"].pause()
+        own, other = self.cluster.endpoints()
+        silent = Endpoint()  # the other agent reports the failure while the router tries this one
+        self.bind(Serf([own, silent, other], reactor=self.clock))
         self.cluster.fail("n1")
-        self.turn(4)
-        self.cluster.agents["n2"].resume()
         self.turn(10)
         self.assertEqual(changes, ["failed n1"])
 
