@@ -324,4 +324,4 @@ def test_a_daemon_finds_its_files_reloads_and_ends(agent: Agent, daemon: int, tm
     assert holds_in_time(lambda: not (tmp_path / "pid").exists())
     for line in ((tmp_path / "log.1").read_text() + (tmp_path / "log").read_text()).splitlines():
         assert json.loads(line)["level"] != "error", line
-    assert (tmp_path / "state").read_text().splitlines()[1].startswith("1 ")
+    assert (tmp_path / "state").read_text().splitlines()[-1].startswith("1 ")
