@@ -28,12 +28,12 @@ _UNHEALTHY = 5
 # In a cluster of three, an agent fails its first peer so early that its score is still low.
 _UNHEALTHY_WITH_ONE_PEER = 2
 
-# Seconds that peers have to acknowledge a ping, and between two pings of an isolated agent.
-_PING_TIMEOUT = 1.0
-_PING_INTERVAL = 30.0
+# Seconds that peers have to acknowledge each attempt of a ping. There are several attempts, because
+# a ping is gossiped to a few random peers. If many have died, it can miss the survivors.
+_PING_TIMEOUTS = (0.5, 0.5, 0.5, 1.0)
 
-# A ping is gossiped to a few random peers. If many have died, it can miss the survivors.
-_PING_ATTEMPTS = 2
+# Seconds between two pings of an isolated agent.
+_PING_INTERVAL = 30.0
 
 # Seconds that another agent of the host list has to answer.
 _STATS_TIMEOUT = 2.0
@@ -143,19 +143,22 @@ class IsolationDetector:
         if self.isolated and now < self._pinged_at + _PING_INTERVAL:
             return True
         self._pinged_at = now
-        for _ in range(_PING_ATTEMPTS):
-            if await self._ping_peers(stats["agent"]["name"]):
+        timeouts = list(_PING_TIMEOUTS)
+        if self.isolated:
+            timeouts = [max(timeouts)]  # this only confirms what is known
+        for timeout in timeouts:
+            if await self._ping_peers(stats["agent"]["name"], timeout):
                 return False
         return True
 
-    async def _ping_peers(self, own_name: str) -> bool:
+    async def _ping_peers(self, own_name: str, timeout: float) -> bool:
         """Return whether any peer acknowledges the query that ``serf reachability`` sends."""
 
         def stop_at_first_peer(item: Ack | Answer) -> None:
             if item.node != own_name:
                 raise StopReceiveData
 
-        ping = self._serf.query("_serf_ping", timeout=_PING_TIMEOUT)
+        ping = self._serf.query("_serf_ping", timeout=timeout)
         result = await ping.add_callback(stop_at_first_peer)
         return any(node != own_name for node in result.acks)
 
