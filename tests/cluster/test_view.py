@@ -50,6 +50,17 @@ class SnapshotTests(ViewCase):
         self.assertEqual([member.name for member in view.select(version="2")], ["n3"])
         self.assertEqual((events, logged), ([], []))
 
+    def test_on_event_finds_the_change_of_a_member_event_in_the_view(self) -> None:
+        seen: list[str] = []
+
+        def record(event: object) -> None:
+            seen.append(view.members["n3"].status)
+
+        view = self.ready(resync=None, on_event=record)
+        self.nodes.fail("n3")
+        self.run_for(LATE)
+        self.assertEqual(seen, ["failed"])
+
     def test_a_join_a_leave_a_failure_and_new_tags_are_followed(self) -> None:
         view = self.ready()
         replay = self.replay_of(view)

@@ -78,6 +78,7 @@ class MemberWatcher:
         self._grace_until = 0.0
         self._task: Deferred[Any] = succeed(None)  # polls, or opens a failed stream again
         self._wakeup: Deferred[None] = succeed(None)  # ends the pause between two readings
+        self._held_event: Deferred[None] = succeed(None)  # lets `on_event` continue
 
     @property
     def stale(self) -> bool:
@@ -89,7 +90,8 @@ class MemberWatcher:
         if self._on_event is None:
             stream = self._serf.stream(_MEMBER_EVENTS, gaps=True)
         else:
-            stream = self._serf.stream("*", gaps=True).add_callback(self._on_event)
+            stream = self._serf.stream("*", gaps=True)
+            stream.add_callback(self._hold_member_event, self._on_event)
             aiter(stream)  # otherwise, the callback would take the events from `_follow`
         self._serf.factory.pinned_by.discard(stream)  # any agent can tell a view the members
         self.stream = stream
@@ -102,6 +104,7 @@ class MemberWatcher:
         self.ready = False
         self._synced = False
         self._task.cancel()
+        self._release_event()
         if stream is None:
             return None
         return stream.stop()
@@ -133,9 +136,29 @@ class MemberWatcher:
         self._task.addCallback(lambda _: self.open()).addErrback(_log_unexpected)
         self._on_end(reason)
 
+    def _hold_member_event(self, item: Event | Gap) -> Deferred[None] | None:
+        """Delay a member event until its reading is done, so that `on_event` finds the change."""
+        if not isinstance(item, MemberEvent):
+            return None
+
+        async def hold() -> None:
+            await deferLater(self._serf.clock, 0)  # `_follow` starts the reading in the meantime
+            is_reading = self._wakeup.called and not self.stale
+            if is_reading:
+                self._held_event = Deferred()
+                await self._held_event
+                await deferLater(self._serf.clock, 0)  # the view notifies its listeners first
+
+        return Deferred.fromCoroutine(hold())
+
+    def _release_event(self) -> None:
+        if not self._held_event.called:
+            self._held_event.callback(None)
+
     def _restart_polling(self, stream: EventStream) -> None:
         """Start from the beginning, because the agent may be another one, or was restarted."""
         self._task.cancel()
+        self._release_event()
         self._synced = False
         self._forgotten = set(self._members)
         self._task = Deferred.fromCoroutine(self._poll(stream)).addErrback(_log_unexpected)
@@ -206,6 +229,7 @@ class MemberWatcher:
         """Wait for a member event, but at most *delay* seconds."""
         if self._hinted:
             return
+        self._release_event()
         self._wakeup = Deferred()
         if delay != math.inf:
             self._wakeup.addTimeout(delay, self._serf.clock, lambda *_: None)
