@@ -9,7 +9,7 @@ from tests.cluster.view_case import ViewCase
 from tests.fakes import new_folder
 from tests.options_case import OptionsCase
 from txserf.errors import InvalidRequest
-from txserf.service.templates import Templates, Wanted
+from txserf.service.templates import Templates, TemplateConfig
 
 
 class OptionTests(OptionsCase):
@@ -17,7 +17,7 @@ class OptionTests(OptionsCase):
         super().setUp()
         self.file("{{ agent.name }}", "t.j2")
 
-    def chosen(self, *arguments: str) -> list[Wanted]:
+    def chosen(self, *arguments: str) -> list[TemplateConfig]:
         return list(self.options(*arguments).config.template)
 
     def path(self, name: str) -> str:
@@ -27,8 +27,8 @@ class OptionTests(OptionsCase):
         self.assertEqual(
             self.chosen("--template", "t.j2:out", "--template", "t.j2:other:echo a:b"),
             [
-                Wanted(self.path("t.j2"), self.path("out")),
-                Wanted(self.path("t.j2"), self.path("other"), reload="echo a:b"),
+                TemplateConfig(self.path("t.j2"), self.path("out")),
+                TemplateConfig(self.path("t.j2"), self.path("other"), reload="echo a:b"),
             ],
         )
 
@@ -41,8 +41,8 @@ class OptionTests(OptionsCase):
         self.assertEqual(
             self.chosen("--config", name),
             [
-                Wanted(self.path("t.j2"), self.path("out"), **options),
-                Wanted(self.path("t.j2"), self.path("other")),
+                TemplateConfig(self.path("t.j2"), self.path("out"), **options),
+                TemplateConfig(self.path("t.j2"), self.path("other")),
             ],
         )
 
@@ -50,6 +50,11 @@ class OptionTests(OptionsCase):
         name = self.file('[[template]]\nsource = "t.j2"\ndestination = "out"')
         (wanted,) = self.chosen("--config", name, "--template", "t.j2:here")
         self.assertEqual(wanted.destination, self.path("here"))
+
+    def test_the_umask_of_twistd_applies_to_new_files_only(self) -> None:
+        self.file("", "old")
+        options = self.options("--template", "t.j2:new", "--template", "t.j2:old", umask=0o027)
+        self.assertEqual([template.mode for template in options.config.template], ["640", None])
 
     def test_without_any_there_are_none(self) -> None:
         self.assertEqual(self.chosen(), [])
@@ -93,10 +98,10 @@ class TemplatesTests(ViewCase):
         self.folder = new_folder(self)
         (self.folder / "t.j2").write_text("{% for member in select() %}{{ member.name }} {% endfor %}")
 
-    def wanted(self, name: str, **options: Any) -> Wanted:
-        return Wanted(str(self.folder / "t.j2"), str(self.folder / name), **options)
+    def wanted(self, name: str, **options: Any) -> TemplateConfig:
+        return TemplateConfig(str(self.folder / "t.j2"), str(self.folder / name), **options)
 
-    def started(self, *wanted: Wanted) -> Templates:
+    def started(self, *wanted: TemplateConfig) -> Templates:
         self.templates = Templates(self.serf, wanted)
         self.templates.startService()
         self.run_for(0.5)

@@ -39,7 +39,7 @@ class Config:
     handler: tuple[str, ...]
     script_rpc_auth: bool
     app: str | None
-    template: tuple[templates.Wanted, ...]
+    template: tuple[templates.TemplateConfig, ...]
     resync: float | None
     concurrency: int
     handler_timeout: float
@@ -67,13 +67,15 @@ class ConfigLoader:
 
     :param arguments: the command line, as click returns it for the parameters of `SETTINGS`.
     :param rundir: the directory in which scripts will run. Other paths start in the current one.
+    :param umask: the ``--umask`` of ``twistd``, for new files of templates without a mode.
     :raises ConfigError: for a mistake, also from the methods.
     """
 
     @hides_arguments
-    def __init__(self, arguments: Mapping[str, Any], rundir: str = ".") -> None:
+    def __init__(self, arguments: Mapping[str, Any], rundir: str = ".", umask: int | None = None) -> None:
         self._directory = os.getcwd()
         self._rundir = os.path.abspath(rundir)
+        self._umask = umask
         self._command_line: dict[str, Any] = {}
         for setting in SETTINGS:
             value = arguments.get(setting.field)
@@ -121,7 +123,7 @@ class ConfigLoader:
             if setting.kind is settings.FILE and value is not None:
                 value = os.path.join(self._directory, value)
             fields[setting.field] = value
-        fields["template"] = tuple(templates.read(fields["template"], self._directory))
+        fields["template"] = tuple(templates.read(fields["template"], self._directory, self._umask))
         return Config(**fields)
 
     def _make_router(self, config: Config) -> Router:

@@ -18,6 +18,7 @@ from twisted.logger import (
     LogLevelFilterPredicate,
     textFileLogObserver,
 )
+from twisted.python.util import spewer
 
 from txserf.connection.hosts import Host
 from txserf.errors import hides_arguments, reason_text
@@ -154,6 +155,8 @@ def _log_observer(options: Options, output: Output) -> Callable[[], ILogObserver
         console = output
     elif in_foreground and not twistd.get("logfile"):
         console = Output(sys.stderr)
+    if console is not None and sys.gettrace() is spewer:
+        console = sys.stderr  # with --spew, the thread of an Output would log its own calls forever
     if options.config.log_format == "json":
         from txserf.service import jsonlog
 

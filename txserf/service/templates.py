@@ -24,7 +24,7 @@ _log = Logger(namespace="txserf.service")
 _Path = Annotated[str, Meta(min_length=1)]
 
 
-class Wanted(Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
+class TemplateConfig(Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
     """The arguments of a `Template`, as in a [[template]] table. None means the default."""
 
     source: _Path
@@ -34,6 +34,15 @@ class Wanted(Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
     mode: Annotated[str, Meta(pattern="^0?[0-7]{3}$")] | None = None
     settle: float | None = None
     at_most: float | None = None
+
+    def resolve(self, folder: str, umask: int | None) -> TemplateConfig:
+        """Return a copy with absolute paths, and with the mode of a new file."""
+        source = os.path.join(folder, self.source)
+        destination = os.path.join(folder, self.destination)
+        mode = self.mode
+        if mode is None and umask is not None and not os.path.exists(destination):
+            mode = f"{0o666 & ~umask:03o}"
+        return replace(self, source=source, destination=destination, mode=mode)
 
     def make(self, view: ClusterView) -> Template:
         arguments = {name: value for name, value in asdict(self).items() if value is not None}
@@ -57,23 +66,19 @@ def from_text(text: str) -> dict[str, Any]:
 
 
 @hides_arguments
-def read(tables: Sequence[Mapping[str, Any]], folder: str) -> list[Wanted]:
+def read(tables: Sequence[Mapping[str, Any]], folder: str, umask: int | None) -> list[TemplateConfig]:
     """
     Check the tables and templates, and return the arguments of each `Template`.
 
     :param folder: the start of relative paths.
+    :param umask: gives the mode of a new file whose table has none.
     :raises ConfigError: for a mistake. The message names the key, or the line in the template.
     """
     try:
-        wanted = convert(tables, list[Wanted])
+        wanted = convert(tables, list[TemplateConfig])
     except ValidationError as error:
         raise ConfigError(f"template: {error}") from None
-    wanted = [
-        replace(
-            each, source=os.path.join(folder, each.source), destination=os.path.join(folder, each.destination)
-        )
-        for each in wanted
-    ]
+    wanted = [each.resolve(folder, umask) for each in wanted]
     destinations = [os.path.realpath(each.destination) for each in wanted]
     for destination in destinations:
         if destinations.count(destination) > 1:
@@ -99,7 +104,7 @@ class Templates(Service):
     """
 
     def __init__(
-        self, serf: Serf, wanted: Iterable[Wanted], resync: float | Literal["auto"] = "auto"
+        self, serf: Serf, wanted: Iterable[TemplateConfig], resync: float | Literal["auto"] = "auto"
     ) -> None:
         self._view = ClusterView(serf, resync=resync)
         self._next = [each.make(self._view) for each in wanted]
@@ -123,7 +128,7 @@ class Templates(Service):
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
         return self._restart()
 
-    def replace(self, wanted: Iterable[Wanted]) -> None:
+    def replace(self, wanted: Iterable[TemplateConfig]) -> None:
         """
         Run these templates instead of the current ones.
 
