@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import io
 import os
@@ -45,7 +46,8 @@ class CommandLineCase(SynchronousTestCase):
             lambda config: seen.append(attrs.asdict(config.subOptions.config, recurse=False)),
         )
         self.patch(plugin, "getCache", None)  # a search for plugins would write to the installation
-        self.patch(asyncioreactor, "install", lambda: None)
+        self.patch(asyncioreactor, "install", lambda loop: loop.close())
+        self.patch(asyncio, "set_event_loop", lambda loop: None)
         return seen
 
 

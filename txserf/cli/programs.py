@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -120,9 +119,9 @@ def _serve(values: dict[str, Any]) -> int:
         if context.find_root().params[name] is not None:
             context.fail(f"{context.info_name} has no --{name}")
     # With this reactor, handlers can await libraries for asyncio. Each call takes a fifth more time.
-    if sys.platform == "win32":
-        asyncio.set_event_loop(asyncio.SelectorEventLoop())  # Twisted cannot use the default loop
-    asyncioreactor.install()
+    loop = asyncio.SelectorEventLoop()  # Twisted cannot use the default loop of Windows
+    asyncio.set_event_loop(loop)
+    asyncioreactor.install(loop)
     twistd: Any = ServerOptions()
     twistd.parseOptions(["--nodaemon", "--no_save"])
     twistd["pidfile"] = ""  # on Windows, there is no such option
