@@ -9,7 +9,7 @@ from tests.cluster.view_case import ViewCase
 from tests.fakes import new_folder
 from tests.options_case import OptionsCase
 from txserf.errors import InvalidRequest
-from txserf.service.templates import Templates, TemplateConfig
+from txserf.service.templates import TemplateConfig, Templates
 
 
 class OptionTests(OptionsCase):

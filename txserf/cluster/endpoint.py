@@ -214,7 +214,7 @@ class ServiceEndpoint:
             reason = f"it has no tag {tag!r}, which should contain its port"
         else:
             reason = f"its tag {tag!r} is not a port number: {value!r}"
-        _log.warn("cannot connect to member {name}: {reason}", name=encodable(member.name), reason=reason)
+        _log.warn("cannot connect to member {name}: {reason}", name=member.name, reason=reason)
         raise ConnectError(reason)
 
     def _wanted(self) -> str:

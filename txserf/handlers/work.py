@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
 from txserf.callbacks import waited_for
-from txserf.errors import SerfError, encodable, reason_text
+from txserf.errors import SerfError, reason_text
 from txserf.handlers.routes import RESPONSES, Context, Handler, never_ran
 from txserf.log import Logger
 from txserf.model import Event, MemberEvent, QueryEvent
@@ -82,7 +82,7 @@ def tell(method: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> Non
     try:
         method(*args, **kwargs)
     except BaseException:
-        _log.failure("an observer failed", _loggable(Failure()))
+        _log.failure("an observer failed", Failure())
 
 
 def describe(event: Event) -> str:
@@ -170,7 +170,7 @@ class Work:
             "duration": duration,
         }
         if outcome is not Outcome.FAILED:
-            why = "" if failure is None else encodable(safe_str(failure.value))
+            why = "" if failure is None else safe_str(failure.value)
             _log.error(
                 "{event}: {handler} {what} after {duration:.3f} s{why}",
                 what=_WHAT[outcome],
@@ -184,9 +184,9 @@ class Work:
             _log.error("{event}: {handler}: {reason}", reason=reason_text(failure), **fields)
         elif isinstance(failure.value, SerfError):
             fields["reason"] = reason_text(failure)
-            _log.failure("{event}: {handler}: {reason}", _loggable(failure), **fields)
+            _log.failure("{event}: {handler}: {reason}", failure, **fields)
         else:
-            _log.failure("{event}: {handler} failed", _loggable(failure), **fields)
+            _log.failure("{event}: {handler} failed", failure, **fields)
 
 
 def _check_blocking(handler: Handler, duration: float) -> None:
@@ -194,7 +194,7 @@ def _check_blocking(handler: Handler, duration: float) -> None:
     if duration > _BLOCKING:
         _log.warn(
             "{handler} blocked the reactor for {duration:.1f} s; use deferToThread() for slow calls",
-            handler=encodable(handler.label),
+            handler=handler.label,
             duration=duration,
         )
 
@@ -222,12 +222,3 @@ def _checked(steps: Coroutine[Any, Any, Any], handler: Handler, clock: Any) -> G
 
 
 _WHAT = {Outcome.TIMEOUT: "took too long and was cancelled", Outcome.CANCELLED: "was cancelled"}
-
-
-def _loggable(failure: Failure) -> Failure:
-    """Return a failure whose text can be written to any log."""
-    text = safe_str(failure.value)
-    shown = encodable(text)
-    if shown == text:
-        return failure
-    return Failure(HandlerFailed(shown), failure.type, failure.getTracebackObject())
