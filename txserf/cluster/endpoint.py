@@ -78,7 +78,7 @@ class ServiceEndpoint:
         **more_tags: TagMatch,
     ) -> None:
         if not isinstance(view, ClusterView):
-            raise InvalidRequest(f"ServiceEndpoint: view must be a ClusterView, not {type(view).__name__}")
+            raise InvalidRequest(f"ServiceEndpoint: view must be a txserf.ClusterView, not {type(view)}")
         if (port is None) == (port_tag is None):
             raise InvalidRequest("ServiceEndpoint: give either port or port_tag")
         if port is not None and (type(port) is not int or not 0 < port <= HIGHEST_PORT):

@@ -105,7 +105,7 @@ class Template(Service):
         mode: int | None = None,
     ) -> None:
         if not isinstance(view, ClusterView):
-            raise InvalidRequest(f"Template: view must be a ClusterView, not {type(view).__name__}")
+            raise InvalidRequest(f"Template: view must be a txserf.ClusterView, not {type(view)}")
         self.view = view
         self.error: str | None = None
         self._source = _path(source, "source")
