@@ -192,7 +192,7 @@ def pages_with_bodies() -> list[str]:
 def referenced() -> set[str]:
     """Return the names that the docs have a reference for."""
     pages = "".join(page.read_text() for page in DOCS.rglob("*.rst"))
-    return set(re.findall(r"^\.\. auto(?:class|exception|module):: ([\w.]+)", pages, re.MULTILINE))
+    return set(re.findall(r"^\.\. auto(?:class|exception|function|module):: ([\w.]+)", pages, re.MULTILINE))
 
 
 def test_every_public_name_has_a_reference_under_that_name() -> None:

@@ -41,7 +41,7 @@ class SequentialMultiService(MultiService):
             self.privilegedStartService()
         for part in self:
             self._start(part.startService)
-        Service.startService(self)  # type: ignore[no-untyped-call]  # Twisted's own
+        Service.startService(self)
 
     def _start(self, step: Callable[[], object]) -> None:
         self._error = None
