@@ -191,6 +191,7 @@ class SecretTests(ReloadCase):
     def test_the_key_and_the_token_are_read_again(self) -> None:
         self.reload()
         self.assertEqual(self.secrets(), ("new", b"new"))
+        self.assertEqual(self.templates.serf.factory.hosts, self.serf.factory.hosts)
 
     def test_secrets_that_only_root_can_read_stay_and_do_not_block_the_reload(self) -> None:
         self.deny_access()

@@ -28,7 +28,8 @@ _TWICE = 0.5
 
 def exit_with_failure(reactor: Any) -> None:
     """Stop the reactor, and exit with 1, although ``twistd`` and ``twist`` always exit with 0."""
-    atexit.register(_replace_exit_code)
+    # The function that is registered last runs first, so that no other one runs twice.
+    reactor.addSystemEventTrigger("after", "shutdown", atexit.register, _replace_exit_code)
     with contextlib.suppress(ReactorNotRunning):  # it is already stopping
         reactor.stop()
 

@@ -72,34 +72,20 @@ def makeService(options: Options) -> IService:
     if options.owns_process:
         service = MainService(_log_observer(options, output), options.check_access)
     failed = service.fail
+    write = partial(_write_line, output, failed)
 
     cluster: EmbeddedCluster | None = None
-    hosts: Any = config.hosts
     if config.embedded is not None:
         from txserf.service.demo import make_cluster  # here, because only --embedded needs it
 
-        cluster, port = make_cluster(config.embedded), config.embedded_port
-        hosts = cluster.endpoints()
-        if port is not None:  # scripts of handlers then receive an address that they can use
-            hosts = [Host("127.0.0.1", port + number, "") for number in range(config.embedded)]
-    serf = Serf(hosts)
-    serf.factory.maxDelay = MAX_RECONNECT_DELAY
+        cluster = make_cluster(config.embedded)
+    serf = _make_serf(config, cluster)
+    parts: list[Any] = [serf]
     view_serf = serf
     if len(config.hosts) > 1:
         # Views leave an isolated agent, but handlers stay for the events that it delivers later.
-        view_serf = Serf(hosts)
-        view_serf.factory.maxDelay = MAX_RECONNECT_DELAY
-
-    def write(line: str) -> None:
-        try:
-            output.write(f"{line}\n")
-        except OSError as error:  # nobody reads the output anymore
-            _log.error("cannot write the output: {reason}", reason=reason_text(error))
-            failed(error)
-
-    format = line_format("text", Look(sys.__stdout__), partial(time_of_day, serf.clock))
-    has_work = config.handler or config.app or config.template
-    follower = None if has_work else Follower(serf, write, format)
+        view_serf = _make_serf(config, cluster)
+        parts.append(_CloseOnStop(view_serf))
 
     handling = config.router.bind(
         serf,
@@ -111,33 +97,49 @@ def makeService(options: Options) -> IService:
     )
     handling.failed = failed
     templates = Templates(view_serf, config.template, config.resync or "auto")
-    live, web = (
-        (None, None) if options.http is None else _web(options, view_serf, handling, templates, failed)
-    )
+    web = None
+    if options.http is not None:
+        live, web = _web(options, view_serf, handling, templates, failed)
+        parts += [live, web]
+    parts += [templates, handling]  # handlers stop first, because a template's reload may hang
 
-    order: list[Any] = [
-        None if cluster is None else _demo(config, cluster, write, failed, web),
-        serf,
-        live,
-        web,
-        templates,  # before the handlers, so that it stops after them: a reload may hang
-        handling,
-        follower,
-    ]
-    if view_serf is not serf:
-        order.insert(0, _CloseOnStop(view_serf))
+    if not (config.handler or config.app or config.template):
+        format = line_format("text", Look(sys.__stdout__), partial(time_of_day, serf.clock))
+        parts.append(Follower(serf, write, format))
+    if cluster is not None:
+        parts.insert(0, _demo(config, cluster, write, failed, web))
     if options.owns_process:
         notifier = Notifier(serf, lambda: handling.unready)
         if not options.twistd.get("debug"):  # where Ctrl-C opens the debugger
-            order.insert(0, Interrupts())
+            parts.insert(0, Interrupts())
         if hasattr(signal, "SIGHUP"):
-            order.append(Reloader(options, handling, templates, notifier.reloading))
-        order.append(notifier)
-    for part in order:
-        if part is not None:
-            part.setServiceParent(service)
+            parts.append(Reloader(options, handling, templates, notifier.reloading))
+        parts.append(notifier)
+
+    for part in parts:
+        part.setServiceParent(service)
     result: IService = service
     return result
+
+
+def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
+    if cluster is None:
+        serf = Serf(config.hosts)
+    elif config.embedded_port is None:
+        serf = Serf(cluster.endpoints())
+    else:  # scripts then receive an address that they can use
+        ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
+        serf = Serf([Host("127.0.0.1", port, "") for port in ports])
+    serf.factory.maxDelay = MAX_RECONNECT_DELAY
+    return serf
+
+
+def _write_line(output: Output, failed: Callable[[BaseException], object], line: str) -> None:
+    try:
+        output.write(f"{line}\n")
+    except OSError as error:  # nobody reads the output anymore
+        _log.error("cannot write the output: {reason}", reason=reason_text(error))
+        failed(error)
 
 
 def _log_observer(options: Options, output: Output) -> Callable[[], ILogObserver] | None:

@@ -87,6 +87,7 @@ class Reloader(Service):
         self._options.config = config
         if config.hosts:
             self._service.serf.factory.hosts = config.hosts
+            self._templates.serf.factory.hosts = config.hosts  # views may have their own connection
         routes = config.router.routes()
         self._service.concurrency = config.concurrency
         self._service.handler_timeout = config.handler_timeout or None

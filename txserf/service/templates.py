@@ -106,6 +106,7 @@ class Templates(Service):
     def __init__(
         self, serf: Serf, wanted: Iterable[TemplateConfig], resync: float | Literal["auto"] = "auto"
     ) -> None:
+        self.serf = serf
         self._view = ClusterView(serf, resync=resync)
         self._next = [each.make(self._view) for each in wanted]
         self._at_work: list[Template] = []
