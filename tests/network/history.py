@@ -15,6 +15,8 @@ MAX_LAG = 10
 RECONNECT_TIME = 10
 # Seconds that a file stays after an isolated agent has failed its last peer.
 FILE_HOLD = 60
+# Seconds after a reconnect in which txserf keeps the members that its agent does not list.
+GRACE = 60
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -43,6 +45,9 @@ class History(msgspec.Struct, frozen=True):
                 return False
         return True
 
+    def in_grace_period(self, time: float) -> bool:
+        return any(end <= time <= end + RECONNECT_TIME + GRACE for _, end in self.agent_downtimes)
+
 
 class Lag(msgspec.Struct, frozen=True, order=True):
     """For how long txserf was wrong about a member that did not change in the agent's list."""
@@ -61,7 +66,8 @@ def repeated_events(calls: list[HandlerCall]) -> list[str]:
 
 
 def lost_events(history: History) -> list[str]:
-    expected = [call for call in history.agent_calls if history.must_be_connected(call.time)]
+    recorded = [call for call in history.agent_calls if call.time <= history.samples[-1].time]
+    expected = [call for call in recorded if history.must_be_connected(call.time)]
     return sorted(set(payloads(expected)) - set(payloads(history.txserf_calls)))
 
 
@@ -102,7 +108,10 @@ def longest_lag(history: History, wrong_members: Callable[[History, Sample], set
         if not history.must_be_connected(sample.time):
             wrong_since = {}
             continue
-        wrong = [(name, sample.members.get(name)) for name in wrong_members(history, sample)]
+        names = wrong_members(history, sample)
+        if history.in_grace_period(sample.time):
+            names &= set(sample.members)
+        wrong = [(name, sample.members.get(name)) for name in names]
         wrong_since = {entry: wrong_since.get(entry, sample.time) for entry in wrong}
         for (name, _), since in wrong_since.items():
             longest = max(longest, Lag(sample.time - since, name, since))

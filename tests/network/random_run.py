@@ -178,14 +178,13 @@ def random_run(lab: Lab, minutes: float, seed: int) -> None:
         finally:
             stopped.set()
     log(f"{sent.result()} events were sent")
-    agent_calls = {node: node.calls("agent") for node in local_nodes}
-    time.sleep(5)  # txserf finishes the events that the agents have handled so far.
+    time.sleep(MAX_LAG)  # txserf finishes the events that the agents have handled so far.
 
     broken = []
     for node in local_nodes:
         history = History(
             samples=samples[node].result(),
-            agent_calls=agent_calls[node],
+            agent_calls=node.calls("agent"),
             txserf_calls=node.calls("txserf"),
             agent_downtimes=list(zip(node.agent_stopped, node.agent_started[1:], strict=True)),
             isolations=faults.isolations[node],
