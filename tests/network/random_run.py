@@ -25,6 +25,9 @@ from tests.network.history import (
 )
 from tests.network.lab import ALL_TRAFFIC, Lab, Node, wait_until
 
+# This many nodes run txserf with only their own agent. One more service uses all other agents.
+LOCAL_SERVICES = 4
+
 
 def log(text: str) -> None:
     print(f"{time.time():.0f} {text}")
@@ -77,7 +80,7 @@ class Faults:
         return self.random.sample(self.lab.nodes, self.random.randint(at_least, at_most))
 
     def isolation(self) -> None:
-        node = self.random.choice(self.lab.nodes[:-1])  # The last service has other agents.
+        node = self.random.choice(self.lab.nodes[:LOCAL_SERVICES])
         log(f"isolation of {node}")
         self.lab.partition([node], ALL_TRAFFIC)
         start = time.time()
@@ -163,10 +166,12 @@ def print_figures(node: Node, history: History) -> None:
 
 def random_run(lab: Lab, minutes: float, seed: int) -> None:
     log(f"seed {seed}")
-    *local_nodes, failover_node = lab.start_cluster(6)
+    nodes = lab.start_cluster(7, agent_handlers=LOCAL_SERVICES)
+    local_nodes = nodes[:LOCAL_SERVICES]
+    failover_node, *fallbacks = nodes[LOCAL_SERVICES:]
     for node in local_nodes:
         node.start_service()
-    failover_node.start_service(fallbacks=local_nodes)
+    failover_node.start_service(fallbacks)
 
     faults = Faults(lab, seed)
     stopped = threading.Event()
