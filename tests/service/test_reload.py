@@ -152,15 +152,13 @@ class ReloadTests(ReloadCase):
         self.assertEqual(self.service.concurrency, 1)
         self.assertEqual(len(self.logged("the reload failed and changed nothing")), len(mistakes))
 
-    def test_what_needs_a_restart_stays_and_is_named_each_time_without_its_value(self) -> None:
+    def test_an_option_that_needs_a_restart_fails_the_whole_reload(self) -> None:
         reloader = self.reloader('agent = "127.0.0.1:1"')
         self.configure('agent = "serf://127.0.0.1?AuthKey=s3cret"', 'app = "a:b"', "concurrency = 2")
         reloader.reload()
-        reloader.reload()
-        warning = "restart the service to change these options: agent, app"
-        self.assertEqual(self.logged("restart"), [warning, warning])
-        self.assertEqual([host.label for host in self.serf.factory.hosts], ["127.0.0.1:1"])
-        self.assertEqual(self.service.concurrency, 2)
+        (error,) = self.logged("changed nothing")
+        self.assertIn("restart the service to change these options: agent, app", error)
+        self.assertEqual(self.service.concurrency, 1)
         self.assertNotIn("s3cret", self.log.everything)
 
 

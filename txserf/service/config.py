@@ -98,10 +98,11 @@ class ConfigLoader:
 
     @hides_arguments
     def reload(self, running: Config) -> Config:
-        """Return the configuration that replaces *running*. What needs a restart stays the same."""
-        warnings: list[str] = []
-        config = _keep_fixed_options(self._read_options(), running, warnings)
+        """Return the configuration that replaces *running*."""
+        config = attrs.evolve(self._read_options(), app_router=running.app_router)
+        _check_reloadable(config, running)
         _check(config)
+        warnings: list[str] = []
         hosts = _reload_hosts(running, warnings)
         http_token = _reload_token(config, running, warnings)
         return attrs.evolve(
@@ -201,18 +202,19 @@ def _read_token(config: Config) -> bytes | None:
     return token
 
 
-def _keep_fixed_options(config: Config, running: Config, warnings: list[str]) -> Config:
-    """Return *config* with the running values of the options that only a restart changes."""
-    kept = {}
+def _check_reloadable(config: Config, running: Config) -> None:
+    """
+    Raise `ConfigError` if an option has changed that needs a restart.
+
+    Applying only the others would run new scripts for the old agent, or beside the old ``--app``.
+    """
     names = []
     for setting in SETTINGS:
-        value = getattr(running, setting.field)
-        if not setting.reloads and getattr(config, setting.field) != value:
-            kept[setting.field] = value
+        has_changed = getattr(config, setting.field) != getattr(running, setting.field)
+        if has_changed and not setting.reloads:
             names.append(setting.name)
     if names:
-        warnings.append(f"restart the service to change these options: {', '.join(names)}")
-    return attrs.evolve(config, app_router=running.app_router, **kept)
+        raise ConfigError(f"restart the service to change these options: {', '.join(names)}")
 
 
 def _reload_hosts(running: Config, warnings: list[str]) -> tuple[Host, ...]:
