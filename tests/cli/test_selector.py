@@ -34,6 +34,19 @@ class SelectionTests(CliCase):
                 self.assertEqual(self.start(*command, *words).code(0.5), 2, (command, words))
         self.assertEqual(self.restarted, [])
 
+    def test_two_conditions_in_one_word_do_not_select_everybody(self) -> None:
+        for word in ("drain!=yes,role=web", "drain!=yes role!=db", "drain!==yes"):
+            self.assertEqual(self.start("query", "restart", word).code(0.5), 2, word)
+
+    def test_the_dot_in_the_name_of_a_member_is_no_wildcard_in_a_query(self) -> None:
+        for name in ("web.1", "web-1", "web.*"):
+            self.add(name)
+        self.assertEqual(self.restart("web.1"), ["web.1"])
+        self.assertEqual(self.restart("web.*"), ["web-1", "web.*", "web.1"])
+        self.cluster.fail("web.1")
+        self.advance(10)
+        self.assertEqual(self.start("query", "restart", "web.1").code(2), 3)
+
     def test_not_equal_selects_other_values_and_members_without_the_tag(self) -> None:
         for words, expected in (
             (["role=web", "drain!=yes"], ["blank", "plain", "serving"]),

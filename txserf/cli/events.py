@@ -65,13 +65,15 @@ async def query(
     """
     from txserf import wire
     from txserf.cli.invocation import read_payload
-    from txserf.cli.selection import Selection
+    from txserf.cli.selection import Selection, escape_names
 
     if expect is not None and not re.fullmatch("all|[0-9]{1,9}", expect):
         raise click.UsageError(f"--expect must be a number or all, not {expect!r}")
     enough = 0 if expect in (None, "all") else int(expect)
-    selection = Selection(select, "alive")
-    living = await run.serf.members(status="alive")
+    Selection(select)  # reports a mistake before the agent is asked
+    members = await run.serf.members()
+    selection = Selection(escape_names(select, members), "alive")
+    living = [member for member in members if member.status == "alive"]
     selected = selection.of(living)
     if not selected:
         hint = "; use --payload to send a text" if selection.name else ""

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
 _SHOWN = 10  # values in a message
 
+# As a pattern, the rest of "drain!=yes,role=web" or "drain!==yes" would exclude nobody.
+_SECOND_OPERATOR = re.compile(r"^=|[,\s][\w./-]+!?=")
+
 
 class Selection:
     """
@@ -48,6 +51,8 @@ class Selection:
                     raise click.UsageError(f"{word!r} is incomplete; use TAG{operator}PATTERN")
                 if operator == "=":
                     required.setdefault(tag, []).append(pattern)
+                elif _SECOND_OPERATOR.search(pattern):
+                    raise click.UsageError(f"{word!r} has two operators; use a word for each tag")
                 else:
                     excluded.setdefault(tag, []).append(pattern)
         if status and not statuses:
@@ -113,6 +118,18 @@ class Selection:
         if self.name is not None:
             there.append(f"names are: {_values(member.name for member in members)}")
         return f"no member matches {printable(self._words)} ({'; '.join(there)})"
+
+
+def escape_names(words: Iterable[str], members: Iterable[Member]) -> list[str]:
+    """Escape the dots in names of members, so that ``web.1`` does not also select ``web-1``."""
+    names = {member.name for member in members}
+    escaped = []
+    for word in words:
+        # A node that calls itself "web-.*" must not change what this pattern means.
+        if word in names and re.fullmatch(r"[\w.-]*\w", word):
+            word = word.replace(".", "[.]")
+        escaped.append(word)
+    return escaped
 
 
 def _compile(pattern: str) -> re.Pattern[str]:
