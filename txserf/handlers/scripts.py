@@ -150,4 +150,7 @@ def run(
     :raises ScriptFailed: at the call, if the script cannot be started.
     """
     environment = processes.inherited(rpc_auth) | variables(event, myself, rpc_auth=rpc_auth)
+    if environment.get(b"SERF_RPC_ADDR"):
+        # The command txserf would prefer this variable, and change the tags of another node.
+        environment.pop(b"TXSERF_CLUSTER", None)
     return processes.run(reactor, command, standard_input(event), environment)
