@@ -22,8 +22,8 @@ class NewFileTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.path = new_folder(self) / "file"
 
-    def write(self, content: bytes, mode: int | None = None, *, keeps_owner: bool = True) -> None:
-        new = NewFile(self.path, content, mode, keeps_owner=keeps_owner)
+    def write(self, content: bytes, mode: int | None = None) -> None:
+        new = NewFile(self.path, content, mode)
         self.assertTrue(new.differs)
         new.replace()
         new.drop()
@@ -42,14 +42,12 @@ class NewFileTests(SynchronousTestCase):
         self.write(b"3", 0o600)
         self.assertEqual(self.mode(), 0o600)
 
-    def test_it_gets_the_owner_of_the_old_one_unless_it_is_to_be_this_processs(self) -> None:
+    def test_it_gets_the_owner_of_the_old_one(self) -> None:
         self.write(b"1")
         given: list[tuple[int, int]] = []
         old = self.path.stat()
         with mock.patch("os.fchown", lambda fd, user, group: given.append((user, group))):
             with mock.patch("os.fstat", return_value=mock.Mock(st_uid=12345, st_gid=12345)):
-                self.write(b"2", keeps_owner=False)
-                self.assertEqual(given, [])
                 self.write(b"3")
         self.assertEqual(given, [(old.st_uid, old.st_gid)])
 

@@ -27,19 +27,18 @@ class NewFile:
     """
     A new file in the same folder as the one that it will replace.
 
-    If the old file cannot be replaced, `replace` overwrites its content. Other programs may then read an incomplete file.
+    It gets the owner, group and ACL of the old file. If that is not allowed, or the old file cannot
+    be replaced, `replace` overwrites its content. Other programs may then read an incomplete file.
 
     :param path: the file to replace. It does not have to exist. If it is a link, the target of the link is replaced.
     :param content: the content of the new file.
     :param mode: the permissions of the new file; None keeps those of the old one.
-    :param keeps_owner: whether the new file gets the owner, group and ACL of the old one. If
-        this process may not set them, the old file is overwritten instead.
     :raises OSError: if the new file cannot be written.
     :ivar differs: whether the old file has another content or does not exist. If false, no new file was written.
     :ivar path: the name of the new file.
     """
 
-    def __init__(self, path: Path, content: bytes, mode: int | None, *, keeps_owner: bool = True) -> None:
+    def __init__(self, path: Path, content: bytes, mode: int | None) -> None:
         self._target = os.path.realpath(path)  # os.replace() would replace the link
         self._content = content
         self._mode = mode
@@ -50,7 +49,7 @@ class NewFile:
         if self.differs:
             try:
                 try:
-                    self._create(old, mode, keeps_owner)
+                    self._create(old, mode)
                 except OSError as error:
                     if old is None or error.errno not in _NOT_REPLACED:
                         raise
@@ -72,13 +71,13 @@ class NewFile:
             raise OSError(f"it is {kind}, not a regular file")
         return os.stat(self._target)
 
-    def _create(self, old: os.stat_result | None, mode: int | None, keeps_owner: bool) -> None:
+    def _create(self, old: os.stat_result | None, mode: int | None) -> None:
         folder, name = os.path.split(self._target)
         fd, self.path = tempfile.mkstemp(".txserf", f".{name}.", folder)
         with os.fdopen(fd, "wb") as file:
             file.write(self._content)
             file.flush()
-            if keeps_owner and old is not None:
+            if old is not None:
                 new = os.fstat(fd)
                 if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
                     os.fchown(fd, old.st_uid, old.st_gid)

@@ -6,6 +6,7 @@ from twisted.internet.defer import CancelledError
 
 from tests.cli_case import CliCase
 from tests.fakes import new_folder
+from txserf.embedded import EmbeddedCluster
 
 
 class LateAgentTests(CliCase):
@@ -36,6 +37,23 @@ class LateAgentTests(CliCase):
         self.assertEqual(wait.code(), 0)
         for running in (template, members, monitor, events):
             self.failureResultOf(running.cancel(), CancelledError)
+
+    def test_a_late_agent_has_a_minute_to_join_before_a_file_loses_its_members(self) -> None:
+        cluster = EmbeddedCluster(self.clock)
+        self.hosts = list(cluster.endpoints())
+        cluster.fail("n1")
+        folder = new_folder(self)
+        (folder / "source").write_text("{{ members | join(' ') }}")
+        (folder / "out").write_text("n1 n2")
+        template = self.start("template", str(folder / "source"), str(folder / "out"), "--watch")
+        self.advance(70)
+
+        cluster.recover("n1")
+        self.advance(55)
+        self.assertEqual((folder / "out").read_text(), "n1 n2")
+        self.advance(10)
+        self.assertEqual((folder / "out").read_text(), "n1")
+        self.failureResultOf(template.cancel(), CancelledError)
 
     def test_a_command_fails_if_there_is_no_agent_until_its_timeout(self) -> None:
         running = self.start("events", "--timeout", "20")

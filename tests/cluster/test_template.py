@@ -133,6 +133,23 @@ class OnceTests(TemplateCase):
             self.successResultOf(self.writing(self.once(mode=mode)))
         self.assertEqual(self.file.stat().st_mode & 0o777, 0o600)
 
+    def test_only_a_link_that_was_there_at_the_start_is_followed(self) -> None:
+        target = self.folder / "target"
+        early = self.once()
+        self.file.symlink_to(target)
+        self.failureResultOf(self.writing(early), SerfError)
+        self.assertFalse(target.exists())
+        self.successResultOf(self.writing(self.once()))
+        self.assertTrue(target.exists())
+
+    def test_a_link_of_another_user_is_not_followed(self) -> None:
+        self.file.symlink_to(self.folder / "target")
+        if os.geteuid() == 0:
+            os.lchown(self.file, 12345, -1)
+        self.patch(os, "geteuid", lambda: 0)
+        failure = self.failureResultOf(self.writing(self.once()), SerfError)
+        self.assertIn("a link of another user", str(failure.value))
+
     def test_a_cancel_ends_the_check(self) -> None:
         self.answer = lambda command: Deferred()
         writing = self.writing(self.once(check="check"))

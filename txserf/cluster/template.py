@@ -78,6 +78,7 @@ class Template(Service):
         ``select`` (see `ClusterView.select`) and ``agent`` (the `Member` of the agent's own node). It can include
         templates from the same folder. It runs in Jinja2's sandbox, and blocks the reactor until it is rendered.
     :param destination: the name of the file to write. If this is a link, the link stays, and its target is replaced.
+        The link must already exist, and belong to root or to the user of the process.
     :param check: a shell command that tests the new file, whose name replaces ``%s``. If the command fails, or takes
         longer than ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a minute.
     :param reload: a shell command that runs at the start and whenever the file was written. It has the same time limit.
@@ -110,6 +111,7 @@ class Template(Service):
         self.error: str | None = None
         self._source = _path(source, "source")
         self._destination = _path(destination, "destination")
+        self._link_target = os.path.realpath(self._destination)
         self._check = _command(check, "check")
         self._reload = _command(reload, "reload")
         if check is not None or reload is not None:
@@ -152,8 +154,7 @@ class Template(Service):
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         _started[self] = None
         self._needs_reload = True  # the last process may have ended after it wrote the file
-        # After a restart of the machine, the agent needs some time to join its cluster.
-        self.doubts_until = self.view.serf.clock.seconds() + _RETRY
+        self.doubts_until = math.inf  # the time begins when the agent answers
         self._end_changes = self.view.on_change(lambda old, new: self._changed())
         self._ready = self.view.when_ready(math.inf)
         self._ready.addBoth(lambda _: self._schedule(0))
@@ -228,6 +229,8 @@ class Template(Service):
             self._schedule(_STALE)
             return
         now = self.view.serf.clock.seconds()
+        # After a restart of the machine, the agent needs some time to join its cluster.
+        self.doubts_until = min(self.doubts_until, now + _RETRY)
         if len(self.view.members) > 1:
             self.doubts_until = 0.0
         in_doubt = now < self.doubts_until or self.view.isolation.in_doubt
@@ -301,6 +304,7 @@ class Template(Service):
     async def _write(self) -> None:
         content = self._render(await self.view.serf.me())
         try:
+            self._check_link()
             new = NewFile(self._destination, content, self._mode)
             try:
                 if new.differs:
@@ -318,6 +322,15 @@ class Template(Service):
                 new.drop()
         except OSError as error:
             raise SerfError(f"cannot write the file: {reason_text(error)}") from None
+
+    def _check_link(self) -> None:
+        """Raise `OSError` if the destination is a link that somebody may have planted."""
+        if os.name != "posix" or not self._destination.is_symlink():
+            return
+        if os.path.realpath(self._destination) != self._link_target:
+            raise OSError("it has become a link to another file; remove the link, or restart")
+        if self._destination.lstat().st_uid not in (0, os.geteuid()):
+            raise OSError("it is a link of another user; name the file itself")
 
     def _mark_reload_pending(self) -> None:
         if self._reload is not None and os.access(self._marker.parent, os.W_OK):
