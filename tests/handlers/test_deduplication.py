@@ -41,7 +41,7 @@ class DuplicateTests(RouterCase):
         self.feed(again, UserEvent("a", b"", 1), UserEvent("b", b"", 2), UserEvent("missed", b"", 2))
         self.send("c")
         self.assertEqual(self.names(), ["a", "b", "missed", "c"])
-        self.assertEqual([path.name for path in state.parent.iterdir()], ["state"])
+        self.assertEqual({path.name for path in state.parent.iterdir()}, {"state", "state.lock"})
 
     def test_what_was_cut_off_at_work_is_not_taken_as_handled(self) -> None:
         state = new_folder(self) / "state"
@@ -68,6 +68,7 @@ class DuplicateTests(RouterCase):
         first = self.bind(state=state)
         self.send("deploy")
         first.stopService()
+        state.unlink()  # the lock holds anyway
         second = Router().bind(self.serf, state=link)
         with self.assertRaisesRegex(SerfError, "link: it is already used by another program"):
             second.startService()

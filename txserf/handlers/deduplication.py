@@ -17,6 +17,7 @@ import stat
 import sys
 import zlib
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
@@ -219,11 +220,17 @@ class StateFile:
         if is_posix_link and path.lstat().st_uid not in (0, os.geteuid()):
             raise OSError("it is a link of another user; choose another file")
         self._path = os.path.realpath(path)
-        self._file = _open_locked(self._path)
+        with ExitStack() as on_error:
+            self._file = on_error.enter_context(_open_state(self._path))
+            # The lock is a separate file, so that it still holds if somebody deletes the state.
+            self._lock_file = on_error.enter_context(_open(f"{self._path}.lock"))
+            _lock(self._lock_file)
+            on_error.pop_all()
         self._size_limit = 0  # the first change writes the header and compacts the file
 
     def close(self) -> None:
         self._file.close()
+        self._lock_file.close()
 
     def read(self) -> tuple[list[EventKey], set[int]]:
         """Return the events and the members. Skip lines that a crash has left incomplete."""
@@ -248,7 +255,7 @@ class StateFile:
 
     def rewrite(self, lines: Iterable[bytes]) -> None:
         if os.fstat(self._file.fileno()).st_nlink == 0:
-            new_file = _open_locked(self._path)
+            new_file = _open_state(self._path)
             self._file.close()
             self._file = new_file
         # Truncating last means that a kill in between leaves too many events, and not too few.
@@ -261,20 +268,24 @@ class StateFile:
             raise OSError("the disk is full")
 
 
-def _open_locked(path: str) -> FileIO:
-    """Open or create a state file, but never another kind of file."""
+def _open(path: str) -> FileIO:
+    """Open or create a file, but never through a link."""
 
     def opener(path: str, flags: int) -> int:
         return os.open(path, flags | os.O_CREAT | getattr(os, "O_NOFOLLOW", 0), 0o600)
 
     if os.path.realpath(path) != path:  # O_NOFOLLOW does not apply to the folders
         raise OSError("a link has appeared in its path; remove the link")
-    file = FileIO(path, "r+", opener=opener)
+    return FileIO(path, "r+", opener=opener)
+
+
+def _open_state(path: str) -> FileIO:
+    """Open or create a state file, but never another kind of file."""
+    file = _open(path)
     try:
         is_regular = stat.S_ISREG(os.fstat(file.fileno()).st_mode)
         if not is_regular or file.read(len(_HEADER)) not in (b"", _HEADER):
             raise OSError("it is not a state file of txserf; choose another file")
-        _lock(file)
     except OSError:
         file.close()
         raise
