@@ -244,6 +244,13 @@ class StrangerTests(TemplateCase):
         (line,) = (text for text in self.log.texts if "left out" in text)
         self.assertIn(r"'w2\n    server evil 10.0.0.1:80', 'w3 weight 0', 'w4\xa0', 'w5', 'w6'", line)
 
+    def test_the_own_node_is_left_out_too_and_for_the_name_of_a_tag(self) -> None:
+        self.serf.set_tags({"a\nb": "1"})
+        self.run_for(LATE)
+        self.source.write_text("{{ agent is defined }} {{ 'n1' in members }}")
+        self.template()
+        self.assertEqual(self.file.read_text(), "False False")
+
     def test_the_examples_make_files_that_are_valid(self) -> None:
         for name, expected in (
             ("hosts.j2", ["n1.serf", "n2.serf", "n3.serf", "w1.serf", "w7.serf", "w8.serf"]),
@@ -603,6 +610,15 @@ async def test_a_shell_runs_the_commands_and_a_reload_may_leave_a_program_runnin
     assert copy.read_text() == "n1\nn2\n"
     assert _runs(int(pid.read_text()))
     os.kill(int(pid.read_text()), signal.SIGKILL)
+
+
+@in_reactor
+async def test_the_end_of_a_commands_output_is_reported_and_cannot_contain_the_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SERF_RPC_AUTH", "s3cret")
+    with pytest.raises(SerfError, match=r"no key$"):
+        await write(tmp_path, reload="seq 1000; echo ${SERF_RPC_AUTH-no key}; false")
 
 
 @in_reactor

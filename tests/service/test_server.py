@@ -27,6 +27,11 @@ class ConnectionLimitTests(ActionCase):
         self.assertEqual(self.get("/health").status, 200)
         self.assertEqual([client.transport.aborted for client in clients], [False, False, True])
 
+    def test_the_limit_also_holds_if_there_are_files_for_more_connections(self) -> None:
+        self.patch(server, "CONNECTIONS_LIMIT", 1)
+        clients = [self.connect_reader(), self.connect_reader()]
+        self.assertEqual([client.transport.aborted for client in clients], [True, False])
+
     def test_readers_of_events_do_not_displace_an_action(self) -> None:
         clients = [self.post("/query", {"name": "load"}), self.follow(), self.follow()]
         self.follow()
