@@ -17,6 +17,8 @@ RECONNECT_TIME = 10
 FILE_HOLD = 60
 # Seconds after a reconnect in which txserf keeps the members that its agent does not list.
 GRACE = 60
+# From this health score on, txserf may doubt the failures that an agent reports.
+UNHEALTHY = 5
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -24,9 +26,13 @@ class Sample(msgspec.Struct, frozen=True):
 
     time: float
     members: dict[str, Member]
+    health_score: int
     view: dict[str, Member]
     file: dict[str, str]
-    isolated: bool
+
+    @property
+    def may_be_isolated(self) -> bool:
+        return self.health_score >= UNHEALTHY or len(alive_versions(self.members)) == 1
 
 
 class History(msgspec.Struct, frozen=True):
@@ -80,12 +86,12 @@ def wrong_in_view(history: History, sample: Sample) -> set[str]:
 
 
 def wrong_in_file(history: History, sample: Sample) -> set[str]:
-    alive = alive_versions(sample.members)
+    recent = [other for other in history.samples if 0 <= sample.time - other.time <= FILE_HOLD]
     has_failures = any(member.status == "failed" for member in sample.members.values())
-    may_be_held = len(alive) == 1 or (sample.isolated and has_failures)
+    may_be_held = has_failures and any(other.may_be_isolated for other in recent)
     if may_be_held:
         return set()
-    return differences(sample.file, alive)
+    return differences(sample.file, alive_versions(sample.members))
 
 
 def wrong_in_handler(history: History, sample: Sample) -> set[str]:

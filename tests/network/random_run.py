@@ -147,10 +147,10 @@ def record_samples(node: Node, stopped: threading.Event) -> list[Sample]:
     while not stopped.wait(0.5):
         try:
             members = node.members()
+            health_score = node.health_score()
         except ConnectionError:  # The agent is down. txserf, however, always has to answer.
             continue
-        isolated = node.get("/state")["isolated"]
-        samples.append(Sample(time.time(), members, node.view(), node.file(), isolated))
+        samples.append(Sample(time.time(), members, health_score, node.view(), node.file()))
     return samples
 
 
