@@ -385,6 +385,27 @@ class SilentAgentTests(SerfCase):
         self.answer(self.member("n1"))
         self.assertFalse(self.view.stale)
 
+    def test_a_burst_in_a_large_cluster_shares_readings_and_does_not_block_on_event(self) -> None:
+        events: list[object] = []
+        self.opened()
+        self.view.stopService()
+        self.agent.asked()
+        self.view = ClusterView(self.serf, on_event=events.append)
+        self.view.startService()
+        members = [self.member(f"n{number}") for number in range(1000)]
+        seq = self.opened()
+        self.answer(*members)
+        readings = 0
+        for member in members[:50]:
+            asked = self.agent.asked()
+            self.tell(seq, "update", member)
+            for request in asked:
+                readings += 1
+                self.agent.reply(request.seq, {"Members": members})
+            self.clock.advance(0.02)
+        self.assertLessEqual(readings, 4)
+        self.assertGreater(len(events), 30)
+
     def test_a_resync_that_fails_keeps_the_members_and_makes_the_view_stale(self) -> None:
         self.opened()
         self.answer(self.member("n1"))

@@ -67,6 +67,15 @@ class MembershipTests(RouterCase):
         self.turn(10)
         self.assertEqual(changes, ["update n2"])
 
+    def test_resync_sets_how_soon_a_silent_return_is_found(self) -> None:
+        changes = self.record()
+        self.bind(resync=30)
+        self.cluster.restart("n2", {"version": "2"})
+        self.turn(29)
+        self.assertEqual(changes, [])
+        self.turn(6)
+        self.assertEqual(changes, ["update n2"])
+
     def test_a_join_that_the_agent_merges_with_an_update_is_not_lost(self) -> None:
         changes = self.record()
         self.bind()

@@ -45,13 +45,14 @@ class MakeServiceTests(OptionsCase):
         parts = self.parts("--handler", "true", "--http", "9100")
         self.assertEqual(parts[:4], ["Interrupts", "Serf", "Live", "WebService"])
 
-    def test_views_get_the_resync_and_with_several_agents_their_own_connection(self) -> None:
+    def test_all_get_the_resync_and_with_several_agents_views_get_their_own_serf(self) -> None:
         arguments = "--agent 127.0.0.1:1,127.0.0.1:2 --http 9100 --resync 2".split()
         made: Any = making.makeService(self.options(*arguments, nodaemon=1, logfile="x"))
         parts = {type(part).__name__: part for part in made}
         for view in (parts["Live"].view, parts["Templates"]._view):
             self.assertIsNot(view.serf, parts["RouterService"].serf)
             self.assertEqual(view._watcher._resync, 2)
+        self.assertEqual(parts["RouterService"]._resync, 2)
 
     def test_limits_and_state_reach_the_service(self) -> None:
         options = self.options(

@@ -27,18 +27,29 @@ _log = Logger(namespace="txserf.cluster")
 
 _MEMBER_EVENTS = ",".join(f"member-{kind}" for kind in MEMBER_KINDS)
 
-# The default resync in seconds, and the number of members above which it grows in proportion.
-_RESYNC = 5.0
-_LARGE_CLUSTER = 1000
+#: The default seconds between two readings. See `scaled`.
+RESYNC = 5.0
+
+#: The default seconds in which a restarted agent may not know all members yet.
+GRACE = 60.0
+
+# Seconds for every 100 members in which events are collected after a reading. A reading takes about
+# 0.6 ms for as many, so a flood of events cannot cost more than a few percent of a core.
+_COOLDOWN = 0.025
 
 # Seconds until a failed reading is tried again. They double with every failure.
 _MIN_BACKOFF = 1.0
 _MAX_BACKOFF = 60.0
 
 
+def scaled(interval: float, cluster_size: int) -> float:
+    """Return an interval between readings, which grows in proportion above 1,000 members."""
+    return interval * max(1, cluster_size / 1000)
+
+
 class MemberWatcher:
     """
-    Reads the members after every member event and every gap, and regularly in between.
+    Reads the members after member events and gaps, and regularly in between.
 
     :param isolation: checks every reading before *on_members* receives it.
     :param resync: see `ClusterView`, also for *grace* and *on_event*.
@@ -73,7 +84,7 @@ class MemberWatcher:
         self._on_end = on_end
         self._members: dict[str, Member] = {}
         self._synced = False  # whether the last reading succeeded, with no gap since then
-        self._hinted: set[str] = set()  # names in the events since the last reading began
+        self._hints: list[MemberEvent] = []  # events whose reading has not finished
         self._forgotten: set[str] = set()  # names that the agent has not listed since the gap
         self._grace_until = 0.0
         self._task: Deferred[Any] = succeed(None)  # polls, or opens a failed stream again
@@ -119,7 +130,7 @@ class MemberWatcher:
                 if isinstance(item, Gap):
                     self._restart_polling(stream)
                 elif isinstance(item, MemberEvent):
-                    self._hinted.update(member.name for member in item.members)
+                    self._hints.append(item)
                     if not self._wakeup.called:
                         self._wakeup.callback(None)
         except SerfError as error:
@@ -142,9 +153,8 @@ class MemberWatcher:
             return None
 
         async def hold() -> None:
-            await deferLater(self._serf.clock, 0)  # `_follow` starts the reading in the meantime
-            is_reading = self._wakeup.called and not self.stale
-            if is_reading:
+            await deferLater(self._serf.clock, 0)  # `_follow` receives the event in the meantime
+            while not self.stale and any(hint is item for hint in self._hints):
                 self._held_event = Deferred()
                 await self._held_event
                 await deferLater(self._serf.clock, 0)  # the view notifies its listeners first
@@ -158,8 +168,8 @@ class MemberWatcher:
     def _restart_polling(self, stream: EventStream) -> None:
         """Start from the beginning, because the agent may be another one, or was restarted."""
         self._task.cancel()
-        self._release_event()
         self._synced = False
+        self._release_event()
         self._forgotten = set(self._members)
         self._task = Deferred.fromCoroutine(self._poll(stream)).addErrback(_log_unexpected)
 
@@ -170,25 +180,28 @@ class MemberWatcher:
         self._isolation.reset()
         backoff = _MIN_BACKOFF
         while stream.is_active:
-            hinted = self._hinted
-            self._hinted = set()
+            covered = len(self._hints)  # later events may be newer than this reading
             try:
                 members = await self._serf.members()
                 await self._isolation.check(members)
             except SerfError as reason:
                 if self._serf.factory.open_connection is None:
+                    self._release_event()
                     return  # the factory has logged the loss
                 _log.warn("cannot read the members: {reason}", reason=reason_text(reason))
                 self._synced = False
-                await self._pause(backoff)
+                delay = backoff
                 backoff = min(2 * backoff, _MAX_BACKOFF)
             else:
                 if stream.is_active:  # otherwise, the answer may come from the next agent
-                    self._publish(members, hinted | self._hinted)
+                    self._publish(members)
                 backoff = _MIN_BACKOFF
-                await self._pause(self._next_delay())
+                delay = self._next_delay()
+            del self._hints[:covered]
+            self._release_event()
+            await self._pause(delay)
 
-    def _publish(self, listed: list[Member], hinted: set[str]) -> None:
+    def _publish(self, listed: list[Member]) -> None:
         """Report how a reading differs from the previous one."""
         old = self._members
         new = {member.name: member for member in listed}
@@ -205,6 +218,7 @@ class MemberWatcher:
             else:
                 changed[name] = member
         if self._synced:
+            hinted = {member.name for hint in self._hints for member in hint.members}
             self.repairs += len(changed.keys() - hinted)
         self._members = new
         self._synced = True
@@ -213,7 +227,7 @@ class MemberWatcher:
 
     def _next_delay(self) -> float:
         """Return the seconds until the next reading, if no event arrives."""
-        default = _RESYNC * max(1, len(self._members) / _LARGE_CLUSTER)
+        default = scaled(RESYNC, len(self._members))
         delays = [math.inf]
         if self._resync == "auto":
             delays.append(default)
@@ -227,12 +241,16 @@ class MemberWatcher:
 
     async def _pause(self, delay: float) -> None:
         """Wait for a member event, but at most *delay* seconds."""
-        if self._hinted:
+        clock = self._serf.clock
+        deadline = clock.seconds() + delay
+        cooldown = min(delay, _COOLDOWN * (len(self._members) // 100))
+        if cooldown:
+            await deferLater(clock, cooldown)
+        if self._hints:
             return
-        self._release_event()
         self._wakeup = Deferred()
         if delay != math.inf:
-            self._wakeup.addTimeout(delay, self._serf.clock, lambda *_: None)
+            self._wakeup.addTimeout(max(0, deadline - clock.seconds()), clock, lambda *_: None)
         await self._wakeup
 
 

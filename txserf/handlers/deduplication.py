@@ -132,6 +132,11 @@ class Deduplicator:
 
     # -- forgetting
 
+    @property
+    def needs_polling(self) -> bool:
+        """Whether events may have to be forgotten, so that `expire` is due every few seconds."""
+        return bool(self._unconfirmed)
+
     def agent_changed(self) -> None:
         """Collect evidence from the beginning, because the agent may have been restarted."""
         self._unconfirmed = set(self._events)
@@ -140,7 +145,7 @@ class Deduplicator:
 
     def expire(self, members: Sequence[Member], event_clock: int) -> None:
         """
-        Apply the rule of this module. Call this every few seconds.
+        Apply the rule of this module.
 
         :param members: all members that the agent lists.
         :param event_clock: the LTime that the agent will give to its next event.

@@ -7,11 +7,9 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
+from txserf.cluster.watcher import GRACE
 from txserf.handlers.routes import Audience
 from txserf.model import Member, MemberEvent, MemberStatus
-
-# Seconds in which a restarted agent may not know all members yet. `ClusterView` waits as long.
-_GRACE = 60.0
 
 _KIND_BY_STATUS = {
     MemberStatus.ALIVE: "join",
@@ -36,6 +34,11 @@ class MemberTracker:
         self._unannounced: set[str] = set()  # in the first list; their event may still arrive
         self._pending: set[_Change] = set()  # in the previous list, but without an event so far
         self._listed_since: float | None = None  # the time of the first list after a gap
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether changes wait for the next list, which must be over three seconds newer."""
+        return bool(self._pending)
 
     def agent_changed(self) -> None:
         """Expect no events for the changes in the next member list."""
@@ -68,7 +71,7 @@ class MemberTracker:
         self._publish_all(changes, Audience.ALL)
 
     def list_received(self, members: Sequence[Member], now: float) -> None:
-        """Publish what a member list shows. Lists must be more than three seconds apart."""
+        """Publish what a member list shows."""
         after_gap = self._listed_since is None
         if self._listed_since is None:
             self._listed_since = now
@@ -83,7 +86,7 @@ class MemberTracker:
         for member in members:
             if kind := _kind_of_change(self._known.get(member.name), member):
                 changes.append((kind, member))
-        if now >= self._listed_since + _GRACE:
+        if now >= self._listed_since + GRACE:
             changes += self._missing_from(members)
 
         # The agent's own event comes up to three seconds late, so a change waits for one more list.

@@ -6,7 +6,7 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import TypeVar, overload
+from typing import Literal, TypeVar, overload
 
 from txserf import constant
 from txserf.arguments import count, limit
@@ -204,6 +204,7 @@ class Router:
         timeout: float | None = constant.HANDLER_TIMEOUT,
         drain: float = constant.DRAIN_TIMEOUT,
         buffer: int = constant.STREAM_BUFFER,
+        resync: float | Literal["auto"] = "auto",
         state: str | os.PathLike[str] | None = None,
         observer: Observer | None = None,
     ) -> RouterService:
@@ -221,6 +222,8 @@ class Router:
         :param timeout: seconds for each handler. After that it is cancelled, and a script is killed. None: no limit.
         :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in ``dropped``.
+        :param resync: seconds after which all members are read again, to find the changes that Serf
+            does not report. ``"auto"``: as for `ClusterView`.
         :param state: a file in which handled events are remembered, so that they are recognized after a restart.
             ``startService()`` locks it, and raises `SerfError` if it is in use or not writable.
         :param observer: receives reports about events and handlers, for example for metrics.
@@ -228,6 +231,8 @@ class Router:
         """
         if not isinstance(serf, Serf):
             raise InvalidRequest("bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)")
+        if resync != "auto":
+            resync = limit(resync, "resync")
         service = RouterService(
             serf,
             self.routes(),
@@ -236,6 +241,7 @@ class Router:
             timeout=None if timeout is None else limit(timeout, "timeout"),
             drain=limit(drain, "drain"),
             buffer=count(buffer, "buffer"),
+            resync=resync,
             state=None if state is None else Path(state),
             observer=observer or Observer(),
         )

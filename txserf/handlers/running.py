@@ -7,7 +7,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
@@ -15,6 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf.cluster.isolation import IsolationDetector
+from txserf.cluster.watcher import RESYNC, scaled
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.local_node import LocalNodeCache
@@ -31,8 +32,8 @@ _log = Logger(namespace="txserf.handlers")
 
 _SEVERITY = list(Outcome)
 
-# Seconds between two readings of the members. Above 1,000 members, they grow with the cluster.
-_RESYNC = 4.0
+# Seconds after which an agent's event for a change in its member list is overdue.
+_EVENT_DELAY = 3.5
 
 _T = TypeVar("_T")
 
@@ -112,6 +113,7 @@ class RouterService(Service):
         timeout: float | None,
         drain: float,
         buffer: int,
+        resync: float | Literal["auto"],
         state: Path | None,
         observer: Observer,
     ) -> None:
@@ -124,6 +126,7 @@ class RouterService(Service):
         self._check_routes(routes)
         self._routes = routes
         self._drain = drain
+        self._resync = resync
         self._stream: EventStream | None = None
         self._started_serf = False
         self._events = Lane(buffer)
@@ -321,12 +324,12 @@ class RouterService(Service):
         self._resyncing.cancel()
         self._members.agent_changed()
         self._deduplicator.agent_changed()
-        self._resyncing = Deferred.fromCoroutine(self._resync())
+        self._resyncing = Deferred.fromCoroutine(self._poll())
         # A SerfError is the end of the stream, which `_follow` reports.
         self._resyncing.addErrback(Failure.trap, CancelledError, SerfError)
 
-    async def _resync(self) -> None:
-        """Read the members and the event clock when the stream opens, then every few seconds."""
+    async def _poll(self) -> None:
+        """Read the members and the event clock when the stream opens, and then regularly."""
         stream = self._stream
         await self.when_active(math.inf)
         assert stream is not None
@@ -345,7 +348,18 @@ class RouterService(Service):
                     if self.serf.factory.open_connection is not None:
                         _log.warn("cannot read the members: {reason}", reason=reason_text(error))
             if stream.is_active:  # a handler may have stopped the service
-                await deferLater(self.clock, _RESYNC * max(1, len(members) / 1000))
+                await deferLater(self.clock, self._next_delay(members, isolation))
+
+    def _next_delay(self, members: list[Member], isolation: IsolationDetector) -> float:
+        """Return the seconds until the next reading. *members* is empty if none were read."""
+        if self._members.has_pending:
+            return scaled(_EVENT_DELAY, len(members))
+        default = scaled(RESYNC, len(members))
+        if self._resync == "auto":
+            return default
+        if not members or isolation.needs_polling or self._deduplicator.needs_polling:
+            return min(self._resync, default)
+        return self._resync
 
     async def _read_agent(self, stream: EventStream) -> list[Member]:
         """Pass on what the agent knows, and return its members."""

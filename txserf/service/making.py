@@ -93,6 +93,7 @@ def makeService(options: Options) -> IService:
         concurrency=config.concurrency,
         timeout=config.handler_timeout or None,
         drain=config.drain_timeout,
+        resync=config.resync or "auto",
         state=config.state,
     )
     handling.failed = failed
