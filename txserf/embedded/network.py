@@ -164,6 +164,8 @@ class Network:
 
     def partition(self, sides: Iterable[tuple[str, ...]]) -> None:
         """Separate the nodes of different sides. All others form one more side."""
+        if self._sides:
+            self.agenda.later(_PUSH_PULL_DELAY, self._push_pull)
         self._sides = {name: side for side in sides for name in side}
         self._cut_at = self.agenda.seconds()
         self.reunite()
@@ -177,10 +179,13 @@ class Network:
 
     def _push_pull(self) -> None:
         """Deliver what was lost in a partition that was too short to fail anybody."""
-        if self._sides:
-            return  # The next heal() does it.
         for node in tuple(self.watched):
-            node.receive(partial(node.knowledge.merge, node.pool))
+            if not self._sides:
+                node.receive(partial(node.knowledge.merge, node.pool))
+                continue
+            for other in self.watched:  # The pool also knows what happens on the other sides.
+                if other is not node and other.pool is node.pool and not other.frozen:
+                    self._catch_up(node, other)
 
     # -- failures
 
