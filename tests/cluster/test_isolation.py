@@ -40,6 +40,28 @@ class DetectionTests(ViewCase):
         self.run_for(60.0)
         self.assertEqual(isolated, [True] * 2)
 
+    def test_isolation_ends_when_the_peers_return_although_the_score_is_still_high(self) -> None:
+        isolated = self.watch(3)
+        stats = {"agent": {"name": "n1"}, "serf": {"health_score": "7"}}
+        self.patch(self.serf, "stats", lambda: succeed(stats))
+        self.nodes.partition(["n1"])
+        self.run_for(20.0)
+        self.nodes.heal()
+        self.run_for(5.0)
+        self.assertEqual(isolated, [True, True, False, False])
+
+    def test_failures_stay_in_doubt_if_the_next_agent_knows_nobody(self) -> None:
+        self.nodes.add("restarted", join=False)
+        self.serf = self.new_serf("n1", "restarted")
+        view = self.ready()
+        self.nodes.partition(["n1"])
+        self.run_for(10.0)
+        self.nodes.fail("n1")
+        self.run_for(45.0)
+        self.assertTrue(view.isolation.in_doubt)
+        self.run_for(15.0)
+        self.assertFalse(view.isolation.in_doubt)
+
     def test_a_death_is_believed_without_a_ping(self) -> None:
         isolated = self.watch(8)
         self.nodes.fail("n8")
@@ -87,14 +109,18 @@ class FailoverTests(ViewCase):
         self.assertEqual(list(self.ready().members), ["n1", "n2", "n3"])
         self.assertEqual(self.serf.factory.connections, 2)
 
-    def test_a_router_leaves_a_lonely_agent_without_a_view(self) -> None:
+    def test_a_router_leaves_a_lonely_agent_before_it_reports_the_members(self) -> None:
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n4", "n2")
-        service = Router().bind(self.serf)
+        events: list[Any] = []
+        router = Router()
+        router.member_event(existing=True)(events.append)
+        service = router.bind(self.serf)
         service.startService()
         self.addCleanup(service.stopService)
         self.run_for(1.0)
-        self.assertEqual(list(self.agent_says()), ["n1", "n2", "n3"])
+        (join,) = events
+        self.assertEqual([member.name for member in join.members], ["n1", "n2", "n3"])
 
     def test_a_lonely_agent_is_kept_until_another_one_knows_the_cluster(self) -> None:
         self.nodes.add("n4", join=False)

@@ -95,7 +95,6 @@ class IsolationDetector:
         """Forget the previous agent, because there is a new connection."""
         self.isolated = False
         self._failed = set()
-        self._doubted = set()
         self._healthy_at = self._serf.clock.seconds()
         self._update_periods()
 
@@ -111,6 +110,8 @@ class IsolationDetector:
         if alive <= 1:
             # One of two nodes cannot tell a cut from a death, and a death is more probable.
             isolated = len(failed) > 1
+        elif self.isolated and self._alive <= 1:
+            isolated = False  # a peer has returned, but the score needs some time to fall
         else:
             isolated = await self._peers_are_silent(alive, after_failure=bool(newly_failed))
 
@@ -121,7 +122,8 @@ class IsolationDetector:
         self.isolated = isolated
         self._alive = alive
         self._failed = failed
-        self._doubted &= failed
+        if not self._lonely:  # an agent that was restarted during the cut knows no better
+            self._doubted &= failed - newly_failed
         if isolated and newly_failed:
             self._doubted |= newly_failed
             self._doubted_until = self._serf.clock.seconds() + _HOLD

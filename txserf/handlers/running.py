@@ -341,9 +341,13 @@ class RouterService(Service):
             members = []
             if self._routes.has_event_handlers or can_fail_over:
                 try:
-                    members = await self._read_agent(stream)
-                    if can_fail_over and stream.is_active:
-                        await isolation.check(members)  # leaves an agent that knows nobody
+                    members = await self.serf.members()
+                    is_lonely = len(members) == 1
+                    if can_fail_over and is_lonely and stream.is_active:
+                        await isolation.check(members)  # leaves it before handlers see its list
+                    await self._members_received(members, stream)
+                    if can_fail_over and not is_lonely and stream.is_active:
+                        await isolation.check(members)  # comes last, because it can take seconds
                 except SerfError as error:
                     if self.serf.factory.open_connection is not None:
                         _log.warn("cannot read the members: {reason}", reason=reason_text(error))
@@ -361,10 +365,9 @@ class RouterService(Service):
             return min(self._resync, default)
         return self._resync
 
-    async def _read_agent(self, stream: EventStream) -> list[Member]:
-        """Pass on what the agent knows, and return its members."""
-        # After a loss, the next agent answers these calls before the stream reports its gap.
-        members = await self.serf.members()
+    async def _members_received(self, members: list[Member], stream: EventStream) -> None:
+        """Pass on the agent's members, and then its node and its event clock."""
+        # After a loss, the next agent answers calls before the stream reports its gap.
         if stream.is_active:
             self._members.list_received(members, self.clock.seconds())
         stats = await self.serf.stats()
@@ -372,7 +375,6 @@ class RouterService(Service):
         event_clock = stats.get("serf", {}).get("event_time", "")
         if stream.is_active and event_clock.isdecimal():
             self._deduplicator.expire(members, int(event_clock))
-        return members
 
     # -- handlers
 
