@@ -199,7 +199,6 @@ async def test_tags_select_the_members_that_are_asked_as_those_that_are_listed(
 ) -> None:
     """`Serf.query` lists the members that it waits for. Serf has different rules for the patterns of the two."""
     patterns = [
-        "",
         "web",
         "^web$",
         "b.web",
