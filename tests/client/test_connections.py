@@ -107,6 +107,16 @@ class DisconnectTests(ClientCase):
         self.disconnect(client)
         self.reason(waiting, Disconnected)
 
+    def test_no_timer_outlasts_the_turn_so_that_trial_finds_a_clean_reactor(self) -> None:
+        client, agent = self.connected()
+        client.members().request()
+        agent.reply(1, MEMBERS)
+        client.disconnect()
+        agent.finish_closing()
+        now = self.clock.seconds()
+        self.assertEqual([call for call in self.clock.getDelayedCalls() if call.getTime() > now], [])
+        self.clock.advance(0)
+
     def test_with_wait_it_closes_behind_the_responses_of_the_coming_request(self) -> None:
         client, agent = self.connected()
         waiting = client.members().disconnect(wait=True).request()
