@@ -136,6 +136,17 @@ async def a_closed_one_can_be_opened_again_as_tests_of_fastapi_do(
 
 
 @story
+async def a_view_stops_if_its_block_cannot_begin(serf: Serf, cluster: EmbeddedCluster) -> None:
+    cluster.fail("n1")
+    async with Serf([cluster.agents["n1"].endpoint()], timeout=0.01) as unreachable:
+        view = ClusterView(unreachable)
+        with pytest.raises(txserf.RequestTimeout):
+            async with view:
+                pass
+        assert not view.twisted.running
+
+
+@story
 async def a_view_knows_the_members_and_reports_changes(serf: Serf, cluster: EmbeddedCluster) -> None:
     async with ClusterView(serf) as view:
         assert [member.name for member in view.select(role="web")] == ["w1"]
