@@ -36,7 +36,8 @@ class ClientStringTests(EndpointCase):
 
     def shut_down(self) -> None:
         assert isinstance(self.clock, MemoryReactorClock)
-        for trigger, args, kwargs in self.clock.triggers["before"]["shutdown"]:
+        self.assertNotIn("before", self.clock.triggers)  # that is when handlers drain
+        for trigger, args, kwargs in self.clock.triggers["during"]["shutdown"]:
             stopped = trigger(*args, **kwargs)
             self.run_for(0.5)
             self.successResultOf(stopped)

@@ -16,7 +16,7 @@ from txserf.cluster.changes import Change, Changes
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import Host
 from txserf.errors import AuthenticationError, Disconnected, InvalidRequest, RequestTimeout, StopReceiveData
-from txserf.model import Member
+from txserf.model import Member, UserEvent
 from txserf.serf.serf import Serf
 
 LATE = 4.0  # seconds in which an embedded agent reports what has happened
@@ -496,26 +496,31 @@ class LazySerfTests(ViewCase):
         self.assertTrue(self.serf.running)
         self.agent_says()
 
-    def test_a_handler_can_select_members_while_its_application_stops(self) -> None:
-        view = self.ready()
+    def test_it_follows_the_cluster_until_the_handlers_of_its_application_are_done(self) -> None:
         router = Router()
-        work: Deferred[Any] = Deferred()
-        selected: list[Member] = []
+        view = self.view()
+        found: list[Member] = []
 
         @router.user_event("deploy")
-        async def deploy(event: object) -> None:
-            await work
-            selected.extend(view.select())
+        async def deploy(event: UserEvent) -> None:
+            found.extend(await view.wait_for(1, version=event.payload.decode()))
 
-        service = router.bind(self.serf)
-        service.startService()
-        self.run_for(1.0)
-        self.serf.event("deploy")
-        self.run_for(1.0)
-        view.stopService()
-        service.stopService()
-        work.callback(None)
-        self.assertEqual(len(selected), 3)
+        services = [view, self.serf, router.bind(self.serf)]
+        for version in ("v1", "v2"):
+            services.reverse()
+            parent = MultiService()
+            for service in services:
+                service.setServiceParent(parent)
+            parent.startService()
+            self.run_for(1.0)
+            self.serf.event("deploy", version)
+            self.run_for(1.0)
+            stopped = parent.stopService()
+            self.nodes.add(version, {"version": version})
+            self.run_for(4.0)
+            self.successResultOf(stopped)
+            self.assertFalse(view.running)
+        self.assertEqual([member.name for member in found], ["v1", "v2"])
 
     def test_as_a_child_in_either_order_it_starts_stops_and_starts_again(self) -> None:
         for first in (True, False):

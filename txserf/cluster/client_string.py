@@ -54,7 +54,8 @@ def _shared_view(reactor: Any, agent: str | None) -> ClusterView:
     hosts = parse_hosts(agent)
     if not hasattr(reactor, _VIEWS):
         setattr(reactor, _VIEWS, {})
-        reactor.addSystemEventTrigger("before", "shutdown", close_shared_views, reactor)
+        # Services stop "before" the shutdown, and may need their endpoints until they are done.
+        reactor.addSystemEventTrigger("during", "shutdown", close_shared_views, reactor)
     views: dict[object, ClusterView] = getattr(reactor, _VIEWS)
     if hosts not in views:
         views[hosts] = ClusterView(Serf(hosts, reactor=reactor))
