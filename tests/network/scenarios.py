@@ -98,8 +98,9 @@ def partial_restart(lab: Lab) -> None:
     lab.partition([n1, n2])
     n1.stop_agent()
     n2.stop_agent()
-    n1.start_agent()
-    n2.start_agent(join=[n1])
+    n2.start_agent()
+    time.sleep(10)  # txserf backs off, and so does not reconnect before n1 has joined n2.
+    n1.start_agent(join=[n2])
     time.sleep(OVER_A_MINUTE)
     lab.heal()
     n1.join(n3)
