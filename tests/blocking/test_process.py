@@ -46,6 +46,10 @@ def test_nothing_starts_before_the_first_call_and_no_reactor_is_installed(run: R
         blocking.Client()
         assert threading.active_count() == 1
         view.select()
+        router = txserf.Router()
+        router.add_script("query=echo up")
+        with serf.handling(router):
+            assert serf.query("status", expect=1, timeout=30).responses == {"n1": b"up\\n"}
         assert "twisted.internet.reactor" not in sys.modules
     """)
 
@@ -81,6 +85,47 @@ def test_a_child_does_not_keep_the_connection_of_its_parent_open(run: Run) -> No
         else:
             os.wait()
     """)
+
+
+def test_a_child_can_connect_if_its_parent_was_just_connecting_to_a_host_name(run: Run) -> None:
+    run("""
+        importing = threading.Event()
+        forked = threading.Event()
+        def delay_import(event, arguments):
+            if event == "import" and arguments[0] == "twisted.internet.epollreactor":
+                importing.set()
+                forked.wait(0.2)
+        sys.addaudithook(delay_import)
+        serf = blocking.Serf(address.replace("127.0.0.1", "localhost"))
+        stream = serf.stream()
+        importing.wait(5)
+        if os.fork() == 0:
+            signal.alarm(20)
+            serf.members()
+            sys.exit()
+        forked.set()
+        assert os.wait()[1] == 0
+    """)
+
+
+def test_a_handler_can_close_the_serf_while_the_program_waits_for_it(
+    run: Run, blocking_serf: blocking.Serf
+) -> None:
+    run("""
+        router = txserf.Router()
+        started = threading.Event()
+        @router.user_event("quit")
+        def close(event):
+            started.set()
+            while service.unready is None:
+                pass
+            serf.close()
+        serf.advertise({"role": "web"}).when_set()
+        with serf.handling(router) as service:
+            serf.event("quit")
+            started.wait()
+    """)
+    assert blocking_serf.me().tags == {}
 
 
 def test_a_normal_exit_withdraws_the_tags(run: Run, blocking_serf: blocking.Serf) -> None:

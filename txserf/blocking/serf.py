@@ -15,7 +15,7 @@ from txserf.blocking.endpoint import check_hosts
 from txserf.blocking.proxy import Attribute, Proxy, proxy_of, wait
 from txserf.blocking.streams import Stream, in_worker
 from txserf.blocking.thread import reactor_thread
-from txserf.blocking.workers import WorkerPool
+from txserf.blocking.workers import WorkerPool, is_worker_thread
 from txserf.connection.hosts import Hosts
 from txserf.errors import hides_arguments
 from txserf.handlers import running
@@ -104,12 +104,26 @@ class Serf:
         Withdraw the tags that this process advertises, and close its connection.
 
         Streams end, and calls raise `Disconnected` until the next ``with``.
+        During `handling`, a call from a handler or callback only starts the closing.
         """
-        reactor_thread().call(self._close)
+        may_be_handler = is_worker_thread()
+
+        def close(target: serf.Serf) -> object:
+            closed = self._close()
+            if may_be_handler and target.close_hooks:
+                return None  # the closing may wait for the caller
+            return closed
+
+        self.proxy.call(close)
 
     def _close(self) -> Deferred[None]:
-        reactor_thread().at_exit.discard(self._close)
-        return self.proxy.target().close()
+        target = self.proxy.target()
+
+        def forget(_: None) -> None:
+            if not target.running:  # another thread may have opened it again
+                reactor_thread().at_exit.discard(self._close)
+
+        return target.close().addCallback(forget)
 
     def when_connected(self, timeout: float | None = None) -> Self:
         """Connect, and wait until the agent answers; see `txserf.Serf.when_connected`."""

@@ -61,8 +61,9 @@ class ReactorThread:
     """
 
     def __init__(self) -> None:
-        # If the reactor imported this during a fork, the child would wait for the import forever.
+        # If the reactor imported these during a fork, the child would wait for the import forever.
         import_module("twisted.internet.endpoints")
+        import_module("encodings.idna")
         self.reactor: Any = PrivateReactor()  # type: ignore[no-untyped-call]  # Twisted's own
         self.at_exit: set[Callable[[], Deferred[None]]] = set()
         self._pid = os.getpid()
@@ -171,6 +172,14 @@ def _before_exit() -> None:
         thread.call(lambda: DeferredList([function() for function in list(thread.at_exit)]))
 
 
+def _before_fork() -> None:
+    thread = _threads.get(os.getpid())
+    if thread is not None and thread.reactor.threadpool is not None:
+        # The pool resolves a host name, after which HostnameEndpoint imports the global reactor.
+        # Finish that import, because the child could not.
+        import_module("twisted.internet.reactor")
+
+
 def _after_fork() -> None:
     _locks.clear()
     while _threads:
@@ -182,4 +191,4 @@ def _after_fork() -> None:
 # Registered at import, so that it runs after the program's own atexit functions.
 atexit.register(_before_exit)
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_after_fork)
+    os.register_at_fork(before=_before_fork, after_in_child=_after_fork)

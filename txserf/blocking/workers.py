@@ -18,6 +18,13 @@ from txserf.errors import InvalidRequest
 # The jobs of a thread. None ends it.
 _Worker: TypeAlias = "queue.SimpleQueue[Callable[[], None] | None]"
 
+_THREAD_NAME = "txserf-worker"
+
+
+def is_worker_thread() -> bool:
+    """Return whether the caller is a callback or a handler."""
+    return threading.current_thread().name == _THREAD_NAME
+
 
 def check_plain_functions(*functions: object) -> None:
     """Raise `InvalidRequest` unless all functions do their work when they are called."""
@@ -76,7 +83,7 @@ class WorkerPool:
         if self._idle:
             return self._idle.pop()
         worker: _Worker = queue.SimpleQueue()
-        threading.Thread(target=_work, args=[worker], name="txserf-worker", daemon=True).start()
+        threading.Thread(target=_work, args=[worker], name=_THREAD_NAME, daemon=True).start()
         return worker
 
 
