@@ -13,7 +13,7 @@ import time
 import txserf
 from benchmarks.decoding import connected, fed
 from tests.fakes import MEMBER, reply
-from txserf import wire
+from txserf.rpc import codec
 
 SECONDS = 3600
 TAGS = {"role": "web", "zone": "eu-west-1a", "version": "1.24.3", "http": "8080"}
@@ -23,7 +23,7 @@ def idle_share(size: int) -> float:
     """Return the CPU seconds that a view of *size* members needs per second."""
     members = [{**MEMBER, "Name": f"node-{number:06}", "Tags": TAGS} for number in range(size)]
     random.shuffle(members)  # agents do not sort them
-    body = wire.pack({"Members": members})
+    body = codec.pack({"Members": members})
     serf, agent = connected(txserf.Serf)
     view = txserf.ClusterView(serf)
     view.startService()

@@ -13,10 +13,10 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import constant
-from txserf.cli import process
-from txserf.cli.invocation import Command, Invocation
+from txserf.cli import runner
+from txserf.cli.context import Command, Invocation
 from txserf.cli.main import main
-from txserf.cli.process import StderrLog
+from txserf.cli.runner import StderrLog
 from txserf.embedded import EmbeddedCluster
 
 
@@ -108,7 +108,7 @@ class CliCase(SynchronousTestCase):
             run = Invocation(options, self.hosts, self.clock, out, log or StderrLog(self.clock, err))
             return Deferred.fromCoroutine(run.exit_code(command))
 
-        self.patch(process, "run_in_reactor", start)
+        self.patch(runner, "run_in_reactor", start)
         done: Any = main(argv)
         running = Running(self, out, done, err)
         self.advance(0)

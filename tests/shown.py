@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred
 from tests.browser import Browser, Page
 from tests.in_reactor import reactor, wait_for
 from txserf.serf.serf import Serf
-from txserf.service.api import make_site
-from txserf.service.live import Live
+from txserf.web.api import make_site
+from txserf.web.monitor import Live
 
 #: The token of the site's actions.
 TOKEN = b"open sesame"

@@ -13,10 +13,10 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import directlyProvides
 
-from txserf.arguments import count, did_you_mean, nanoseconds, seconds, whole
 from txserf.embedded.re2 import BadPattern, compile_pattern
 from txserf.errors import InvalidRequest
-from txserf.reactors import time_of_day, use_steady_clock
+from txserf.rpc.arguments import count, did_you_mean, nanoseconds, seconds, whole
+from txserf.system.reactors import time_of_day, use_steady_clock
 
 #: Parts of patterns of Go's.
 PARTS = st.lists(st.sampled_from([*"ab||()[]^$-\\*", "\\Q", "\\E", "(?i)", "(?:", "[:alpha:]"]), max_size=9)

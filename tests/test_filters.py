@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf.errors import InvalidRequest
-from txserf.filters import TYPES, EventFilter, parse_filter
+from txserf.rpc.filters import TYPES, EventFilter, parse_filter
 
 
 class ParsingTests(SynchronousTestCase):

@@ -25,7 +25,7 @@ from txserf.client.client import Client
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import AuthenticationError, InvalidRequest, KeyringError, RpcError
 from txserf.handlers.router import Router
-from txserf.model import UserEvent
+from txserf.rpc.model import UserEvent
 from txserf.serf.serf import Serf
 
 FILES = [

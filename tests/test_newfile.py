@@ -15,7 +15,7 @@ from unittest import SkipTest, mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
-from txserf.newfile import NewFile
+from txserf.system.atomic_file import NewFile
 
 
 class NewFileTests(SynchronousTestCase):
@@ -120,7 +120,7 @@ _WRITE = """
 import sys
 import tempfile
 from pathlib import Path
-from txserf.newfile import NewFile
+from txserf.system.atomic_file import NewFile
 
 new = NewFile(Path(sys.argv[1]), b"new", None)
 assert Path(new.path).read_bytes() == b"new"

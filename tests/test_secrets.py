@@ -16,10 +16,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
 from tests.fakes import Endpoint, Log, Reactor
-from txserf.commands import BY_WIRE
 from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import parse_hosts
 from txserf.embedded import EmbeddedCluster
+from txserf.rpc.commands import BY_WIRE
 
 KEY = "s3cret"
 

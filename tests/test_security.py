@@ -9,7 +9,8 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBER
-from txserf import constant, wire
+from txserf import constant
+from txserf.rpc import codec
 
 PAGE = (Path(__file__).parents[1] / "SECURITY.rst").read_text()
 
@@ -29,7 +30,7 @@ class LimitTests(SynchronousTestCase):
     def test_the_recommended_message_size_has_room_for_the_largest_member(self) -> None:
         member = {**MEMBER, "Addr": bytes(16), "Name": "n" * 128, "Tags": {"tag": "x" * 512}}
         (recommended,) = re.findall(r"([\d,]+) bytes for every\smember", PAGE)
-        self.assertLess(len(wire.pack(member)), int(recommended.replace(",", "")))
+        self.assertLess(len(codec.pack(member)), int(recommended.replace(",", "")))
 
     def test_each_limit_that_a_program_can_set_is_there(self) -> None:
         numbers = {

@@ -21,7 +21,7 @@ from tests.fakes import DONE, NO_MEMBERS, Agent, Asked, Endpoint, answer, body_o
 from txserf.client.client import Client
 from txserf.client.requests import Response
 from txserf.errors import SerfError, StopReceiveData
-from txserf.model import KeyReply
+from txserf.rpc.model import KeyReply
 
 #: The body of each reply that has one, and the records that follow it.
 ANSWERS: dict[str, list[dict[str, Any]]] = {

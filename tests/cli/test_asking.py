@@ -12,9 +12,9 @@ from twisted.internet.defer import Deferred
 
 from tests.cli_case import CliCase, Terminal
 from txserf.embedded import EmbeddedCluster
-from txserf.model import Coordinate
+from txserf.formatting.console import places
+from txserf.rpc.model import Coordinate
 from txserf.serf.serf import Serf
-from txserf.service.terminal import places
 
 
 class MembersTests(CliCase):

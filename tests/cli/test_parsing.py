@@ -19,7 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
 from twisted import plugin
-from txserf.cli import process
+from txserf.cli import runner
 from txserf.cli.main import PROGRAM, main
 
 
@@ -60,7 +60,7 @@ class ParsingTests(CommandLineCase):
             seen.update(options, **command.keywords)
             return 0
 
-        self.patch(process, "run_in_reactor", run)
+        self.patch(runner, "run_in_reactor", run)
         self.run_line(*argv)
         return seen
 
@@ -95,7 +95,7 @@ class ParsingTests(CommandLineCase):
             asked.append(options["agent"])
             return 0
 
-        self.patch(process, "run_in_reactor", run)
+        self.patch(runner, "run_in_reactor", run)
         shell = ShellComplete(PROGRAM, {}, "txserf", "")
         for words, begun, expected in (
             (["-a", "h", "show"], "n", ["n1", "n2"]),

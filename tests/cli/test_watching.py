@@ -11,8 +11,8 @@ from twisted.logger import Logger, LogLevel
 
 from tests.cli_case import CliCase, Terminal
 from tests.fakes import Endpoint, new_folder
-from txserf.cli.process import StderrLog
-from txserf.model import QueryEvent
+from txserf.cli.runner import StderrLog
+from txserf.rpc.model import QueryEvent
 
 
 def answer(query: QueryEvent) -> bytes:

@@ -9,7 +9,7 @@ from twisted.internet.defer import succeed
 
 from tests.cluster.view_case import ViewCase
 from txserf import Router
-from txserf.model import Gap
+from txserf.rpc.model import Gap
 
 
 class DetectionTests(ViewCase):

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from tests.cluster.view_case import ViewCase
 from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, InvalidRequest, RpcError
-from txserf.model import Coordinate, Member
+from txserf.rpc.model import Coordinate, Member
 
 
 class NearestTests(ViewCase):

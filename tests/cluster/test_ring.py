@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from txserf.cluster.ring import Ring
 from txserf.errors import InvalidRequest
-from txserf.model import Member
+from txserf.rpc.model import Member
 
 SEVEN = [f"n{number}" for number in range(7)]
 KEYS = [f"key-{number}" for number in range(20_000)]

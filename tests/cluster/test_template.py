@@ -27,8 +27,8 @@ from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import InvalidRequest, SerfError
-from txserf.processes import ScriptFailed
 from txserf.serf.serf import Serf
+from txserf.system.processes import ScriptFailed
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

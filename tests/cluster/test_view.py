@@ -16,7 +16,7 @@ from txserf.cluster.changes import Change, Changes
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import Host
 from txserf.errors import AuthenticationError, Disconnected, InvalidRequest, RequestTimeout, StopReceiveData
-from txserf.model import Member, UserEvent
+from txserf.rpc.model import Member, UserEvent
 from txserf.serf.serf import Serf
 
 LATE = 4.0  # seconds in which an embedded agent reports what has happened

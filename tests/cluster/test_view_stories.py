@@ -15,7 +15,7 @@ from tests.cluster.view_case import Replay
 from txserf.cluster.view import ClusterView
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import SerfError
-from txserf.model import Member
+from txserf.rpc.model import Member
 from txserf.serf.serf import Serf
 
 AGENTS = ["n1", "n2", "n3"]  # of the view

@@ -18,7 +18,7 @@ from zope.interface import alsoProvides
 from zope.interface.verify import verifyObject
 
 from tests.cluster.endpoint_case import EndpointCase
-from txserf.cluster.web import ServiceAgent
+from txserf.cluster.http_agent import ServiceAgent
 from txserf.errors import InvalidRequest, NoMember
 
 

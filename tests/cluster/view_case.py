@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from tests.embedded.helpers import ClusterTestCase
 from txserf.cluster.changes import Change
 from txserf.cluster.view import ClusterView
-from txserf.model import Member
+from txserf.rpc.model import Member
 from txserf.serf.serf import Serf
 
 T = TypeVar("T")

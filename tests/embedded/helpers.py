@@ -12,8 +12,8 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.in_reactor import reactor
-from txserf import wire
 from txserf.embedded import EmbeddedCluster
+from txserf.rpc import codec
 
 
 def turns(seconds: float) -> Deferred[None]:
@@ -31,7 +31,7 @@ class Line(Protocol):
     """
 
     def __init__(self) -> None:
-        self._unpacker = wire.Unpacker()
+        self._unpacker = codec.Unpacker()
         self.objects: list[Any] = []
         self.data = b""
         self.lost: Failure | None = None
@@ -47,7 +47,7 @@ class Line(Protocol):
     def send(self, *objects: Any) -> None:
         assert self.transport is not None
         self.transport.write(
-            b"".join(each if isinstance(each, bytes) else wire.pack(each) for each in objects)
+            b"".join(each if isinstance(each, bytes) else codec.pack(each) for each in objects)
         )
 
     def request(self, command: str, *body: Any, seq: int = 9) -> None:

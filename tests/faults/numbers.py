@@ -29,7 +29,7 @@ from tests.faults.damage import Way
 from tests.faults.relay import FaultProxy, Plans, no_faults
 from tests.faults.runs import Report
 from tests.faults.worlds import wait_until
-from txserf import wire
+from txserf.rpc import codec
 
 ROOT = Path(__file__).parents[2]
 
@@ -144,7 +144,7 @@ class Run:
 
     def reader(self, way: Way) -> Callable[[bytes], object]:
         """Note the numbers that an agent sends to the service."""
-        objects = wire.Unpacker()
+        objects = codec.Unpacker()
 
         def read(data: bytes) -> None:
             for each in objects.feed(data):

@@ -15,8 +15,8 @@ from tests.router_case import RouterCase
 from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf.embedded import EmbeddedCluster
 from txserf.handlers.deduplication import Deduplicator
-from txserf.handlers.running import RouterService
-from txserf.model import Event
+from txserf.handlers.service import RouterService
+from txserf.rpc.model import Event
 
 
 class DuplicateTests(RouterCase):

@@ -8,7 +8,7 @@ from tests.fakes import Endpoint
 from tests.router_case import RouterCase
 from txserf import Router, Serf
 from txserf.handlers.scripts import Myself
-from txserf.processes import ScriptFailed
+from txserf.system.processes import ScriptFailed
 
 
 class MyselfTests(RouterCase):

@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import MemberEvent, Router, UserEvent
 from txserf.handlers.routes import Routes
-from txserf.model import Event
+from txserf.rpc.model import Event
 
 
 def one(event: Event) -> None: ...

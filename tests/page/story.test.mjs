@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { tell } from "../../txserf/service/page/story.js";
+import { tell } from "../../txserf/web/static/story.js";
 import { HOUR, MINUTE, NOW } from "./members.mjs";
 
 // Records from [ms ago, type, names or name and payload].

@@ -18,9 +18,9 @@ from tests.in_reactor import UNUSED as UNUSED
 from tests.in_reactor import in_reactor as in_reactor
 from tests.in_reactor import reactor as reactor
 from tests.in_reactor import wait_for as wait_for
-from txserf import wire
 from txserf.client.client import Client
 from txserf.client.requests import Response
+from txserf.rpc import codec
 
 
 async def fails(result: Awaitable[object], kind: type[BaseException]) -> Any:
@@ -106,7 +106,7 @@ class Proxy(FaultProxy, Watched):
 
     def reader(self, way: Way) -> Callable[[bytes], object]:
         """Return what reads one direction of a new connection."""
-        objects = wire.Unpacker()
+        objects = codec.Unpacker()
 
         def read(data: bytes) -> None:
             self.passed(way, objects.feed(data))

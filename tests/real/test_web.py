@@ -25,8 +25,8 @@ from tests.agents import Agent
 from tests.real.helpers import Watched, in_reactor, reactor, wait_for
 from tests.real.processes import ROOT
 from txserf import Serf
-from txserf.service.api import make_site
-from txserf.service.live import Live
+from txserf.web.api import make_site
+from txserf.web.monitor import Live
 
 
 class Served:

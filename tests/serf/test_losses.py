@@ -22,7 +22,7 @@ from txserf.errors import (
     ProtocolError,
     RequestTimeout,
 )
-from txserf.model import KeyReply
+from txserf.rpc.model import KeyReply
 from txserf.serf.serf import Serf
 
 KEYS = {"Keys": {"secret==": 2}, "Messages": {"n1": "hm"}, "NumNodes": 2, "NumErr": 0, "NumResp": 2}

@@ -11,10 +11,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Log, new_folder
 from tests.options_case import OptionsCase
+from txserf.config import agents as service_agents
+from txserf.config.agents import KEY_LIMIT, read_agents, read_key
+from txserf.config.settings import ConfigError
 from txserf.connection.hosts import Host
-from txserf.service import agents as service_agents
-from txserf.service.agents import KEY_LIMIT, read_agents, read_key
-from txserf.service.settings import ConfigError
 
 
 def agents(text: str | None, key_file: str | None = None) -> tuple[Host, ...]:

@@ -7,9 +7,9 @@ import sys
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
-from txserf.model import UserEvent
-from txserf.service.config import ConfigLoader
-from txserf.service.settings import ConfigError
+from txserf.config.loader import ConfigLoader
+from txserf.config.settings import ConfigError
+from txserf.rpc.model import UserEvent
 
 APP = """
 import txserf

@@ -7,10 +7,10 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from txserf.formatting.records import as_text
 from txserf.serf.serf import Serf
 from txserf.service.demo import Demo, greeting, make_cluster
-from txserf.service.follow import Follower
-from txserf.service.lines import as_text
+from txserf.service.event_printer import Follower
 
 
 class StoryTests(SynchronousTestCase):

@@ -10,8 +10,8 @@ from twisted.application.service import MultiService
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.service import ending
-from txserf.service.ending import Interrupts
+from txserf.service import signals
+from txserf.service.signals import Interrupts
 
 
 class FakeReactor(Clock):
@@ -29,7 +29,7 @@ class InterruptsTests(SynchronousTestCase):
             self.addCleanup(signal.signal, number, signal.signal(number, self.reactors))
         self.reactor = FakeReactor()
         self.interrupts = Interrupts(self.reactor, end=lambda number: self.told.append(("ends", number)))
-        self.patch(ending, "kill_all", lambda: self.told.append("kills scripts"))
+        self.patch(signals, "kill_all", lambda: self.told.append("kills scripts"))
         self.parent = MultiService()
         self.interrupts.setServiceParent(self.parent)
 
@@ -61,7 +61,7 @@ class InterruptsTests(SynchronousTestCase):
     def test_a_third_one_is_the_system_s(self) -> None:
         at_the_end: list[object] = []
         signals = (signal.SIGINT, signal.SIGTERM)
-        self.patch(ending, "kill_all", lambda: at_the_end.extend(map(signal.getsignal, signals)))
+        self.patch(signals, "kill_all", lambda: at_the_end.extend(map(signal.getsignal, signals)))
         self.parent.startService()
         self.send(signal.SIGTERM, signal.SIGTERM)
         self.assertEqual(at_the_end, [signal.SIG_DFL] * 2)

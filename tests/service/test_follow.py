@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.fakes import MEMBERS, user_event
 from tests.serf_case import SerfCase
-from txserf.service.follow import Follower
-from txserf.service.lines import as_text
+from txserf.formatting.records import as_text
+from txserf.service.event_printer import Follower
 
 
 class FollowerTests(SerfCase):

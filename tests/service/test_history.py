@@ -7,10 +7,10 @@ from unittest import mock
 
 from tests.fakes import Log
 from tests.service.test_webactions import TOKEN, ActionCase
-from txserf.model import Member
-from txserf.service import sse
-from txserf.service.api import make_site
-from txserf.service.history import History
+from txserf.rpc.model import Member
+from txserf.web import sse
+from txserf.web.api import make_site
+from txserf.web.history import History
 
 
 class EventCase(ActionCase):

@@ -13,15 +13,15 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Log, new_folder
-from txserf.handlers.work import describe
-from txserf.model import UserEvent
-from txserf.service import jsonlog
+from txserf.handlers.task import describe
+from txserf.rpc.model import UserEvent
+from txserf.service import json_log
 
 
 class LineTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.output = io.StringIO()
-        self.publisher = LogPublisher(FileLogObserver(self.output, jsonlog.line))
+        self.publisher = LogPublisher(FileLogObserver(self.output, json_log.line))
         self.logger = Logger("txserf.test", observer=self.publisher)
 
     def lines(self) -> list[dict[str, Any]]:
@@ -87,6 +87,6 @@ class FileTests(SynchronousTestCase):
         before = signal.signal(signal.SIGUSR1, signal.SIG_DFL)
         self.addCleanup(signal.signal, signal.SIGUSR1, before)
         path = new_folder(self) / "log"
-        Logger("x", observer=LogPublisher(jsonlog.in_file(str(path)))).info("said")
+        Logger("x", observer=LogPublisher(json_log.in_file(str(path)))).info("said")
         self.assertEqual(json.loads(path.read_text())["text"], "said")
         self.assertTrue(callable(signal.getsignal(signal.SIGUSR1)))

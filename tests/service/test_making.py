@@ -14,17 +14,17 @@ from twisted.logger import ILogObserver, Logger
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.options_case import OptionsCase
-from txserf.model import UserEvent
+from txserf.rpc.model import UserEvent
 from txserf.serf.serf import Serf
-from txserf.service import making, output
-from txserf.service.follow import Follower
+from txserf.service import output, tap
+from txserf.service.event_printer import Follower
 from txserf.service.lifecycle import MainService, SequentialMultiService
 
 
 class MakeServiceTests(OptionsCase):
     def parts(self, *arguments: str) -> list[str]:
         """Return the names of the services that the options make."""
-        made: Any = making.makeService(self.options(*arguments, nodaemon=1, logfile="x"))
+        made: Any = tap.makeService(self.options(*arguments, nodaemon=1, logfile="x"))
         return [type(part).__name__ for part in made]
 
     def test_without_handlers_and_templates_it_shows_the_events(self) -> None:
@@ -47,7 +47,7 @@ class MakeServiceTests(OptionsCase):
 
     def test_all_get_the_resync_and_with_several_agents_views_get_their_own_serf(self) -> None:
         arguments = "--agent 127.0.0.1:1,127.0.0.1:2 --http 9100 --resync 2".split()
-        made: Any = making.makeService(self.options(*arguments, nodaemon=1, logfile="x"))
+        made: Any = tap.makeService(self.options(*arguments, nodaemon=1, logfile="x"))
         parts = {type(part).__name__: part for part in made}
         for view in (parts["Live"].view, parts["Templates"]._view):
             self.assertIsNot(view.serf, parts["RouterService"].serf)
@@ -69,7 +69,7 @@ class MakeServiceTests(OptionsCase):
             nodaemon=1,
             logfile="x",
         )
-        made: Any = making.makeService(options)
+        made: Any = tap.makeService(options)
         handling = made.services[3]
         self.assertEqual((handling.concurrency, handling.handler_timeout, handling._drain), (4, None, 2.5))
         self.assertEqual(handling._deduplicator._path, self.folder / "s")
@@ -77,7 +77,7 @@ class MakeServiceTests(OptionsCase):
     def test_simulated_agents_do_not_get_the_key_of_the_real_ones(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "real"})
         for port in ([], ["--embedded-port", "7373"]):
-            made: Any = making.makeService(self.options("--embedded", "1", *port, nodaemon=1, logfile="x"))
+            made: Any = tap.makeService(self.options("--embedded", "1", *port, nodaemon=1, logfile="x"))
             (serf,) = (part for part in made if isinstance(part, Serf))
             self.assertEqual([host.auth_key for host in serf.factory.hosts], [""])
 
@@ -86,7 +86,7 @@ class MakeServiceTests(OptionsCase):
         path = self.folder / "output"
         with path.open("w", encoding=encoding) as stdout:
             self.patch(sys, "__stdout__", stdout)
-            made: Any = making.makeService(self.options(nodaemon=1, logfile="x"))
+            made: Any = tap.makeService(self.options(nodaemon=1, logfile="x"))
             (follower,) = (part for part in made if isinstance(part, Follower))
             follower._write(follower._format(UserEvent("\u914d\u5099-\xe9", b"v2", ltime=1)))
             output.finish()
@@ -105,7 +105,7 @@ class MakeServiceTests(OptionsCase):
         options = self.options(nodaemon=1, logfile="x")
         failures: list[BaseException] = []
         self.patch(MainService, "fail", failures.append)
-        made: Any = making.makeService(options)
+        made: Any = tap.makeService(options)
         (follower,) = (part for part in made if isinstance(part, Follower))
         for line in "ab":
             follower._write(line)
@@ -116,7 +116,7 @@ class MakeServiceTests(OptionsCase):
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.getsignal(signal.SIGUSR1))
         options = self.options("--log-format", "json", nodaemon=1, logfile="log")
         application = Application("txserf")
-        making.makeService(options).setServiceParent(application)
+        tap.makeService(options).setServiceParent(application)
         self.assertTrue(ILogObserver.providedBy(application.getComponent(ILogObserver)))
         self.assertTrue((self.folder / "log").exists())
 
@@ -138,7 +138,7 @@ class TerminalTests(OptionsCase):
         return (self.folder / "error").read_text()
 
     def observer(self, *arguments: str, **twistd: Any) -> Any:
-        made: Any = making.makeService(self.options(*arguments, **twistd))
+        made: Any = tap.makeService(self.options(*arguments, **twistd))
         return made._observer
 
     def test_the_log_beside_a_demonstration_has_warnings_and_errors_only(self) -> None:

@@ -15,9 +15,9 @@ from twisted.internet.task import deferLater
 from tests.router_case import RouterCase
 from txserf import Serf, UserEvent
 from txserf.embedded import rpc
-from txserf.handlers.running import RouterService
-from txserf.service.live import Live
-from txserf.service.metrics import ROWS, Metrics
+from txserf.handlers.service import RouterService
+from txserf.web.metrics import ROWS, Metrics
+from txserf.web.monitor import Live
 
 
 class MetricsCase(RouterCase):

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from tests.service.test_webactions import TOKEN
 from tests.service.web_case import WebCase
-from txserf.service.server import LimitedSite
+from txserf.web.server import LimitedSite
 
 FILE = Path(__file__).parents[2] / "docs" / "openapi.json"
 
@@ -41,7 +41,7 @@ class OpenAPITests(WebCase):
         self.schema = schemathesis.openapi.from_path(str(FILE))
 
     def make_site(self, **options: Any) -> LimitedSite:
-        from txserf.service.metrics import Metrics
+        from txserf.web.metrics import Metrics
 
         return super().make_site(token=TOKEN.encode, metrics=Metrics(self.serf))
 

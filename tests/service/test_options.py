@@ -14,10 +14,10 @@ from twisted.python.usage import UsageError
 
 import txserf
 from tests.options_case import OptionsCase
-from txserf.model import UserEvent
-from txserf.service import settings
+from txserf.config import settings
+from txserf.config.settings import ConfigError
+from txserf.rpc.model import UserEvent
 from txserf.service.options import Options
-from txserf.service.settings import ConfigError
 
 PACKAGE = Path(txserf.__file__).parent
 

@@ -12,7 +12,7 @@ import pytest
 import txserf
 from tests.service.web_case import WebCase
 
-_PAGE = Path(txserf.__file__).parent / "service" / "page"
+_PAGE = Path(txserf.__file__).parent / "web" / "static"
 _MODULES = {path.name: path.read_text() for path in sorted(_PAGE.glob("*.js"))}
 _INDEX = (_PAGE / "index.html").read_text()
 _TESTS = Path(__file__).parents[1] / "page"

@@ -15,7 +15,7 @@ from tests.browser import Browser, Page
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.shown import TOKEN, row_of, shown_to, wait_for_status
 from txserf.embedded import EmbeddedCluster
-from txserf.model import QueryEvent
+from txserf.rpc.model import QueryEvent
 
 _HOSTILE = "<script>alert(1)</script>"
 _IMAGE = '"><img src=x onerror=alert(1)>'

@@ -41,7 +41,7 @@ reactor.callLater(0, check)
 FAILING = """
 import atexit
 from twisted.internet import reactor
-from txserf.service.ending import exit_with_failure
+from txserf.service.signals import exit_with_failure
 
 atexit.register(print, "cleaned up")
 reactor.callWhenRunning(exit_with_failure, reactor)

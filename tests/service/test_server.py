@@ -6,7 +6,7 @@ import resource
 
 from tests.service.test_webactions import ActionCase
 from tests.service.web_case import Reader
-from txserf.service import api, server
+from txserf.web import api, server
 
 MEMBERS = "GET /members HTTP/1.1\r\n\r\n"
 

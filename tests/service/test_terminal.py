@@ -9,8 +9,8 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.service import terminal
-from txserf.service.terminal import STYLES, Look, printable
+from txserf.formatting import console
+from txserf.formatting.console import STYLES, Look, printable
 
 GREEN, RESET = "\x1b[32m", "\x1b[0m"
 
@@ -44,7 +44,7 @@ class ColorTests(SynchronousTestCase):
         ):
             look = Look(stream, environ)
             self.assertEqual((look.is_terminal, look.styled("n1", "alive")), (is_terminal, shown), environ)
-        with mock.patch.object(terminal, "find_spec", return_value=None):  # without rich
+        with mock.patch.object(console, "find_spec", return_value=None):  # without rich
             self.assertEqual(Look(Screen(), xterm).styled("n1", "alive"), "n1")
 
 

@@ -13,12 +13,12 @@ from zope.interface import implementer
 
 from tests.fakes import Log
 from tests.service.web_case import WebCase
+from txserf.config.settings import ConfigError
 from txserf.serf.serf import Serf
-from txserf.service import server
-from txserf.service.api import make_site
-from txserf.service.live import Live
-from txserf.service.settings import ConfigError
-from txserf.service.website import WebService, parse_endpoint
+from txserf.web import server
+from txserf.web.api import make_site
+from txserf.web.monitor import Live
+from txserf.web.service import WebService, parse_endpoint
 
 
 class EndpointTests(SynchronousTestCase):

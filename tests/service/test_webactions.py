@@ -11,11 +11,11 @@ from twisted.logger import LogLevel, formatEvent
 
 from tests.fakes import Log
 from tests.service.web_case import Got, Reader, WebCase
-from txserf.model import QueryEvent, UserEvent
+from txserf.rpc.model import QueryEvent, UserEvent
 from txserf.serf.query import Query
-from txserf.service import messages
-from txserf.service.api import make_site
-from txserf.service.server import LimitedSite
+from txserf.web import messages
+from txserf.web.api import make_site
+from txserf.web.server import LimitedSite
 
 TOKEN = "t0ken-s3cret"
 ACTS = {"/event": {"name": "deploy"}, "/query": {"name": "load"}, "/force-leave": {"node": "n3"}}

@@ -11,9 +11,9 @@ from unittest import mock
 from twisted.internet.defer import succeed
 
 from tests.service.web_case import WebCase
-from txserf.model import Coordinate
-from txserf.service.api import make_site
-from txserf.service.server import LimitedSite
+from txserf.rpc.model import Coordinate
+from txserf.web.api import make_site
+from txserf.web.server import LimitedSite
 
 
 class MembersTests(WebCase):
@@ -73,7 +73,7 @@ class MembersTests(WebCase):
         first = self.get("/members")
         etag = first.headers["etag"]
         self.assertEqual(first.headers["cache-control"], "no-cache")  # a browser keeps them, and asks
-        with mock.patch("txserf.model.Member.as_dict", side_effect=AssertionError):  # it costs nothing
+        with mock.patch("txserf.rpc.model.Member.as_dict", side_effect=AssertionError):  # it costs nothing
             got = self.get("/members", If_None_Match=etag)
             self.assertEqual(self.get("/members"), first)  # as after a gap, when all pages read them at once
         self.assertEqual((got.status, got.body, got.headers["etag"]), (304, "", etag))

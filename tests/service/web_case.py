@@ -11,9 +11,9 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from tests.cluster.view_case import ViewCase
-from txserf.service.api import make_site
-from txserf.service.live import Live
-from txserf.service.server import LimitedSite
+from txserf.web.api import make_site
+from txserf.web.monitor import Live
+from txserf.web.server import LimitedSite
 
 
 class Got(NamedTuple):

@@ -18,9 +18,9 @@ from txserf.blocking.thread import reactor_thread
 from txserf.blocking.workers import WorkerPool, is_worker_thread
 from txserf.connection.hosts import Hosts
 from txserf.errors import hides_arguments
-from txserf.handlers import running
+from txserf.handlers import service as router_service
 from txserf.handlers.router import Router
-from txserf.model import LogLine
+from txserf.rpc.model import LogLine
 from txserf.serf import advertise, serf
 
 if TYPE_CHECKING:
@@ -42,14 +42,14 @@ class Advertisement:
 class RouterService:
     """The state of running handlers: ``queued``, ``working``, ``dropped`` and ``unready``."""
 
-    def __init__(self, target: running.RouterService) -> None:
+    def __init__(self, target: router_service.RouterService) -> None:
         self.proxy = proxy_of(target)
 
     queued = Attribute[int]()
     working = Attribute[int]()
     dropped = Attribute[int]()
     unready = Attribute[str | None]()
-    when_active = wait(running.RouterService.when_active)
+    when_active = wait(router_service.RouterService.when_active)
 
 
 class Serf:
@@ -208,14 +208,14 @@ class Serf:
             router.serf = self._wrapping(router.serf)  # type: ignore[assignment]  # threads must not call the Twisted one
             return RouterService(service)
 
-        def stop(service: running.RouterService) -> Deferred[None]:
+        def stop(service: router_service.RouterService) -> Deferred[None]:
             workers.close()
             return service.stopService()
 
         service = self.proxy.call(bind)
         self.when_connected()  # otherwise, the service would start the `Serf`, and later close it
         try:
-            service.proxy.call(running.RouterService.startService)
+            service.proxy.call(router_service.RouterService.startService)
             service.when_active()
             yield service
         finally:

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from txserf import model
-from txserf.arguments import seconds
 from txserf.blocking.proxy import Attribute, proxy_of, wait
 from txserf.blocking.thread import reactor_thread
 from txserf.blocking.workers import WorkerPool, check_plain_functions
 from txserf.callbacks import Callback
 from txserf.errors import RequestTimeout
+from txserf.rpc import model
+from txserf.rpc.arguments import seconds
 from txserf.serf import feed, streams
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from txserf.blocking.log import LoggingObserver
 from txserf.blocking.reactor import PrivateReactor
 from txserf.errors import Disconnected
 from txserf.log import thread_observer
-from txserf.reactors import use_steady_clock
+from txserf.system.reactors import use_steady_clock
 
 # Seconds after which a waiting thread notices a signal that was delivered to another thread.
 _SIGNAL_CHECK_INTERVAL = 0.25

@@ -21,7 +21,7 @@ from txserf.cluster.matching import TagMatch
 from txserf.cluster.ring import Ring
 from txserf.connection.hosts import Host
 from txserf.errors import InvalidRequest, SerfError
-from txserf.model import Member
+from txserf.rpc.model import Member
 from txserf.serf.serf import Serf as TwistedSerf
 
 if TYPE_CHECKING:

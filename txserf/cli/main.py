@@ -14,11 +14,11 @@ import click
 from click import Context, HelpFormatter
 
 from txserf import __version__
-from txserf.cli.agent import force_leave, info, join, keys, leave, tags
-from txserf.cli.command import OUTPUTS, common_options, end_with_examples
-from txserf.cli.events import event, events, monitor, query
-from txserf.cli.members import members, nearest, rtt, show, wait
-from txserf.cli.programs import COMPLETE, complete, completion, demo, run, template
+from txserf.cli.commands.agent import force_leave, info, join, keys, leave, tags
+from txserf.cli.commands.events import event, events, monitor, query
+from txserf.cli.commands.members import members, nearest, rtt, show, wait
+from txserf.cli.commands.programs import COMPLETE, complete, completion, demo, run, template
+from txserf.cli.options import OUTPUTS, common_options, end_with_examples
 from txserf.errors import hides_arguments
 
 
@@ -49,7 +49,7 @@ class Program(click.Group):
     def resolve_command(self, ctx: Context, args: list[str]) -> Any:
         """Return the command. If it is unknown, suggest a similar name."""
         if args[0] not in self.commands and not ctx.resilient_parsing:
-            from txserf.arguments import did_you_mean
+            from txserf.rpc.arguments import did_you_mean
 
             ctx.fail(f"there is no command {args[0]!r}{did_you_mean(args[0], self.commands)}")
         return super().resolve_command(ctx, args)

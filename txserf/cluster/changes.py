@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from txserf import constant
 from txserf.callbacks import Chain
 from txserf.log import Logger
-from txserf.model import Member
+from txserf.rpc.model import Member
 from txserf.serf.feed import Feed
 
 _log = Logger(namespace="txserf.cluster")

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 
 from twisted.internet.defer import Deferred, DeferredLock, FirstError, gatherResults
 
-from txserf import commands
 from txserf.errors import RpcError
-from txserf.model import Coordinate, Member
+from txserf.rpc import commands
+from txserf.rpc.model import Coordinate, Member
 from txserf.serf.serf import Serf
 
 # Seconds for which a coordinate is cached. Coordinates change with every probe, but only a little.

@@ -27,7 +27,7 @@ from txserf.errors import (
     reason_text,
 )
 from txserf.log import Logger
-from txserf.model import Member
+from txserf.rpc.model import Member
 
 T = TypeVar("T")
 

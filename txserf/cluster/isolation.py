@@ -16,7 +16,7 @@ from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import Host
 from txserf.errors import ConnectionLost, StopReceiveData
 from txserf.log import Logger
-from txserf.model import Ack, Answer, Member, MemberStatus
+from txserf.rpc.model import Ack, Answer, Member, MemberStatus
 from txserf.serf.serf import Serf
 
 _log = Logger(namespace="txserf.cluster")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from inspect import iscoroutinefunction
 
 from txserf.errors import InvalidRequest
-from txserf.model import Member
+from txserf.rpc.model import Member
 
 #: A pattern that must match the whole value of a tag, or a predicate. A predicate receives the value, or None if the member
 #: does not have the tag.

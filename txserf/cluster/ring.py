@@ -7,10 +7,10 @@ from hashlib import blake2b
 from heapq import nlargest
 from typing import Any, Generic, TypeVar
 
-from txserf import wire
-from txserf.arguments import count as at_least_one
 from txserf.errors import InvalidRequest
-from txserf.model import Member
+from txserf.rpc import codec
+from txserf.rpc.arguments import count as at_least_one
+from txserf.rpc.model import Member
 
 M = TypeVar("M", Member, str)
 
@@ -100,7 +100,7 @@ class Ring(Generic[M]):
 
 def _hash_of(name: str) -> Any:
     try:
-        encoded = wire.as_bytes(name)
+        encoded = codec.as_bytes(name)
     except UnicodeEncodeError:
         raise InvalidRequest(f"ring: {name!r} cannot be the name of a member") from None
     return blake2b(len(encoded).to_bytes(_LENGTH, "big") + encoded, digest_size=_SCORE)
@@ -110,6 +110,6 @@ def _bytes_of(key: object) -> bytes:
     if not isinstance(key, (str, bytes)):
         raise InvalidRequest(f"ring: a key must be str or bytes, not {type(key).__name__}")
     try:
-        return wire.as_bytes(key)
+        return codec.as_bytes(key)
     except UnicodeEncodeError:
         raise InvalidRequest("ring: the key contains a character that cannot be encoded as UTF-8") from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from txserf.cluster.matching import Match, value_of
-from txserf.model import Member
+from txserf.rpc.model import Member
 
 # How many indexes are kept. An index needs about 30 bytes for each member that has the tag, and delays each change by
 # about 0.3 microseconds.

@@ -17,14 +17,15 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock, succeed
 from twisted.python.failure import Failure
 
-from txserf import constant, wire
-from txserf.arguments import limit, seconds, what_it_is
+from txserf import constant
 from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, InvalidRequest, SerfError, reason_text
 from txserf.log import Logger
-from txserf.model import Member
-from txserf.newfile import NewFile
-from txserf.processes import ScriptFailed, inherited, require_posix, run
+from txserf.rpc import codec
+from txserf.rpc.arguments import limit, seconds, what_it_is
+from txserf.rpc.model import Member
+from txserf.system.atomic_file import NewFile
+from txserf.system.processes import ScriptFailed, inherited, require_posix, run
 
 if TYPE_CHECKING:
     from jinja2 import Template as Compiled
@@ -363,7 +364,7 @@ class Template(Service):
     def _render(self, agent: Member) -> bytes:
         variables = self._variables(agent)
         try:
-            return wire.as_bytes(self._compiled.render(variables))
+            return codec.as_bytes(self._compiled.render(variables))
         except Exception as error:  # a template can raise anything
             where = _where(error, self._compiled)
             raise _Unfit(f"cannot render {self._source}{where}: {reason_text(error)}") from None

@@ -19,7 +19,7 @@ from txserf.callbacks import Callback
 from txserf.cluster.isolation import IsolationDetector
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.log import Logger
-from txserf.model import MEMBER_KINDS, Event, Gap, Member, MemberEvent
+from txserf.rpc.model import MEMBER_KINDS, Event, Gap, Member, MemberEvent
 from txserf.serf.serf import Serf
 from txserf.serf.streams import EventStream
 

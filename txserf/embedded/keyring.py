@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 
 from txserf.embedded.queries import INTERNAL, Content, KeyAnswer, Question, Refused
-from txserf.model import KeyReply
-from txserf.wire import as_bytes
+from txserf.rpc.codec import as_bytes
+from txserf.rpc.model import KeyReply
 
 if TYPE_CHECKING:
     from txserf.embedded.agent import EmbeddedAgent

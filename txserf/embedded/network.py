@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from txserf.embedded.agenda import Agenda, Entry
 from txserf.embedded.membership import Knowledge
-from txserf.model import Coordinate, MemberStatus
+from txserf.embedded.scheduler import Agenda, Entry
+from txserf.rpc.model import Coordinate, MemberStatus
 
 if TYPE_CHECKING:
     from txserf.embedded.process import AgentProcess

@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from txserf.wire import as_bytes
+from txserf.rpc.codec import as_bytes
 
 try:
     import re2 as re2

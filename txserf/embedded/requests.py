@@ -10,10 +10,10 @@ from typing import Any, get_origin
 
 import msgspec
 
-from txserf import arguments
-from txserf.arguments import Kind
-from txserf.commands import Command
-from txserf.wire import as_bytes
+from txserf.rpc import arguments
+from txserf.rpc.arguments import Kind
+from txserf.rpc.codec import as_bytes
+from txserf.rpc.commands import Command
 
 
 class Closed(Exception):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from txserf.wire import pack
+from txserf.rpc.codec import pack
 
 EVENT_LIMIT = 512
 QUERY_LIMIT = 1024

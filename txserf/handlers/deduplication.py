@@ -24,9 +24,9 @@ from typing import NamedTuple
 
 from txserf.errors import SerfError, reason_text
 from txserf.log import Logger
-from txserf.model import Member, MemberStatus, UserEvent
+from txserf.rpc.codec import as_bytes
+from txserf.rpc.model import Member, MemberStatus, UserEvent
 from txserf.serf.serf import Serf
-from txserf.wire import as_bytes
 
 _log = Logger(namespace="txserf.handlers")
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from txserf.errors import SerfError, reason_text
 from txserf.handlers.scripts import Myself
-from txserf.processes import ScriptFailed
 from txserf.serf.serf import Serf
+from txserf.system.processes import ScriptFailed
 
 # Seconds for which a script waits for the current tags.
 _STATS_TIMEOUT = 2.0

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from txserf.cluster.watcher import GRACE
 from txserf.handlers.routes import Audience
-from txserf.model import Member, MemberEvent, MemberStatus
+from txserf.rpc.model import Member, MemberEvent, MemberStatus
 
 _KIND_BY_STATUS = {
     MemberStatus.ALIVE: "join",

@@ -9,18 +9,18 @@ from pathlib import Path
 from typing import Literal, TypeVar, overload
 
 from txserf import constant
-from txserf.arguments import count, limit
 from txserf.cluster.matching import Match, TagMatch
 from txserf.connection.hosts import may_switch_nodes
 from txserf.errors import Disconnected, InvalidRequest
-from txserf.filters import EventFilter
 from txserf.handlers.routes import Audience, FunctionHandler, Route, Routes, ScriptHandler
-from txserf.handlers.running import RouterService
 from txserf.handlers.scripts import parse_spec
-from txserf.handlers.work import Observer
-from txserf.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
-from txserf.processes import require_posix
+from txserf.handlers.service import RouterService
+from txserf.handlers.task import Observer
+from txserf.rpc.arguments import count, limit
+from txserf.rpc.filters import EventFilter
+from txserf.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
 from txserf.serf.serf import RestrictedSerf, Serf
+from txserf.system.processes import require_posix
 
 # What handlers may return. Only a query has an answer, so the value of an awaitable does not matter for other events.
 _Done = Awaitable[object] | None

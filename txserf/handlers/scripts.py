@@ -16,13 +16,13 @@ from typing import Any
 import attrs
 from twisted.internet.defer import Deferred
 
-from txserf import processes
 from txserf.connection.hosts import Host
 from txserf.errors import InvalidRequest
-from txserf.filters import EventFilter, parse_filter
-from txserf.model import Event, IPAddress, MemberEvent, QueryEvent, UserEvent
-from txserf.processes import ScriptFailed
-from txserf.wire import as_bytes
+from txserf.rpc.codec import as_bytes
+from txserf.rpc.filters import EventFilter, parse_filter
+from txserf.rpc.model import Event, IPAddress, MemberEvent, QueryEvent, UserEvent
+from txserf.system import processes
+from txserf.system.processes import ScriptFailed
 
 
 def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:

@@ -6,11 +6,11 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from txserf.service.making import makeService as makeService
     from txserf.service.options import Options as Options
+    from txserf.service.tap import makeService as makeService
 
 # These modules load at their first use, because commands such as ``txserf members`` do not need them.
-_LAZY = {"makeService": "txserf.service.making", "Options": "txserf.service.options"}
+_LAZY = {"makeService": "txserf.service.tap", "Options": "txserf.service.options"}
 
 if not TYPE_CHECKING:  # otherwise mypy would accept any attribute
 

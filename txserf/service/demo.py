@@ -16,7 +16,7 @@ from txserf.embedded import EmbeddedCluster
 from txserf.embedded.agent import EmbeddedAgent
 from txserf.errors import Disconnected
 from txserf.log import Logger
-from txserf.model import QueryEvent
+from txserf.rpc.model import QueryEvent
 from txserf.serf.serf import Serf
 
 _log = Logger(namespace="txserf.service")

@@ -11,12 +11,12 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.logger import ILogObserver
 
+from txserf.config.settings import ConfigError
 from txserf.errors import SerfError, reason_text
 from txserf.log import Logger
-from txserf.reactors import reactor_or_global, use_steady_clock
 from txserf.service import output
-from txserf.service.ending import exit_with_failure
-from txserf.service.settings import ConfigError
+from txserf.service.signals import exit_with_failure
+from txserf.system.reactors import reactor_or_global, use_steady_clock
 
 _log = Logger(namespace="txserf.service")
 

@@ -11,10 +11,10 @@ import click
 from twisted.application.app import ServerOptions
 from twisted.python.usage import UsageError
 
+from txserf.config.loader import Config, ConfigLoader
+from txserf.config.settings import SETTINGS, ConfigError
 from txserf.errors import hides_arguments
-from txserf.reactors import reactor_or_global
-from txserf.service.config import Config, ConfigLoader
-from txserf.service.settings import SETTINGS, ConfigError
+from txserf.system.reactors import reactor_or_global
 
 _HELP = "Run scripts and Python functions when events arrive. 'txserf run' does the same in the foreground."
 
@@ -32,7 +32,7 @@ _REFUSED = {
 
 class Options:
     """
-    The options of the service, from `txserf.service.settings.SETTINGS`.
+    The options of the service, from `txserf.config.settings.SETTINGS`.
 
     :param parent: the options of ``twistd`` or ``twist``, which set this attribute themselves.
     :ivar config: the configuration that is in force. A reload replaces it.
@@ -123,6 +123,6 @@ class Options:
     def _endpoint(self) -> Any:
         if self.config.http is None:
             return None
-        from txserf.service import website  # here, because only --http needs it
+        from txserf.web import service  # here, because only --http needs it
 
-        return website.parse_endpoint(reactor_or_global(), self.config.http)
+        return service.parse_endpoint(reactor_or_global(), self.config.http)

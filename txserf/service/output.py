@@ -7,7 +7,7 @@ import threading
 from typing import Any
 
 from txserf.log import Logger
-from txserf.reactors import reactor_or_global
+from txserf.system.reactors import reactor_or_global
 
 _log = Logger(namespace="txserf.service")
 

@@ -10,14 +10,14 @@ from typing import Any
 
 from twisted.application.service import Service
 
+from txserf.config.loader import Config
+from txserf.config.settings import ConfigError
 from txserf.errors import InvalidRequest
-from txserf.handlers.running import RouterService
+from txserf.handlers.service import RouterService
 from txserf.log import Logger
-from txserf.reactors import reactor_or_global
-from txserf.service.config import Config
 from txserf.service.options import Options
-from txserf.service.settings import ConfigError
 from txserf.service.templates import Templates
+from txserf.system.reactors import reactor_or_global
 
 _log = Logger(namespace="txserf.service")
 

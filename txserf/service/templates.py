@@ -14,10 +14,10 @@ from twisted.python.failure import Failure
 
 from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
+from txserf.config.settings import ConfigError
 from txserf.errors import InvalidRequest, hides_arguments
 from txserf.log import Logger
 from txserf.serf.serf import Serf
-from txserf.service.settings import ConfigError
 
 _log = Logger(namespace="txserf.service")
 

@@ -1,0 +1,1 @@
+"""Reads and checks options, configuration files and keys."""

@@ -1,0 +1,168 @@
+"""Read the options ``--agent`` and ``--auth-key-file``."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
+
+from twisted.internet.endpoints import clientFromString
+from twisted.internet.interfaces import IStreamClientEndpoint, IStreamClientEndpointStringParserWithReactor
+from twisted.plugin import getPlugins
+
+from txserf.config.settings import AccessDenied, ConfigError
+from txserf.connection.hosts import Host, HostItem, parse_hosts
+from txserf.errors import InvalidHostURL, hides_arguments
+from txserf.log import Logger
+from txserf.rpc.codec import as_text
+from txserf.system.reactors import reactor_or_global
+
+_log = Logger(namespace="txserf.service")
+
+#: The largest size of a key file in bytes.
+KEY_LIMIT = 1 << 16
+
+#: The most seconds between two attempts to connect, so that commands work soon after the agent.
+MAX_RECONNECT_DELAY = 2.0
+
+# The endpoints that are part of Twisted. All others are plugins.
+_BUILT_IN = ("tcp", "ssl", "unix")
+
+
+@hides_arguments
+def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
+    """
+    Return the agents that the options name, with their keys.
+
+    An entry of ``--agent`` is a host, or a string for Twisted's ``clientFromString`` such as ``unix:/run/serf.sock``.
+    ``NAME:NUMBER`` and ``NAME://...`` are always hosts. A comma inside an endpoint string is written as ``\\,``.
+
+    :raises ConfigError: for an invalid host or key file. The text never contains a key.
+    """
+    environ = dict(os.environ)
+    if key_file is not None:
+        environ["SERF_RPC_AUTH"] = read_key(Path(key_file))
+    items: list[HostItem] | None = None
+    if agent is not None:
+        items = [_endpoint(entry) if _is_endpoint(entry) else entry for entry in _entries(agent)]
+    try:
+        return parse_hosts(_joined(items), environ)
+    except InvalidHostURL as error:
+        # Without --agent, the text already names the environment variable.
+        raise ConfigError(str(error) if agent is None else f"--agent: {error}") from None
+
+
+def _entries(text: str) -> Iterator[str]:
+    """Split a list at its commas, except for escaped ones in endpoint strings."""
+    entry = ""
+    for part in text.split(","):
+        entry = f"{entry},{part}" if entry else part.strip()
+        backslashes = len(entry) - len(entry.rstrip("\\"))
+        if backslashes % 2 and _is_endpoint(entry):
+            continue  # Twisted removes the backslash
+        yield entry.strip()
+        entry = ""
+    if entry:
+        yield entry
+
+
+def _joined(items: list[HostItem] | None) -> list[HostItem] | None:
+    """Join neighboring hosts again, because `parse_hosts` checks them together."""
+    if items is None:
+        return None
+    joined: list[HostItem] = []
+    for item in items:
+        if isinstance(item, str) and joined and isinstance(joined[-1], str):
+            joined[-1] = f"{joined[-1]},{item}"
+        else:
+            joined.append(item)
+    return joined
+
+
+def _is_endpoint(entry: str) -> bool:
+    name, colon, rest = entry.partition(":")
+    if not colon or rest.isdecimal() or rest.startswith("//"):
+        return False
+    plugins = (each.prefix for each in getPlugins(IStreamClientEndpointStringParserWithReactor))
+    return name.casefold() in _BUILT_IN or name.casefold() in map(str.casefold, plugins)
+
+
+def _endpoint(text: str) -> IStreamClientEndpoint:
+    try:
+        endpoint: IStreamClientEndpoint = clientFromString(reactor_or_global(), text)
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:  # a plugin can raise anything
+        # Twisted wraps the error of an unreadable directory.
+        cause = getattr(error, "originalException", error)
+    else:
+        return endpoint
+    reason = _why_not(text.partition(":")[0], cause)
+    if isinstance(cause, PermissionError):
+        raise AccessDenied(f"--agent: {reason}")
+    raise ConfigError(f"--agent: {_shown(text)!r} is not a client endpoint: {reason}")
+
+
+def _why_not(name: str, error: BaseException) -> str:
+    """Say why an endpoint string is invalid, without values that may be keys."""
+    if name.casefold() in ("tls", "ssl") and find_spec("OpenSSL") is None:
+        return "it needs pyOpenSSL; run: pip install 'twisted[tls]'"
+    if isinstance(error, OSError):
+        return f"{error.strerror or type(error).__name__}: {error.filename}"
+    return f"{type(error).__name__}; see 'client endpoints' in Twisted's documentation"
+
+
+def _shown(text: str) -> str:
+    """Return an endpoint string without anything that may be a key."""
+    found = re.match(r"\w+:(?:host=)?(?:[\w.-]+(?=:)(?!.*@))?", text, re.DOTALL)
+    return f"{found[0] if found else ''}***"
+
+
+@hides_arguments
+def read_key(path: Path, option: str = "auth-key-file") -> str:
+    """
+    Return the key in a file, which contains a single line.
+
+    If other users can read the file, txserf only logs a warning, because containers often cannot change the mode of their
+    secrets.
+
+    :param option: the option that names the file.
+    :raises ConfigError: if the file cannot be read, is empty or contains several lines.
+    """
+    named = f"--{option} {path}"
+    try:
+        found = path.stat()
+        if not stat.S_ISREG(found.st_mode):  # opening a FIFO would wait for a writer
+            raise ConfigError(f"{named} is not a regular file")
+        if found.st_size == 0:  # this also revokes a token that only root can read
+            raise ConfigError(f"{named} is empty")
+        with path.open("rb") as file:
+            data = file.read(KEY_LIMIT + 1)
+    except PermissionError as error:
+        raise AccessDenied(f"cannot read {named}: {error.strerror}") from None
+    except OSError as error:
+        raise ConfigError(f"cannot read {named}: {error.strerror}") from None
+    except ConfigError:
+        raise
+    except ValueError as error:  # the path contains a NUL
+        raise ConfigError(f"--{option} {str(path)!r}: {error}") from None
+    key = as_text(data).removesuffix("\n").removesuffix("\r")
+    if not key:
+        raise ConfigError(f"{named} is empty")
+    if len(data) > KEY_LIMIT:
+        raise ConfigError(f"{named} is larger than {KEY_LIMIT} bytes")
+    if "\n" in key:
+        raise ConfigError(f"{named} contains more than one line")
+    # Mounted secrets and systemd's credentials belong to root, and services read them as members of the file's group.
+    if os.name == "posix" and found.st_mode & (0o037 if found.st_uid == 0 else 0o077):
+        _log.warn(
+            "{file} can be opened by other users (mode {mode:04o}); run: chmod {safe} {path}",
+            file=named,
+            mode=stat.S_IMODE(found.st_mode),
+            safe="600" if found.st_uid == os.geteuid() else "640",
+            path=str(path),
+        )
+    return key

@@ -1,0 +1,297 @@
+"""
+The table of all options of ``txserf run``, and the configuration file.
+
+The command line, the configuration file, the documentation and the reload all use `SETTINGS`.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import attrs
+import click
+from msgspec import Meta, ValidationError, convert, toml
+
+from txserf import constant
+from txserf.rpc.arguments import did_you_mean, what_it_is
+
+
+class ConfigError(ValueError):
+    """A mistake in an option. The text names the option or the file."""
+
+
+class AccessDenied(ConfigError):
+    """This user may not read a file with a key, a token or a certificate."""
+
+
+@attrs.frozen
+class OptionType:
+    """
+    The values that an option accepts.
+
+    :ivar name: a placeholder for the value, or None for an option without a value.
+    :ivar rule: a description, which completes "must be".
+    :ivar type: their type for msgspec, in the configuration file.
+    :ivar several: whether the command line can contain the option several times.
+    """
+
+    name: str | None
+    rule: str
+    type: Any
+    several: bool = False
+
+
+def _whole(highest: int) -> Any:
+    return Annotated[int, Meta(ge=1, le=highest)]
+
+
+LAST_PORT = 65535
+_LONGEST = 1e9  # seconds
+
+FILE = OptionType("FILE", "text", str)
+_HOSTS = OptionType("HOSTS", "text", str)
+_ROUTER = OptionType("MODULE:NAME", "text", str)
+_SCRIPTS = OptionType("[FILTER=]SCRIPT", "a list of text", tuple[str, ...], several=True)
+_NAMES = OptionType("NAME", "a list of text", tuple[str, ...], several=True)
+_TABLES = OptionType("SRC:DEST[:RELOAD]", "an array of tables", list[dict[str, Any]], several=True)
+_FLAG = OptionType(None, "true or false", bool)
+_COUNT = OptionType("NUMBER", "a whole number above 0", _whole(2**63 - 1))
+_AGENTS = OptionType("NUMBER", "a whole number from 1 to 1000", _whole(1000))
+_PORT = OptionType("PORT", f"a whole number from 1 to {LAST_PORT}", _whole(LAST_PORT))
+_ADDRESS = OptionType("ENDPOINT", "text or a port", str | _whole(LAST_PORT))
+_SECONDS = OptionType("SECONDS", "a number of seconds", Annotated[float, Meta(ge=0, le=_LONGEST)])
+_INTERVAL = OptionType("SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_LONGEST)])
+_FORMAT = OptionType("FORMAT", "text or json", Literal["text", "json"])
+
+
+@attrs.frozen
+class Setting:
+    """
+    A row of the table.
+
+    :ivar name: the name in the configuration file, and after ``--`` on the command line.
+    :ivar help: what the option does, in one or two sentences.
+    :ivar short: the letter on the command line.
+    :ivar reloads: whether SIGHUP applies a new value.
+    :ivar in_file: whether the file can contain this option.
+    """
+
+    name: str
+    kind: OptionType
+    help: str
+    default: Any = None
+    short: str | None = None
+    reloads: bool = False
+    in_file: bool = True
+
+    @property
+    def field(self) -> str:
+        """The name in Python."""
+        return self.name.replace("-", "_")
+
+    @property
+    def shown_default(self) -> str:
+        """The default value as text."""
+        if isinstance(self.default, float):
+            return f"{self.default:g}"
+        return str(self.default)
+
+    def parameter(self) -> click.Option:
+        """Return the option for the command line."""
+        names = [f"--{self.name}"]
+        if self.short:
+            names.append(f"-{self.short}")
+        if self.kind is _FLAG:
+            return click.Option(names, is_flag=True, help=self.help)
+        help = self.help
+        if self.default:
+            help += f" [default: {self.shown_default}]"
+        return click.Option(
+            names,
+            type=click.Path(readable=False),  # for the completion, because many options name a file
+            multiple=self.kind.several,
+            metavar=self.kind.name,
+            help=help,
+        )
+
+    def read(self, given: Any) -> Any:
+        """
+        Convert a value from the command line, which is text or a tuple.
+
+        :raises ConfigError: for a value that the option does not accept.
+        """
+        try:
+            return convert(given, self.kind.type, strict=False)
+        except ValidationError:
+            raise ConfigError(f"--{self.name} must be {self.kind.rule}, not {given!r}") from None
+
+
+SETTINGS = (
+    Setting(
+        "agent",
+        _HOSTS,
+        "Connect to the first of these agents that answers: HOST:PORT or serf://HOST:PORT?AuthKey=KEY, separated by commas. "
+        "The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",
+        short="a",
+    ),
+    Setting(
+        "auth-key-file",
+        FILE,
+        "Read the agents' key from this file instead of $SERF_RPC_AUTH.",
+    ),
+    Setting(
+        "any-node",
+        _FLAG,
+        "Allow scripts and query handlers with several agents. They then act as the node of "
+        "whichever agent is connected.",
+        default=False,
+    ),
+    Setting(
+        "handler",
+        _SCRIPTS,
+        "Run a script when events arrive: SCRIPT for all events, or FILTER=SCRIPT such as user:deploy=./deploy.sh. You can "
+        "give several.",
+        default=(),
+        reloads=True,
+    ),
+    Setting(
+        "script-rpc-auth",
+        _FLAG,
+        "Pass the agent's key to the scripts of --handler in $SERF_RPC_AUTH.",
+        default=False,
+        reloads=True,
+    ),
+    Setting(
+        "app",
+        _ROUTER,
+        "Run the handlers of a txserf.Router, given as MODULE:NAME.",
+    ),
+    Setting(
+        "template",
+        _TABLES,
+        "Write the members to the file DEST with the Jinja2 template SRC, and run the command RELOAD after every change: "
+        "SRC:DEST or SRC:DEST:RELOAD. You can give several.",
+        default=(),
+        reloads=True,
+    ),
+    Setting(
+        "resync",
+        _INTERVAL,
+        "Read all members again at this interval, to find changes that Serf does not report. "
+        "The default is 5 seconds, and more in clusters above 1,000 members.",
+    ),
+    Setting(
+        "concurrency",
+        _COUNT,
+        "Handle at most this many events at the same time.",
+        default=1,
+        reloads=True,
+    ),
+    Setting(
+        "handler-timeout",
+        _SECONDS,
+        "Stop a handler after this time; 0 means no limit.",
+        default=constant.HANDLER_TIMEOUT,
+        reloads=True,
+    ),
+    Setting(
+        "drain-timeout",
+        _INTERVAL,
+        "On exit, spend at most this time on events that have already arrived.",
+        default=constant.DRAIN_TIMEOUT,
+    ),
+    Setting("state", FILE, "Save handled events in this file, so that a restart does not repeat them."),
+    Setting(
+        "log-format",
+        _FORMAT,
+        "Write the log as text or as json, with one object per line.",
+        default="text",
+    ),
+    Setting(
+        "http",
+        _ADDRESS,
+        "Serve a web page, a JSON API and metrics on this port of 127.0.0.1, or on a server endpoint of Twisted.",
+    ),
+    Setting(
+        "http-allowed-host",
+        _NAMES,
+        "Accept HTTP requests for this host name, in addition to IP addresses and localhost. "
+        "You can give several.",
+        default=(),
+        reloads=True,
+    ),
+    Setting(
+        "http-token-file",
+        FILE,
+        "Allow HTTP clients with the token in this file to send events and queries, and to force members to leave. Without "
+        "this option, nobody can.",
+        reloads=True,
+    ),
+    Setting(
+        "embedded",
+        _AGENTS,
+        "Run a simulated cluster of this many agents instead of connecting to Serf.",
+    ),
+    Setting(
+        "embedded-port",
+        _PORT,
+        "Let the simulated agents listen on 127.0.0.1, on this port and the following ones.",
+    ),
+    Setting(
+        "embedded-quiet",
+        _FLAG,
+        "Do not generate events in the simulated cluster.",
+        default=False,
+    ),
+    Setting(
+        "config",
+        FILE,
+        "Read options from this TOML file, and read it again on SIGHUP.",
+        short="c",
+        in_file=False,
+    ),
+)
+
+BY_NAME = {setting.name: setting for setting in SETTINGS}
+
+
+def load(path: Path) -> dict[str, Any]:
+    """
+    Return the options in a configuration file, by name.
+
+    :raises ConfigError: for a file that cannot be read, an unknown name or a wrong type. The message never contains the
+        value of a text, which may be a key.
+    """
+    try:
+        kind = what_it_is(path)
+        text = path.read_text(encoding="utf-8") if kind is None else ""
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from None
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{path} is not TOML: {error}") from None
+    if kind is not None:
+        raise ConfigError(f"cannot read {path}: it is {kind}")
+    try:
+        found: dict[str, Any] = toml.decode(text)
+    except ImportError:
+        raise ConfigError("--config needs tomli; run: pip install tomli") from None
+    except ValueError as error:
+        raise ConfigError(f"{path} is not TOML: {error}") from None
+    except RecursionError:
+        raise ConfigError(f"{path} is not TOML: it is nested too deeply") from None
+    for name, value in found.items():
+        setting = BY_NAME.get(name)
+        if setting is None or not setting.in_file:
+            known = [row.name for row in SETTINGS if row.in_file]
+            hint = did_you_mean(name, known) or "; see 'txserf run --help'"
+            if isinstance(value, dict):
+                hint = "; write options at the top of the file, not in a table"
+            raise ConfigError(f"{path}: there is no option {name!r}{hint}")
+        try:
+            found[name] = convert(value, setting.kind.type)
+        except ValidationError:
+            raise ConfigError(f"{path}: {name} must be {setting.kind.rule}") from None
+        if name == "http":
+            found[name] = str(value)
+    return found

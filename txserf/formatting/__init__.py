@@ -1,0 +1,1 @@
+"""Turns members and events into text, tables and inventories."""

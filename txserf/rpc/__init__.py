@@ -1,0 +1,1 @@
+"""Serf's RPC without I/O: its encoding, its commands and their values."""

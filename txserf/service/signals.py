@@ -1,0 +1,109 @@
+"""End the process with the right exit code, and immediately after a second signal."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Callable
+from typing import Any, NoReturn
+
+from twisted.application.service import Service
+from twisted.internet.error import ReactorNotRunning
+
+from txserf.log import Logger
+from txserf.service import output
+from txserf.system.processes import kill_all
+from txserf.system.reactors import reactor_or_global
+
+_log = Logger(namespace="txserf.service")
+
+_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+# The same signal counts as another one only after this many seconds, because programs such as timeout(1) send it twice.
+_TWICE = 0.5
+
+
+def exit_with_failure(reactor: Any) -> None:
+    """Stop the reactor, and exit with 1, although ``twistd`` and ``twist`` always exit with 0."""
+    # The function that is registered last runs first, so that no other one runs twice.
+    reactor.addSystemEventTrigger("after", "shutdown", atexit.register, _replace_exit_code)
+    with contextlib.suppress(ReactorNotRunning):  # it is already stopping
+        reactor.stop()
+
+
+def _replace_exit_code() -> None:
+    atexit.unregister(_replace_exit_code)
+    atexit._run_exitfuncs()  # os._exit() would skip the cleanup of others
+    for stream in (sys.__stdout__, sys.__stderr__):
+        if stream is not None:
+            with contextlib.suppress(OSError, ValueError):  # the stream may be closed
+                stream.flush()
+    os._exit(1)
+
+
+class Interrupts(Service):
+    """
+    A service that ends the process immediately on a second SIGTERM or SIGINT.
+
+    On the first signal, the reactor stops the services. Another signal kills the process, even if a function blocks the
+    reactor. Add this service before all others, so that it is stopped last.
+
+    :param reactor: the reactor, or None for the global one.
+    :param end: ends the process. Its argument is the signal.
+    """
+
+    def __init__(self, reactor: Any = None, end: Callable[[int], object] | None = None) -> None:
+        self._reactor = reactor
+        self._end = end or killed_by
+        self._before: dict[int, Callable[[int, Any], object]] = {}
+        self._received: tuple[int, float] | None = None  # the last signal, and when it arrived
+
+    def startService(self) -> None:
+        """Install the signal handlers as soon as the reactor runs."""
+        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        self._reactor = reactor_or_global(self._reactor)
+        self._reactor.callWhenRunning(self._install)
+
+    def stopService(self) -> None:
+        """Restore the reactor's signal handlers."""
+        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        before, self._before = self._before, {}
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+    def _install(self) -> None:
+        if not self.running:
+            return
+        for number in _SIGNALS:
+            handler = signal.getsignal(number)
+            if callable(handler):  # otherwise the signal is ignored or already kills the process
+                self._before[number] = handler
+                signal.signal(number, self._signalled)
+
+    def _signalled(self, number: int, frame: Any) -> None:
+        now = self._reactor.seconds()
+        if self._received is not None and number == self._received[0] and now < self._received[1] + _TWICE:
+            return
+        stopping = self._received is not None or self.parent is None or not self.parent.running
+        self._received = number, now
+        if not stopping:
+            self._before[number](number, frame)
+            return
+        for each in self._before:
+            signal.signal(each, signal.SIG_DFL)  # a third signal kills the process without any cleanup
+        _log.warn("received {signal} while stopping; exiting immediately", signal=signal.Signals(number).name)
+        try:
+            kill_all()
+        finally:
+            self._end(number)
+
+
+def killed_by(number: int) -> NoReturn:
+    """Write the remaining output, and let the signal kill the process."""
+    output.finish()
+    signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
+    os._exit(128 + number)  # needed in containers, because process 1 ignores signals without a handler

@@ -1,0 +1,1 @@
+"""What txserf needs from the operating system: files, child processes and the reactor."""

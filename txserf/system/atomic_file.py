@@ -1,0 +1,155 @@
+"""Replaces files in one step, so that no reader sees an incomplete file."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import stat
+import tempfile
+from pathlib import Path
+
+from txserf.rpc.arguments import what_it_is
+
+# The permissions of a file that did not exist before.
+_MODE = 0o644
+
+# Errors for a file that cannot be replaced but may be writable, such as a mount point, a file in a protected folder, or one
+# with another owner.
+_NOT_REPLACED = {errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS}
+
+# The extended attributes that decide on Linux who can read a file.
+_POSIX_ACL = "system.posix_acl_access"
+_ACCESS_ATTRIBUTES = {_POSIX_ACL, "system.nfs4_acl", "security.selinux"}
+
+
+class NewFile:
+    """
+    A new file in the same folder as the one that it will replace.
+
+    It gets the owner, group and ACL of the old file. If that is not allowed, or the old file cannot
+    be replaced, `replace` overwrites its content. Other programs may then read an incomplete file.
+
+    :param path: the file to replace. It does not have to exist. If it is a link, the target of the link is replaced.
+    :param content: the content of the new file.
+    :param mode: the permissions of the new file; None keeps those of the old one.
+    :raises OSError: if the new file cannot be written.
+    :ivar differs: whether the old file has another content or does not exist. If false, no new file was written.
+    :ivar path: the name of the new file.
+    """
+
+    def __init__(self, path: Path, content: bytes, mode: int | None) -> None:
+        self._target = os.path.realpath(path)  # os.replace() would replace the link
+        self._content = content
+        self._mode = mode
+        self._in_place = False
+        self.path: str = ""
+        old = self._old()
+        self.differs: bool = old is None or Path(self._target).read_bytes() != content
+        if self.differs:
+            try:
+                try:
+                    self._create(old, mode)
+                except OSError as error:
+                    if old is None or error.errno not in _NOT_REPLACED:
+                        raise
+                    self.drop()
+                    self._in_place = True
+                    fd, self.path = tempfile.mkstemp(prefix="txserf.")  # a copy that the caller can check
+                    with os.fdopen(fd, "wb") as file:
+                        file.write(content)
+            except BaseException:
+                self.drop()
+                raise
+
+    def _old(self) -> os.stat_result | None:
+        try:
+            kind = what_it_is(Path(self._target))
+        except FileNotFoundError:
+            return None
+        if kind is not None:
+            raise OSError(f"it is {kind}, not a regular file")
+        return os.stat(self._target)
+
+    def _create(self, old: os.stat_result | None, mode: int | None) -> None:
+        folder, name = os.path.split(self._target)
+        fd, self.path = tempfile.mkstemp(".txserf", f".{name}.", folder)
+        with os.fdopen(fd, "wb") as file:
+            file.write(self._content)
+            file.flush()
+            if old is not None:
+                new = os.fstat(fd)
+                if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
+                    os.fchown(fd, old.st_uid, old.st_gid)
+                _copy_access_attributes(self._target, fd)
+            if mode is None:
+                mode = _MODE if old is None else stat.S_IMODE(old.st_mode)
+            if hasattr(os, "fchmod"):  # Windows has no such permissions
+                os.fchmod(fd, mode)  # last, because changing the owner clears some permissions
+            os.fsync(fd)
+
+    def replace(self) -> None:
+        """
+        Replace the old file.
+
+        :raises OSError: if that is not possible.
+        """
+        if not self._in_place:
+            try:
+                os.replace(self.path, self._target)
+                return
+            except OSError as error:
+                if error.errno not in _NOT_REPLACED:
+                    raise
+        with open(self._target, "r+b") as file:
+            self.apply_mode()
+            self._reserve(file.fileno())
+            file.write(self._content)
+            file.truncate()
+
+    def apply_mode(self) -> None:
+        """
+        Give the old file the permissions that were asked for, if any.
+
+        :raises OSError: if it has other permissions, and they cannot be changed.
+        """
+        current = stat.S_IMODE(os.stat(self._target).st_mode)
+        if self._mode is not None and self._mode != current:
+            os.chmod(self._target, self._mode)
+
+    def _reserve(self, fd: int) -> None:
+        """Raise an error if the disk has no room for the content, while the old content is still complete."""
+        size = os.fstat(fd).st_size
+        try:
+            os.posix_fallocate(fd, 0, len(self._content))
+        except (AttributeError, OSError) as error:  # not every system can do this
+            if getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT):
+                os.truncate(fd, size)
+                raise
+
+    def drop(self) -> None:
+        """Delete the new file, unless it has replaced the old one. Errors are ignored."""
+        with contextlib.suppress(OSError):
+            os.unlink(self.path)
+
+
+def _copy_access_attributes(source: str, fd: int) -> None:
+    wanted = _access_attributes(source)
+    inherited = _access_attributes(fd)  # from the folder
+    if _POSIX_ACL in inherited and _POSIX_ACL not in wanted:
+        os.removexattr(fd, _POSIX_ACL)
+    for name, value in wanted.items():
+        if inherited.get(name) != value:
+            os.setxattr(fd, name, value)
+
+
+def _access_attributes(file: str | int) -> dict[str, bytes]:
+    if not hasattr(os, "listxattr"):  # Only Linux has it.
+        return {}
+    try:
+        names = os.listxattr(file)
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return {}
+    return {name: os.getxattr(file, name) for name in names if name in _ACCESS_ATTRIBUTES}

@@ -1,0 +1,1 @@
+"""The HTTP server of ``--http``: the API, the metrics and the page."""

@@ -1,0 +1,179 @@
+"""
+The metrics of ``twistd txserf`` for Prometheus.
+
+This module needs ``prometheus_client``, which you install with ``pip install prometheus_client``. Labels never contain text
+from the network.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+from prometheus_client import CollectorRegistry, Counter, Histogram
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+
+from txserf.handlers.service import RouterService
+from txserf.handlers.task import Observer, Outcome
+from txserf.rpc.model import MemberStatus
+from txserf.serf.serf import Serf
+from txserf.web.monitor import Live
+
+
+@attrs.frozen
+class Row:
+    """A metric: its kind as Prometheus calls it, and the names of its labels."""
+
+    name: str
+    kind: str
+    help: str
+    labels: tuple[str, ...] = ()
+
+
+CONNECTED = Row("txserf_connected", "gauge", "Whether txserf is connected to an agent.")
+CONNECTIONS = Row("txserf_connections_total", "counter", "Connections to agents since the start.")
+FAILOVERS = Row(
+    "txserf_failovers_total",
+    "counter",
+    "Switches to another agent after a connection was lost.",
+)
+GAPS = Row(
+    "txserf_gaps_total",
+    "counter",
+    "Interruptions of the event stream, during which events may have been missed.",
+)
+EVENTS = Row("txserf_events_total", "counter", "Events that arrived and have a handler.", ("type",))
+DUPLICATES = Row(
+    "txserf_duplicates_total",
+    "counter",
+    "Events that arrived again and were not handled again.",
+    ("type",),
+)
+DROPPED = Row(
+    "txserf_dropped_total",
+    "counter",
+    "Events that were discarded because the queue was full or the service stopped.",
+)
+UNREADABLE = Row(
+    "txserf_unreadable_total",
+    "counter",
+    "Events that txserf could not read and skipped.",
+)
+QUEUED = Row("txserf_queued", "gauge", "Events that are waiting for their handlers.")
+WORKING = Row("txserf_working", "gauge", "Events whose handlers are running.")
+SECONDS = Row("txserf_handler_seconds", "histogram", "Duration of handlers in seconds.", ("handler",))
+RESULTS = Row(
+    "txserf_handler_results_total",
+    "counter",
+    "Finished handlers by result: ok, failed, timeout or cancelled.",
+    ("handler", "result"),
+)
+AGENT_UP = Row("serf_agent_up", "gauge", "Whether the agent is connected and sends events.")
+MEMBERS = Row("serf_members", "gauge", "Members by status, as the agent sees them.", ("status",))
+SERF_EVENTS = Row("serf_events_total", "counter", "Events that the agent reported, by type.", ("type",))
+
+ROWS = (
+    AGENT_UP, MEMBERS, SERF_EVENTS,
+    CONNECTED, CONNECTIONS, FAILOVERS, GAPS, EVENTS, DUPLICATES, DROPPED, UNREADABLE, QUEUED, WORKING, SECONDS, RESULTS,
+)  # fmt: skip
+
+# The limits of the buckets for the duration of handlers, in seconds. A deploy can take minutes.
+_SECONDS = (0.01, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800)
+
+
+def _counter(row: Row, registry: CollectorRegistry) -> Counter:
+    return Counter(row.name, row.help, row.labels, registry=registry)
+
+
+class Metrics(Observer, Collector):
+    """
+    The metrics of one service, in their own registry.
+
+    As an `Observer` of a router's service, this class counts events. It reads all other numbers when Prometheus asks.
+
+    :param serf: the connection.
+    :ivar service: the router's service, or None without handlers.
+    :ivar live: the members and events of the cluster.
+    """
+
+    def __init__(self, serf: Serf) -> None:
+        self.live: Live | None = None
+        self.service: RouterService | None = None
+        self._serf = serf
+        self._registry = registry = CollectorRegistry()
+        self._gaps = _counter(GAPS, registry)
+        self._events = _counter(EVENTS, registry)
+        self._duplicates = _counter(DUPLICATES, registry)
+        self._results = _counter(RESULTS, registry)
+        self._seconds = Histogram(
+            SECONDS.name, SECONDS.help, SECONDS.labels, registry=registry, buckets=_SECONDS
+        )
+        registry.register(self)
+
+    def exposition(self, accept: str) -> tuple[bytes, str]:
+        """
+        Return all metrics, and their content type.
+
+        :param accept: the ``Accept`` header of the request, which chooses the format. If it is invalid, the default applies.
+        """
+        try:
+            encoder, content_type = choose_encoder(accept)
+        except (ValueError, TypeError):  # a version such as a.b, or one with 5,000 digits
+            encoder, content_type = choose_encoder("")
+        return encoder(self._registry), content_type
+
+    # -- counting events
+
+    def arrived(self, type: str) -> None:
+        self._events.labels(type).inc()
+
+    def duplicate(self, type: str) -> None:
+        self._duplicates.labels(type).inc()
+
+    def resumed(self) -> None:
+        self._gaps.inc()
+
+    def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
+        self._seconds.labels(handler).observe(duration)
+        self._results.labels(handler, outcome.value).inc()
+
+    # -- reading other numbers
+
+    def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
+        """Return the numbers of the cluster, the service and the connection."""
+        if self.live is not None:
+            yield _gauge(AGENT_UP, self.live.unready is None)
+            if self.live.is_read:
+                yield self._members(self.live)
+            events = CounterMetricFamily(SERF_EVENTS.name, SERF_EVENTS.help, labels=SERF_EVENTS.labels)
+            for type, count in self.live.counts.items():
+                events.add_metric([type], count)
+            yield events
+        factory = self._serf.factory
+        yield _gauge(CONNECTED, self._serf.why_disconnected is None)
+        yield _count(CONNECTIONS, factory.connections)
+        yield _count(FAILOVERS, factory.failovers)
+        if self.service is not None:
+            yield _count(DROPPED, self.service.dropped)
+            yield _count(UNREADABLE, self.service.unreadable)
+            yield _gauge(QUEUED, self.service.queued)
+            yield _gauge(WORKING, self.service.working)
+
+    def _members(self, live: Live) -> GaugeMetricFamily:
+        counts = live.by_status()
+        members = GaugeMetricFamily(MEMBERS.name, MEMBERS.help, labels=MEMBERS.labels)
+        for status in MemberStatus:
+            members.add_metric([str(status)], counts.pop(str(status), 0))
+        if counts:  # a later Serf release may have another status
+            members.add_metric(["other"], counts.total())
+        return members
+
+
+def _gauge(row: Row, value: float) -> GaugeMetricFamily:
+    return GaugeMetricFamily(row.name, row.help, value)
+
+
+def _count(row: Row, value: float) -> CounterMetricFamily:
+    return CounterMetricFamily(row.name, row.help, value)

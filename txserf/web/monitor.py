@@ -1,0 +1,137 @@
+"""The members and events that all readers of ``--http`` share."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from typing import Literal
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from txserf.cluster.coordinates import Coordinates
+from txserf.cluster.view import ClusterView
+from txserf.rpc.model import EVENT_TYPES, Event, Gap, Member
+from txserf.serf.serf import Serf
+from txserf.system.reactors import time_of_day
+from txserf.web.history import History
+
+
+class Live(Service):
+    """
+    A service that shares one live view and one stream among all readers.
+
+    :param serf: the connection. Its owner starts and stops it.
+    :param resync: see `ClusterView`.
+    :ivar view: the members.
+    :ivar is_read: whether the members have been read at least once.
+    :ivar coordinates: the coordinates of members.
+    :ivar history: the recent events.
+    :ivar node: the name of the agent's own node, or None while it is unknown.
+    :ivar version: a number that grows with every change of a member.
+    :ivar counts: the number of events, for every event type.
+    :ivar gaps: the number of gaps in the stream.
+    :ivar started_at: when the service started, in seconds of the reactor's clock.
+    """
+
+    def __init__(self, serf: Serf, resync: float | Literal["auto"] = "auto") -> None:
+        self.serf = serf
+        self.view = ClusterView(serf, resync=resync, on_event=self._take)
+        self.is_read = False
+        self.coordinates = Coordinates(serf)
+        self.history = History(lambda: time_of_day(serf.clock))
+        self.node: str | None = None
+        self.version = 0
+        self.counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
+        self.gaps = 0
+        self.view.on_change(self._changed)
+
+    def startService(self) -> None:
+        """Start to follow the cluster."""
+        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        self.started_at = self._since = self.serf.clock.seconds()
+        self.view.when_ready(math.inf).addCallbacks(self._was_ready, _unneeded)
+
+    def stopService(self) -> Deferred[None]:
+        """Stop. The Deferred fires when the agent has ended the stream."""
+        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        return self.view.stopService()
+
+    # -- the state
+
+    @property
+    def unready(self) -> str | None:
+        """The reason why events may be missed at the moment, or None."""
+        if self.serf.why_disconnected is not None:
+            return self.serf.why_disconnected
+        if not self.running:
+            return "not running"
+        if not (self.view.stream and self.view.stream.is_active):
+            return "not subscribed"
+        return None if self.is_read else "the members are not read yet"
+
+    @property
+    def since(self) -> float:
+        """
+        The time of the last change of state, in seconds of the reactor's clock.
+
+        While the agent is connected, this is when events began to arrive. While it is unreachable, this is when it last
+        answered. Before the first connection, it is the start of the service.
+        """
+        lost_at = self.view.stream.lost_at if self.view.stream else None
+        return self._since if lost_at is None else lost_at
+
+    @property
+    def agent(self) -> str | None:
+        """The connected agent without its key, or None while no agent is connected."""
+        connection = self.serf.factory.open_connection
+        return None if connection is None else str(connection.host)
+
+    def isolations(self) -> list[tuple[int, int | None]]:
+        """Return the start and the end of the latest isolations, in milliseconds since 1970."""
+        found = []
+        for period in self.view.isolation.periods:
+            # The start is rounded down, so that it is before the sample of the first failure.
+            start = int(time_of_day(self.serf.clock, period.start)) * 1000
+            end = None
+            if period.end is not None:
+                end = int(time_of_day(self.serf.clock, period.end) * 1000)
+            found.append((start, end))
+        return found
+
+    def by_status(self) -> Counter[str]:
+        """Return the number of members for every status that occurs."""
+        return +self.history.by_status  # the plus removes zeros
+
+    # -- events
+
+    def _was_ready(self, view: ClusterView) -> None:
+        self.is_read, self._since = True, self.serf.clock.seconds()
+        self._ask_name()
+
+    def _ask_name(self) -> None:
+        def named(stats: dict[str, dict[str, str]]) -> None:
+            self.node = stats.get("agent", {}).get("name")
+
+        self.node = None
+        self.serf.stats().addCallbacks(named, _unneeded)
+
+    def _changed(self, old: Member | None, new: Member | None) -> None:
+        self.version += 1
+        self.history.change(old, new)
+        if self.history.began is None and self.history.by_status.total() == len(self.view.members):
+            self.history.begin()
+
+    def _take(self, item: Event | Gap) -> None:
+        if isinstance(item, Gap):
+            self.gaps += 1
+            self._since = item.resumed_at
+            self._ask_name()
+        else:
+            self.counts[item.type] += 1
+        self.history.take(item)
+
+
+def _unneeded(failure: Failure) -> None:
+    """Ignore the failure, because the view has already logged it."""
