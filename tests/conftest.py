@@ -17,7 +17,7 @@ import pytest
 from tests.agents import Agent, cluster, find_serf, new_encrypt_key
 
 if TYPE_CHECKING:
-    from tests.browser import Browser
+    from tests.web.browser import Browser
 
 #: A key of characters that have to be percent-encoded in a URL, or escaped in a shell or in JSON.
 ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
@@ -85,7 +85,7 @@ def shared_cluster() -> Iterator[list[Agent]]:
 def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     """A headless Chromium. Where there is none, the test is skipped."""
     # pytest reads this file before pytest-twisted has chosen the reactor, which this module loads.
-    from tests.shown import running_browser
+    from tests.web.served_page import running_browser
 
     with running_browser(tmp_path_factory.mktemp("browser")) as running:
         yield running

@@ -19,7 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests import mistakes
 from tests.fakes import Log
 from tests.mistakes import MESSAGES
-from tests.options_case import OptionsCase
+from tests.service.options_case import OptionsCase
 from txserf import aio
 from txserf.client.client import Client
 from txserf.embedded import EmbeddedCluster

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import CancelledError
 
-from tests.cli_case import CliCase
+from tests.cli.cli_case import CliCase
 from tests.fakes import new_folder
 from txserf.embedded import EmbeddedCluster
 

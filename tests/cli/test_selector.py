@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cli_case import CliCase
+from tests.cli.cli_case import CliCase
 
 
 class SelectionTests(CliCase):

@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs
 
 from tests.cluster.view_case import Replay, ViewCase
 from tests.fakes import MEMBER
-from tests.serf_case import SerfCase
+from tests.serf.serf_case import SerfCase
 from txserf import Router, constant
 from txserf.cluster.changes import Change, Changes
 from txserf.cluster.view import ClusterView

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Endpoint, Log, new_folder
-from tests.router_case import RouterCase
+from tests.handlers.router_case import RouterCase
 from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf.embedded import EmbeddedCluster
 from txserf.handlers.deduplication import Deduplicator

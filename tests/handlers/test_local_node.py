@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 
 from tests.fakes import Endpoint
-from tests.router_case import RouterCase
+from tests.handlers.router_case import RouterCase
 from txserf import Router, Serf
 from txserf.handlers.scripts import Myself
 from txserf.system.processes import ScriptFailed

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.fakes import Endpoint
-from tests.router_case import RouterCase
+from tests.handlers.router_case import RouterCase
 from txserf import Host, InvalidRequest, MemberEvent, Serf
 from txserf.embedded import EmbeddedCluster
 

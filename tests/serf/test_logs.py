@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.fakes import Log, reply
-from tests.serf_case import SerfCase
+from tests.serf.serf_case import SerfCase
 from txserf.errors import RpcError
 from txserf.serf.logs import LogStream
 

@@ -8,7 +8,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.fakes import MEMBERS, Reactor, header
-from tests.serf_case import SerfCase
+from tests.serf.serf_case import SerfCase
 from txserf import constant
 from txserf.connection.hosts import Host
 from txserf.errors import (

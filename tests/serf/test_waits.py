@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.fakes import MEMBER, Endpoint, user_event
-from tests.serf_case import SerfCase
+from tests.serf.serf_case import SerfCase
 from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, RequestTimeout
 from txserf.handlers.router import Router

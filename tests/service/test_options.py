@@ -13,7 +13,7 @@ from twisted.application.app import ServerOptions
 from twisted.python.usage import UsageError
 
 import txserf
-from tests.options_case import OptionsCase
+from tests.service.options_case import OptionsCase
 from txserf.config import settings
 from txserf.config.settings import ConfigError
 from txserf.rpc.model import UserEvent

@@ -12,7 +12,7 @@ from typing import Any
 from unittest import mock
 
 from tests.fakes import new_folder
-from tests.router_case import RouterCase
+from tests.handlers.router_case import RouterCase
 from txserf.service.options import Options
 from txserf.service.reload import Reloader
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.cluster.view_case import ViewCase
 from tests.fakes import new_folder
-from tests.options_case import OptionsCase
+from tests.service.options_case import OptionsCase
 from txserf.errors import InvalidRequest
 from txserf.service.templates import TemplateConfig, Templates
 

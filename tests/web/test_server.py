@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import resource
 
-from tests.service.test_webactions import ActionCase
-from tests.service.web_case import Reader
+from tests.web.test_actions import ActionCase
+from tests.web.web_case import Reader
 from txserf.web import api, server
 
 MEMBERS = "GET /members HTTP/1.1\r\n\r\n"

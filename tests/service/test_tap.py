@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import ILogObserver, Logger
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.options_case import OptionsCase
+from tests.service.options_case import OptionsCase
 from txserf.rpc.model import UserEvent
 from txserf.serf.serf import Serf
 from txserf.service import output, tap

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from tests.fakes import Log
-from tests.service.web_case import WebCase
+from tests.web.web_case import WebCase
 from txserf.config.settings import ConfigError
 from txserf.serf.serf import Serf
 from txserf.web import server

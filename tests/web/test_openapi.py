@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from tests.service.test_webactions import TOKEN
-from tests.service.web_case import WebCase
+from tests.web.test_actions import TOKEN
+from tests.web.web_case import WebCase
 from txserf.web.server import LimitedSite
 
 FILE = Path(__file__).parents[2] / "docs" / "openapi.json"

@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher, textFileLogObserver
 from twisted.python.failure import Failure
 
-from tests.router_case import RouterCase
+from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
 from txserf.handlers.routes import FunctionHandler
 from txserf.handlers.task import Observer, Outcome, describe

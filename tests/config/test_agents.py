@@ -10,7 +10,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, UNIXClientEndpoint
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Log, new_folder
-from tests.options_case import OptionsCase
+from tests.service.options_case import OptionsCase
 from txserf.config import agents as service_agents
 from txserf.config.agents import KEY_LIMIT, read_agents, read_key
 from txserf.config.settings import ConfigError

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from twisted.internet.task import deferLater
 
-from tests.browser import Browser, Page
 from tests.in_reactor import in_reactor, reactor, wait_for
-from tests.shown import TOKEN, row_of, shown_to, wait_for_status
+from tests.web.browser import Browser, Page
+from tests.web.served_page import TOKEN, row_of, shown_to, wait_for_status
 from txserf.embedded import EmbeddedCluster
 from txserf.rpc.model import QueryEvent
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.fakes import MEMBERS, user_event
-from tests.serf_case import SerfCase
+from tests.serf.serf_case import SerfCase
 from txserf.formatting.records import as_text
 from txserf.service.event_printer import Follower
 

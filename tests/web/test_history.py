@@ -6,7 +6,7 @@ from typing import Any
 from unittest import mock
 
 from tests.fakes import Log
-from tests.service.test_webactions import TOKEN, ActionCase
+from tests.web.test_actions import TOKEN, ActionCase
 from txserf.rpc.model import Member
 from txserf.web import sse
 from txserf.web.api import make_site

@@ -10,7 +10,7 @@ from unittest import mock
 
 from twisted.internet.defer import succeed
 
-from tests.service.web_case import WebCase
+from tests.web.web_case import WebCase
 from txserf.rpc.model import Coordinate
 from txserf.web.api import make_site
 from txserf.web.server import LimitedSite

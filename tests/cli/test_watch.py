@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.error import ConnectionRefusedError
 from twisted.logger import Logger, LogLevel
 
-from tests.cli_case import CliCase, Terminal
+from tests.cli.cli_case import CliCase, Terminal
 from tests.fakes import Endpoint, new_folder
 from txserf.cli.runner import StderrLog
 from txserf.rpc.model import QueryEvent

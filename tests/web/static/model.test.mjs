@@ -1,9 +1,9 @@
-// Run by tests/service/test_page.py: node --test
+// Run by tests/web/test_static.py: node --test
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { doing, groupingTags, groups, judge, matches, roundTrip, sample, sections, sharedTag } from "../../txserf/web/static/model.js";
+import { doing, groupingTags, groups, judge, matches, roundTrip, sample, sections, sharedTag } from "../../../txserf/web/static/model.js";
 import { HOUR, many, member, MINUTE, NOW } from "./members.mjs";
 
 const healthy = { healthy: true, agent: "10.0.0.1:7373", since: NOW - HOUR, started: NOW - 2 * HOUR };

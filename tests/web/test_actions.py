@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import LogLevel, formatEvent
 
 from tests.fakes import Log
-from tests.service.web_case import Got, Reader, WebCase
+from tests.web.web_case import Got, Reader, WebCase
 from txserf.rpc.model import QueryEvent, UserEvent
 from txserf.serf.query import Query
 from txserf.web import messages

@@ -10,8 +10,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.browser import Browser, Page
 from tests.in_reactor import reactor, wait_for
+from tests.web.browser import Browser, Page
 from txserf.serf.serf import Serf
 from txserf.web.api import make_site
 from txserf.web.monitor import Live

@@ -10,7 +10,7 @@ import sys
 
 from twisted.internet.defer import Deferred
 
-from tests.cli_case import CliCase, Terminal
+from tests.cli.cli_case import CliCase, Terminal
 from txserf.embedded import EmbeddedCluster
 from txserf.formatting.console import places
 from txserf.rpc.model import Coordinate

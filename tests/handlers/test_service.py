@@ -10,8 +10,8 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from tests.fakes import Log, new_folder, user_event
-from tests.router_case import RouterCase
-from tests.serf_case import SerfCase
+from tests.handlers.router_case import RouterCase
+from tests.serf.serf_case import SerfCase
 from txserf import (
     AuthenticationError,
     ConnectionLost,

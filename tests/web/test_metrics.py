@@ -12,7 +12,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from tests.router_case import RouterCase
+from tests.handlers.router_case import RouterCase
 from txserf import Serf, UserEvent
 from txserf.embedded import rpc
 from txserf.handlers.service import RouterService

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.cli_case import CliCase, Running
+from tests.cli.cli_case import CliCase, Running
 
 
 def _text_of_ansible(value: dict[str, Any]) -> Any:

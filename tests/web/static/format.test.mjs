@@ -1,9 +1,9 @@
-// Run by tests/service/test_page.py: node --test
+// Run by tests/web/test_static.py: node --test
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import * as format from "../../txserf/web/static/format.js";
+import * as format from "../../../txserf/web/static/format.js";
 
 const web = { address: "10.0.0.4", port: 7946 };
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 import txserf
-from tests.service.web_case import WebCase
+from tests.web.web_case import WebCase
 
 _PAGE = Path(txserf.__file__).parent / "web" / "static"
 _MODULES = {path.name: path.read_text() for path in sorted(_PAGE.glob("*.js"))}
 _INDEX = (_PAGE / "index.html").read_text()
-_TESTS = Path(__file__).parents[1] / "page"
+_TESTS = Path(__file__).parent / "static"
 
 # The first of Node.js that takes a .js file for a module if it looks like one.
 _NODE = (20, 19)

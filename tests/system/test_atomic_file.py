@@ -153,7 +153,7 @@ class InPlaceTests(SynchronousTestCase):
             raise SkipTest("no mount namespace can be made here")
         before = self.path.stat()
         script = f'set -e; cd "$1"; {mounts}; cd "$2"; exec "$3" -c "$4" "$1/file"'
-        arguments = (str(self.folder), str(Path(__file__).parents[1]), sys.executable, _WRITE)
+        arguments = (str(self.folder), str(Path(__file__).parents[2]), sys.executable, _WRITE)
         subprocess.run([unshare, "-rm", "sh", "-c", script, "sh", *arguments], check=True)
         self.assert_written(before)
 

@@ -1,9 +1,9 @@
-// Run by tests/service/test_page.py: node --test
+// Run by tests/web/test_static.py: node --test
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { tell } from "../../txserf/web/static/story.js";
+import { tell } from "../../../txserf/web/static/story.js";
 import { HOUR, MINUTE, NOW } from "./members.mjs";
 
 // Records from [ms ago, type, names or name and payload].
