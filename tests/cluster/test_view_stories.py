@@ -169,7 +169,7 @@ class ViewMachine(RuleBasedStateMachine):
         for serf in (self.serf, *self.of_nodes.values()):
             serf.close()
         self.run_for(10.0)
-        assert [call for call in self.clock.getDelayedCalls() if "Agenda" not in str(call)] == []
+        assert [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)] == []
 
 
 class ViewStories(ViewMachine.TestCase):  # type: ignore[misc, valid-type]  # hypothesis makes the class

@@ -76,7 +76,7 @@ class ViewCase(ClusterTestCase):
         for deferred in (*stopped, closed):
             self.successResultOf(deferred)
         self.run_for(10.0)  # the cluster's own calls, as long as anybody watched it
-        ours = [call for call in self.clock.getDelayedCalls() if "Agenda" not in str(call)]
+        ours = [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)]
         self.assertEqual(ours, [], "timers are left")
 
     def view(self, **options: Any) -> ClusterView:

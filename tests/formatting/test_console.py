@@ -10,7 +10,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf.formatting import console
-from txserf.formatting.console import STYLES, Look, printable
+from txserf.formatting.console import STYLES, Console, printable
 
 GREEN, RESET = "\x1b[32m", "\x1b[0m"
 
@@ -42,15 +42,15 @@ class ColorTests(SynchronousTestCase):
             (closed, xterm, False, "n1"),
             (None, xterm, False, "n1"),
         ):
-            look = Look(stream, environ)
+            look = Console(stream, environ)
             self.assertEqual((look.is_terminal, look.styled("n1", "alive")), (is_terminal, shown), environ)
         with mock.patch.object(console, "find_spec", return_value=None):  # without rich
-            self.assertEqual(Look(Screen(), xterm).styled("n1", "alive"), "n1")
+            self.assertEqual(Console(Screen(), xterm).styled("n1", "alive"), "n1")
 
 
 class LookTests(SynchronousTestCase):
-    look = Look(Screen(), {"TERM": "xterm"})
-    plain = Look(io.StringIO(), {})
+    look = Console(Screen(), {"TERM": "xterm"})
+    plain = Console(io.StringIO(), {})
 
     def test_each_kind_has_a_style_that_rich_knows(self) -> None:
         plain = [kind for kind in STYLES if self.look.styled("x", kind) == "x"]
@@ -72,12 +72,12 @@ class LookTests(SynchronousTestCase):
 
     def test_the_last_column_is_cut_so_that_no_line_is_wider_than_the_terminal(self) -> None:
         for width, first in ((10, "n1  rol..."), (5, "n1  ."), (2, "n1")):
-            with mock.patch.object(Look, "size", os.terminal_size((width, 4))):
-                shown = Look(Screen(), {}).columns([["n1", "role=web"], ["n2", ""]], cut=True)
+            with mock.patch.object(Console, "size", os.terminal_size((width, 4))):
+                shown = Console(Screen(), {}).columns([["n1", "role=web"], ["n2", ""]], cut=True)
             self.assertEqual(shown, [first, "n2"])
 
     def test_what_is_redrawn_ends_above_the_last_line(self) -> None:
-        with mock.patch.object(Look, "size", os.terminal_size((80, 4))):
+        with mock.patch.object(Console, "size", os.terminal_size((80, 4))):
             drawn = self.plain.redrawn(["1", "2", "3", "4"])
             fits = self.plain.redrawn(["1", "2", "3"])
         shown = drawn.removeprefix("\x1b[?7l\x1b[H").removesuffix("\x1b[J\x1b[?7h")

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.formatting.console import Look
+from txserf.formatting.console import Console
 from txserf.formatting.records import as_json, as_text, line_format
 from txserf.rpc.model import Answer, Gap, LogLine, Member, MemberEvent, QueryEvent, UserEvent
 
@@ -76,7 +76,7 @@ NOON = datetime(2026, 11, 24, 12, 0, 0).timestamp()
 
 class ColumnTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.show = line_format("text", Look(Screen(), {"NO_COLOR": "1"}), lambda: NOON)
+        self.show = line_format("text", Console(Screen(), {"NO_COLOR": "1"}), lambda: NOON)
 
     def test_time_kind_and_name_stand_below_each_other(self) -> None:
         records: list[Any] = [
@@ -111,7 +111,7 @@ class ColumnTests(SynchronousTestCase):
         self.assertEqual(self.show(Answer("n1", b"x")), f"12:00:00  answer         n1{' ' * 22}  x")
 
     def test_kind_and_status_have_colors(self) -> None:
-        show = line_format("text", Look(Screen(), {"TERM": "xterm"}), lambda: NOON)
+        show = line_format("text", Console(Screen(), {"TERM": "xterm"}), lambda: NOON)
         self.assertEqual(
             show(WEB),
             "\x1b[2m12:00:00\x1b[0m  \x1b[1mmember\x1b[0m         n1        10.0.0.1:7946  "
@@ -120,7 +120,7 @@ class ColumnTests(SynchronousTestCase):
 
 
 class TimeTests(SynchronousTestCase):
-    pipe = Look(io.StringIO(), {})
+    pipe = Console(io.StringIO(), {})
 
     def test_text_elsewhere_begins_with_the_time_and_its_zone(self) -> None:
         self.assertRegex(
@@ -129,7 +129,7 @@ class TimeTests(SynchronousTestCase):
         )
 
     def test_an_object_of_json_has_its_time_in_utc(self) -> None:
-        for look in (self.pipe, Look(Screen(), {})):
+        for look in (self.pipe, Console(Screen(), {})):
             record = json.loads(line_format("json", look, lambda: 1.5)(Answer("n1", b"")))
             self.assertEqual(record["time"], "1970-01-01T00:00:01.500000+00:00")
 

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 from tests.fakes import Endpoint
 from tests.handlers.router_case import RouterCase
 from txserf import Router, Serf
-from txserf.handlers.scripts import Myself
+from txserf.handlers.scripts import LocalNode
 from txserf.system.processes import ScriptFailed
 
 
@@ -19,7 +19,7 @@ class MyselfTests(RouterCase):
             self.turn(0.5)
             asked = service.myself()
             self.turn(0.5)
-            self.assertEqual(self.successResultOf(asked), Myself("n1", tags))
+            self.assertEqual(self.successResultOf(asked), LocalNode("n1", tags))
 
     def test_the_last_known_ones_do_while_the_agent_is_away(self) -> None:
         service = self.bind()
@@ -37,7 +37,7 @@ class MyselfTests(RouterCase):
         self.cluster.agents["n1"].pause()
         late = service.myself()
         self.turn(3.0)
-        self.assertEqual(self.successResultOf(late), Myself("n1", {}))
+        self.assertEqual(self.successResultOf(late), LocalNode("n1", {}))
         self.cluster.agents["n1"].resume()
         self.serf.set_tags({"role": "web"})
         self.turn(0.5)

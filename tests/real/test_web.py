@@ -26,7 +26,7 @@ from tests.real.helpers import Watched, in_reactor, reactor, wait_for
 from tests.real.processes import ROOT
 from txserf import Serf
 from txserf.web.api import make_site
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 
 
 class Served:
@@ -34,7 +34,7 @@ class Served:
 
     def __init__(self, *hosts: str) -> None:
         self.serf = Serf(",".join(hosts))
-        self.live = Live(self.serf)
+        self.live = ClusterMonitor(self.serf)
         self.site = make_site(self.live)
         self._port: Any = reactor.listenTCP(0, self.site, interface="127.0.0.1")
         self.port: int = self._port.getHost().port

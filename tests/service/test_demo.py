@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from txserf.formatting.records import as_text
 from txserf.serf.serf import Serf
 from txserf.service.demo import Demo, greeting, make_cluster
-from txserf.service.event_printer import Follower
+from txserf.service.event_printer import EventPrinter
 
 
 class StoryTests(SynchronousTestCase):
@@ -23,7 +23,7 @@ class StoryTests(SynchronousTestCase):
     def show(self, nodes: int) -> None:
         cluster = make_cluster(nodes, self.clock)
         serf = Serf(cluster.endpoints(), reactor=self.clock)
-        follower = Follower(serf, self.write, as_text)
+        follower = EventPrinter(serf, self.write, as_text)
         demo = Demo(
             cluster,
             write=self.write,

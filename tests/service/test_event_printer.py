@@ -5,13 +5,13 @@ from __future__ import annotations
 from tests.fakes import MEMBERS, user_event
 from tests.serf.serf_case import SerfCase
 from txserf.formatting.records import as_text
-from txserf.service.event_printer import Follower
+from txserf.service.event_printer import EventPrinter
 
 
 class FollowerTests(SerfCase):
     def test_members_come_first_then_events_and_gaps(self) -> None:
         lines: list[str] = []
-        follower = Follower(self.serf, lines.append, as_text)
+        follower = EventPrinter(self.serf, lines.append, as_text)
         follower.startService()
         stream = self.opened()
         self.agent.reply(self.asked_one("members").seq, MEMBERS)

@@ -17,7 +17,7 @@ from tests.service.options_case import OptionsCase
 from txserf.rpc.model import UserEvent
 from txserf.serf.serf import Serf
 from txserf.service import output, tap
-from txserf.service.event_printer import Follower
+from txserf.service.event_printer import EventPrinter
 from txserf.service.lifecycle import MainService, SequentialMultiService
 
 
@@ -36,20 +36,20 @@ class MakeServiceTests(OptionsCase):
             "--handler true": False,
             "--handler true --embedded 1": False,
         }.items():
-            self.assertIs("Follower" in self.parts(*line.split()), shows, line)
+            self.assertIs("EventPrinter" in self.parts(*line.split()), shows, line)
 
     def test_every_service_can_be_given_handlers_by_a_reload(self) -> None:
         self.assertIn("Reloader", self.parts())
 
     def test_the_pages_are_there_until_handlers_are_through(self) -> None:
         parts = self.parts("--handler", "true", "--http", "9100")
-        self.assertEqual(parts[:4], ["Interrupts", "Serf", "Live", "WebService"])
+        self.assertEqual(parts[:4], ["Interrupts", "Serf", "ClusterMonitor", "WebService"])
 
     def test_all_get_the_resync_and_with_several_agents_views_get_their_own_serf(self) -> None:
         arguments = "--agent 127.0.0.1:1,127.0.0.1:2 --http 9100 --resync 2".split()
         made: Any = tap.makeService(self.options(*arguments, nodaemon=1, logfile="x"))
         parts = {type(part).__name__: part for part in made}
-        for view in (parts["Live"].view, parts["Templates"]._view):
+        for view in (parts["ClusterMonitor"].view, parts["Templates"]._view):
             self.assertIsNot(view.serf, parts["RouterService"].serf)
             self.assertEqual(view._watcher._resync, 2)
         self.assertEqual(parts["RouterService"]._resync, 2)
@@ -87,7 +87,7 @@ class MakeServiceTests(OptionsCase):
         with path.open("w", encoding=encoding) as stdout:
             self.patch(sys, "__stdout__", stdout)
             made: Any = tap.makeService(self.options(nodaemon=1, logfile="x"))
-            (follower,) = (part for part in made if isinstance(part, Follower))
+            (follower,) = (part for part in made if isinstance(part, EventPrinter))
             follower._write(follower._format(UserEvent("\u914d\u5099-\xe9", b"v2", ltime=1)))
             output.finish()
         return re.sub(rb"^[-0-9T:+]+ ", b"AT ", path.read_bytes())
@@ -106,7 +106,7 @@ class MakeServiceTests(OptionsCase):
         failures: list[BaseException] = []
         self.patch(MainService, "fail", failures.append)
         made: Any = tap.makeService(options)
-        (follower,) = (part for part in made if isinstance(part, Follower))
+        (follower,) = (part for part in made if isinstance(part, EventPrinter))
         for line in "ab":
             follower._write(line)
             output.finish()

@@ -15,7 +15,7 @@ from unittest import SkipTest, mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
-from txserf.system.atomic_file import NewFile
+from txserf.system.atomic_file import AtomicWriter
 
 
 class NewFileTests(SynchronousTestCase):
@@ -23,7 +23,7 @@ class NewFileTests(SynchronousTestCase):
         self.path = new_folder(self) / "file"
 
     def write(self, content: bytes, mode: int | None = None) -> None:
-        new = NewFile(self.path, content, mode)
+        new = AtomicWriter(self.path, content, mode)
         self.assertTrue(new.differs)
         new.replace()
         new.drop()
@@ -54,10 +54,10 @@ class NewFileTests(SynchronousTestCase):
     def test_one_that_is_dropped_or_has_the_same_bytes_leaves_the_old_one(self) -> None:
         self.write(b"1")
         old = self.path.stat()
-        dropped = NewFile(self.path, b"2", None)
+        dropped = AtomicWriter(self.path, b"2", None)
         dropped.drop()
         dropped.drop()
-        same = NewFile(self.path, b"1", 0o600)
+        same = AtomicWriter(self.path, b"1", 0o600)
         same.drop()
         self.assertFalse(same.differs)
         self.assertEqual((self.path.stat().st_ino, self.mode()), (old.st_ino, 0o644))
@@ -94,7 +94,7 @@ class NewFileTests(SynchronousTestCase):
         for function in ("fsync", "replace"):
             with mock.patch(f"os.{function}", side_effect=OSError(28, "No space left on device")):
                 with self.assertRaisesRegex(OSError, "No space"):
-                    new = NewFile(self.path, b"2", None)
+                    new = AtomicWriter(self.path, b"2", None)
                     self.addCleanup(new.drop)
                     new.replace()
             if function == "replace":
@@ -104,10 +104,10 @@ class NewFileTests(SynchronousTestCase):
     def test_what_is_no_file_is_not_replaced(self) -> None:
         os.mkfifo(self.path)
         with self.assertRaisesRegex(OSError, "it is a FIFO"):
-            NewFile(self.path, b"1", None)
+            AtomicWriter(self.path, b"1", None)
 
     def test_two_programs_can_write_the_same_file_at_the_same_time(self) -> None:
-        new = [NewFile(self.path, content, None) for content in (b"1", b"2")]
+        new = [AtomicWriter(self.path, content, None) for content in (b"1", b"2")]
         for each, content in zip(new, (b"1", b"2"), strict=True):
             self.assertEqual(Path(each.path).read_bytes(), content)
             each.replace()
@@ -120,9 +120,9 @@ _WRITE = """
 import sys
 import tempfile
 from pathlib import Path
-from txserf.system.atomic_file import NewFile
+from txserf.system.atomic_file import AtomicWriter
 
-new = NewFile(Path(sys.argv[1]), b"new", None)
+new = AtomicWriter(Path(sys.argv[1]), b"new", None)
 assert Path(new.path).read_bytes() == b"new"
 new.replace()
 new.drop()
@@ -168,7 +168,7 @@ class InPlaceTests(SynchronousTestCase):
         else:
             self.folder.chmod(0o555)
             self.addCleanup(self.folder.chmod, 0o755)
-        new = NewFile(self.path, b"new", None)
+        new = AtomicWriter(self.path, b"new", None)
         new.replace()
         new.drop()
         self.assert_written(before)
@@ -177,13 +177,13 @@ class InPlaceTests(SynchronousTestCase):
         before = self.path.stat()
         with mock.patch("os.fstat", return_value=mock.Mock(st_uid=12345, st_gid=12345)):
             with mock.patch("os.fchown", side_effect=PermissionError(1, "Operation not permitted")):
-                new = NewFile(self.path, b"new", None)
+                new = AtomicWriter(self.path, b"new", None)
         new.replace()
         new.drop()
         self.assert_written(before)
 
     def test_a_full_disk_leaves_the_old_content(self) -> None:
-        new = NewFile(self.path, b"new", None)
+        new = AtomicWriter(self.path, b"new", None)
         with (
             mock.patch("os.replace", side_effect=OSError(errno.EBUSY, "Device or resource busy")),
             mock.patch("os.posix_fallocate", side_effect=OSError(errno.ENOSPC, "No space left on device")),
@@ -193,7 +193,7 @@ class InPlaceTests(SynchronousTestCase):
         self.assertEqual(self.path.read_bytes(), b"old, and longer")
 
     def test_it_gets_the_permissions_that_are_given(self) -> None:
-        new = NewFile(self.path, b"new", 0o600)
+        new = AtomicWriter(self.path, b"new", 0o600)
         with mock.patch("os.replace", side_effect=OSError(errno.EBUSY, "Device or resource busy")):
             new.replace()
         self.assertEqual(stat.S_IMODE(self.path.stat().st_mode), 0o600)
@@ -206,7 +206,7 @@ class InPlaceTests(SynchronousTestCase):
         os.seteuid(65534)
         self.addCleanup(os.seteuid, 0)
         with mock.patch("os.access", return_value=False):  # It ignores the effective user.
-            new = NewFile(self.path, b"new", None)
+            new = AtomicWriter(self.path, b"new", None)
         self.addCleanup(new.drop)
         self.assertRaises(PermissionError, new.replace)
         self.assertEqual(self.path.stat().st_uid, 0)

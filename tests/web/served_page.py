@@ -14,7 +14,7 @@ from tests.in_reactor import reactor, wait_for
 from tests.web.browser import Browser, Page
 from txserf.serf.serf import Serf
 from txserf.web.api import make_site
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 
 #: The token of the site's actions.
 TOKEN = b"open sesame"
@@ -35,7 +35,7 @@ class Shown:
         self._browser = browser
         self.serf = Serf(hosts)
         self.serf.factory.maxDelay = 0.2  # else it looks for a lost agent less and less often
-        self.live = Live(self.serf)
+        self.live = ClusterMonitor(self.serf)
         self._site = make_site(self.live, token=lambda: token)
         self.broadcaster = self._site.resource.broadcaster
         self._pages: list[Page] = []

@@ -17,7 +17,7 @@ from txserf import Serf, UserEvent
 from txserf.embedded import rpc
 from txserf.handlers.service import RouterService
 from txserf.web.metrics import ROWS, Metrics
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 
 
 class MetricsCase(RouterCase):
@@ -30,9 +30,9 @@ class MetricsCase(RouterCase):
         self.metrics.service = service
         return service
 
-    def live(self) -> Live:
+    def live(self) -> ClusterMonitor:
         """Return the live cluster of these metrics, started."""
-        live = self.metrics.live = Live(self.serf)
+        live = self.metrics.live = ClusterMonitor(self.serf)
         live.startService()
         self.addCleanup(self.turn, 0.5)
         self.addCleanup(live.stopService)

@@ -17,7 +17,7 @@ from txserf.config.settings import ConfigError
 from txserf.serf.serf import Serf
 from txserf.web import server
 from txserf.web.api import make_site
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 from txserf.web.service import WebService, parse_endpoint
 
 
@@ -50,7 +50,7 @@ class ServiceTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.failures: list[BaseException] = []
         self.reactor = MemoryReactorClock()
-        self.site = make_site(Live(Serf("127.0.0.1", reactor=self.reactor)))
+        self.site = make_site(ClusterMonitor(Serf("127.0.0.1", reactor=self.reactor)))
 
     def test_it_listens_before_privileges_are_given_up_and_not_twice(self) -> None:
         service = WebService(parse_endpoint(self.reactor, "80"), self.site, self.failures.append)

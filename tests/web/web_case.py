@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from tests.cluster.view_case import ViewCase
 from txserf.web.api import make_site
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 from txserf.web.server import LimitedSite
 
 
@@ -106,7 +106,7 @@ class WebCase(ViewCase):
     def setUp(self) -> None:
         super().setUp()
         self.readers: list[Reader] = []
-        self.live = Live(self.serf)
+        self.live = ClusterMonitor(self.serf)
         self.views.append(self.live.view)
         self.site = self.make_site()
         if self.starts:

@@ -19,7 +19,7 @@ from txserf.config.agents import MAX_RECONNECT_DELAY
 from txserf.connection.hosts import HostItem
 from txserf.errors import ConnectError, InvalidRequest, SerfError, reason_text
 from txserf.formatting import inventories, records
-from txserf.formatting.console import Cell, Look
+from txserf.formatting.console import Cell, Console
 from txserf.rpc.arguments import did_you_mean
 from txserf.rpc.model import Member
 from txserf.serf.serf import Serf
@@ -61,7 +61,7 @@ class Invocation:
             hosts, reactor=reactor, timeout=limit, connect_timeout=min(limit, constant.CONNECT_TIMEOUT)
         )
         self.serf.factory.maxDelay = MAX_RECONNECT_DELAY
-        self.look = Look(out)
+        self.look = Console(out)
         self.output: str = options["output"] or ("table" if self.look.is_terminal else "text")
         self.left_out: list[str] = []
         self._out = out
@@ -147,7 +147,7 @@ class Invocation:
         now = partial(time_of_day, self.serf.clock)
         if self.output == "table":
             return records.Columns(self.look, now)
-        plain = Look(None)  # even on a terminal, because -o text asks for plain text
+        plain = Console(None)  # even on a terminal, because -o text asks for plain text
         name = "json" if self.is_json else "text"
         return records.line_format(name, plain, now if timed or self.is_json else None)
 

@@ -25,7 +25,7 @@ OUTPUTS = (*PLAIN, "names", "hosts", "ansible", "prometheus")
 _STATUSES = ("alive", "leaving", "left", "failed")
 
 
-class Missing(click.ClickException):
+class IncompleteResult(click.ClickException):
     """Fewer members, events or answers than the user asked for."""
 
     exit_code = 3

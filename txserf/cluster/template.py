@@ -24,7 +24,7 @@ from txserf.log import Logger
 from txserf.rpc import codec
 from txserf.rpc.arguments import limit, seconds, what_it_is
 from txserf.rpc.model import Member
-from txserf.system.atomic_file import NewFile
+from txserf.system.atomic_file import AtomicWriter
 from txserf.system.processes import ScriptFailed, inherited, require_posix, run
 
 if TYPE_CHECKING:
@@ -306,7 +306,7 @@ class Template(Service):
         content = self._render(await self.view.serf.me())
         try:
             self._check_link()
-            new = NewFile(self._destination, content, self._mode)
+            new = AtomicWriter(self._destination, content, self._mode)
             try:
                 if new.differs:
                     if self._check is not None:

@@ -14,8 +14,8 @@ from twisted.internet.task import Clock
 from txserf.embedded import joining
 from txserf.embedded.agent import EmbeddedAgent
 from txserf.embedded.keyring import Keyring
-from txserf.embedded.membership import Knowledge
-from txserf.embedded.network import Network, Seat
+from txserf.embedded.membership import MembershipState
+from txserf.embedded.network import Network, SimulatedHost
 from txserf.embedded.sizes import TAGS_LIMIT, too_large
 from txserf.errors import hides_arguments
 
@@ -96,7 +96,7 @@ class EmbeddedCluster:
             have a key.
         :returns: a Deferred of the ports, in the order of the agents. It fails if a port is not available.
         """
-        reactor = self._network.agenda.clock
+        reactor = self._network.scheduler.clock
 
         async def listen_all() -> list[IListeningPort]:
             ports: list[IListeningPort] = []
@@ -120,7 +120,7 @@ class EmbeddedCluster:
             raise ValueError(f"the cluster already has a node {name!r}")
         _check_tags(name, tags or {})
         agent = self._new_agent(name, tags or {})
-        agent.start(network.home if join else Knowledge(), network.agenda.seconds())
+        agent.start(network.home if join else MembershipState(), network.scheduler.seconds())
         return agent
 
     def _new_agent(self, name: str, tags: Mapping[str, str]) -> EmbeddedAgent:
@@ -132,7 +132,7 @@ class EmbeddedCluster:
         else:
             address, port = ipaddress.IPv4Address("127.0.0.1"), _FIRST_PORT + number
         keyring = None if self._encrypt_key is None else Keyring(self._encrypt_key)
-        seat = self._network.seats[name] = Seat(name, address, port, self._network.rng)
+        seat = self._network.seats[name] = SimulatedHost(name, address, port, self._network.rng)
         agent = self._agents[name] = EmbeddedAgent(
             self._network, seat, tags, auth_key=self._auth_key, keyring=keyring
         )
@@ -164,7 +164,7 @@ class EmbeddedCluster:
         """
         agent = self._agent(name)
         if agent.process is None:
-            agent.start(self._network.home, self._network.agenda.seconds())
+            agent.start(self._network.home, self._network.scheduler.seconds())
 
     def restart(self, name: str, tags: Mapping[str, str] | None = None) -> None:
         """
@@ -193,16 +193,16 @@ class EmbeddedCluster:
 
         :returns: a Deferred that fires when the agent has exited, after a little more than a second.
         """
-        agenda = self._network.agenda
+        scheduler = self._network.scheduler
         process = self._agent(name).process
         if process is None:
             return succeed(None)
         process.watch()
-        agenda.observed()
+        scheduler.observed()
 
         def left(result: object) -> None:
             process.end(abort=False)
-            agenda.unobserved()
+            scheduler.unobserved()
 
         self._leaving.append(Deferred.fromCoroutine(joining.leave(process)).addBoth(left))
         return self._leaving[-1]

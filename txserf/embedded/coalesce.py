@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from txserf.embedded.queries import ReceivedQuery
-from txserf.embedded.scheduler import Agenda, Entry
+from txserf.embedded.scheduler import Entry, Scheduler
 from txserf.rpc.model import Member, MemberEvent, UserEvent
 
 QUIET = 1.0
@@ -30,8 +30,8 @@ def describe(event: AgentEvent) -> str:
 class _Holder:
     """Calls *flush* after a second without events, but at most three after the first."""
 
-    def __init__(self, agenda: Agenda, flush: Callable[[], None]) -> None:
-        self._agenda = agenda
+    def __init__(self, scheduler: Scheduler, flush: Callable[[], None]) -> None:
+        self._scheduler = scheduler
         self._flush = flush
         self._quiet: Entry | None = None
         self._latest: Entry | None = None
@@ -39,10 +39,10 @@ class _Holder:
     def held(self) -> None:
         """Restart the second, because another event is held back."""
         if self._latest is None:
-            self._latest = self._agenda.later(AT_MOST, self._over)
+            self._latest = self._scheduler.later(AT_MOST, self._over)
         if self._quiet is not None:
             self._quiet.cancel()
-        self._quiet = self._agenda.later(QUIET, self._over)
+        self._quiet = self._scheduler.later(QUIET, self._over)
 
     def _over(self) -> None:
         for entry in (self._quiet, self._latest):
@@ -62,8 +62,8 @@ class MemberCoalescer:
     :param reported: the kind of the last report about each node.
     """
 
-    def __init__(self, agenda: Agenda, emit: Callable[[MemberEvent], None], reported: dict[str, str]) -> None:
-        self._holder = _Holder(agenda, self._flush)
+    def __init__(self, scheduler: Scheduler, emit: Callable[[MemberEvent], None], reported: dict[str, str]) -> None:
+        self._holder = _Holder(scheduler, self._flush)
         self._emit = emit
         self._reported = reported
         self._changes: dict[str, tuple[str, Member]] = {}
@@ -88,8 +88,8 @@ class MemberCoalescer:
 class UserCoalescer:
     """Reports only the latest user event with each name, by calling *emit*."""
 
-    def __init__(self, agenda: Agenda, emit: Callable[[UserEvent], None]) -> None:
-        self._holder = _Holder(agenda, self._flush)
+    def __init__(self, scheduler: Scheduler, emit: Callable[[UserEvent], None]) -> None:
+        self._holder = _Holder(scheduler, self._flush)
         self._emit = emit
         self._latest: dict[str, UserEvent] = {}
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from txserf.embedded.membership import Knowledge
-from txserf.embedded.scheduler import Agenda, Entry
+from txserf.embedded.membership import MembershipState
+from txserf.embedded.scheduler import Entry, Scheduler
 from txserf.rpc.model import Coordinate, MemberStatus
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ _SCORE_MINORITY = 6
 _SCORE_ISOLATED_IN_TINY_CLUSTER = 2
 
 
-class Seat:
+class SimulatedHost:
     """
     An agent's place in the network, which remains when its process ends.
 
@@ -64,7 +64,7 @@ class Seat:
         """The coordinate that agents measure."""
         return Coordinate(self._vec, error=self._error, height=_LEAST_HEIGHT + self.latency)
 
-    def delay_to(self, other: Seat) -> float:
+    def delay_to(self, other: SimulatedHost) -> float:
         """Return how long a message to *other* takes, in seconds."""
         return 0.0 if other is self else self.coordinate.distance_to(other.coordinate) / 2
 
@@ -87,10 +87,10 @@ class Network:
     """
 
     def __init__(self, reactor: object | None, seed: int | None) -> None:
-        self.agenda: Agenda = Agenda(reactor)
+        self.scheduler: Scheduler = Scheduler(reactor)
         self.rng: random.Random = random.Random(seed)
-        self.seats: dict[str, Seat] = {}
-        self.home: Knowledge = Knowledge()
+        self.seats: dict[str, SimulatedHost] = {}
+        self.home: MembershipState = MembershipState()
         self.detection: float = 1.0
         self.watched: dict[AgentProcess, None] = {}
         self._sides: dict[str, tuple[str, ...]] = {}
@@ -106,7 +106,7 @@ class Network:
                 return seat.node
         return None
 
-    def nodes_of(self, pool: Knowledge) -> Iterable[AgentProcess]:
+    def nodes_of(self, pool: MembershipState) -> Iterable[AgentProcess]:
         """Return the running nodes of a pool."""
         for seat in tuple(self.seats.values()):
             if seat.node is not None and seat.node.pool is pool:
@@ -114,15 +114,15 @@ class Network:
 
     def started(self, node: AgentProcess) -> None:
         """Connect a new process to the network."""
-        seat: Seat = node.seat
+        seat: SimulatedHost = node.seat
         seat.node = node
         seat.incarnation += 1
 
     def ended(self, node: AgentProcess) -> None:
         """Disconnect a process that has ended."""
         self.watched.pop(node, None)
-        seat: Seat = node.seat
-        seat.node, seat.stopped_at = None, self.agenda.seconds()
+        seat: SimulatedHost = node.seat
+        seat.node, seat.stopped_at = None, self.scheduler.seconds()
         self.look_for_the_unreachable()
 
     # -- messages
@@ -136,14 +136,14 @@ class Network:
         if not sender.running or not self.connected(sender, target):
             return
         delay = sender.seat.delay_to(target.seat)
-        self.agenda.later(delay, lambda: target.receive(call))
+        self.scheduler.later(delay, lambda: target.receive(call))
 
     def send_to_all(self, sender: AgentProcess, call: Callable[[AgentProcess], None]) -> None:
         """Send a message to all nodes of the pool, including *sender*."""
         for target in self.nodes_of(sender.pool):
             self.send(sender, target, partial(call, target))
 
-    def broadcast(self, sender: AgentProcess, message: Callable[[Knowledge], None]) -> None:
+    def broadcast(self, sender: AgentProcess, message: Callable[[MembershipState], None]) -> None:
         """Send a message to all nodes of the pool, except *sender*."""
         message(sender.pool)
         for target in tuple(self.watched):
@@ -158,16 +158,16 @@ class Network:
             return None
         seat = self.seats[name]
         started_at = max(node.started_at, (seat.node or node).started_at)
-        if self.agenda.seconds() - started_at >= PROBE_INTERVAL:
+        if self.scheduler.seconds() - started_at >= PROBE_INTERVAL:
             return seat.coordinate
         return UNMEASURED if name == node.name else None
 
     def partition(self, sides: Iterable[tuple[str, ...]]) -> None:
         """Separate the nodes of different sides. All others form one more side."""
         if self._sides:
-            self.agenda.later(_PUSH_PULL_DELAY, self._push_pull)
+            self.scheduler.later(_PUSH_PULL_DELAY, self._push_pull)
         self._sides = {name: side for side in sides for name in side}
-        self._cut_at = self.agenda.seconds()
+        self._cut_at = self.scheduler.seconds()
         self.reunite()
         self.look_for_the_unreachable()
 
@@ -175,7 +175,7 @@ class Network:
         """Connect all nodes again."""
         self._sides = {}
         self.reunite()
-        self.agenda.later(_PUSH_PULL_DELAY, self._push_pull)
+        self.scheduler.later(_PUSH_PULL_DELAY, self._push_pull)
 
     def _push_pull(self) -> None:
         """Deliver what was lost in a partition that was too short to fail anybody."""
@@ -191,12 +191,12 @@ class Network:
 
     def look_for_the_unreachable(self) -> None:
         """Report unreachable nodes as failed, after the time for failure detection."""
-        self.agenda.later(self.detection, self._sweep)
+        self.scheduler.later(self.detection, self._sweep)
 
     def last_failure_time(self) -> float:
         """Return the time at which the last unreachable node will be reported, or else now."""
         times = [time for time, _, _ in self._suspicions()]
-        return max(times, default=self.agenda.seconds())
+        return max(times, default=self.scheduler.seconds())
 
     def health_score(self, node: AgentProcess) -> int:
         """Return memberlist's health score of a node: 0 is healthy, and 7 reaches nobody."""
@@ -216,7 +216,7 @@ class Network:
         return 0
 
     def _sweep(self) -> None:
-        now = self.agenda.seconds()
+        now = self.scheduler.seconds()
         pending = []
         for time, knowledge, name in self._suspicions():
             if time <= now:
@@ -226,9 +226,9 @@ class Network:
         if self._next_sweep is not None:
             self._next_sweep.cancel()
         if pending:
-            self._next_sweep = self.agenda.later(min(pending) - now, self._sweep)
+            self._next_sweep = self.scheduler.later(min(pending) - now, self._sweep)
 
-    def _suspicions(self) -> Iterable[tuple[float, Knowledge, str]]:
+    def _suspicions(self) -> Iterable[tuple[float, MembershipState, str]]:
         """Yield every coming failure: its time, who notices it, and the name of the node."""
         for node in tuple(self.watched):
             if not node.frozen:
@@ -238,7 +238,7 @@ class Network:
             for name, time in self._crash_failure_times(pool).items():
                 yield time, pool, name
 
-    def _crash_failure_times(self, knowledge: Knowledge) -> dict[str, float]:
+    def _crash_failure_times(self, knowledge: MembershipState) -> dict[str, float]:
         """Return when each node that has ended or is paused counts as failed."""
         times = {}
         for name in knowledge.present:
@@ -290,7 +290,7 @@ class Network:
                 if other.frozen_at is not None or not self.connected(node, other):
                     continue
                 if other.name not in node.knowledge.present:
-                    self._object(other)
+                    self._refute(other)
                     if id(other.knowledge) not in met:
                         met.add(id(other.knowledge))
                         self._catch_up(node, other)
@@ -298,9 +298,9 @@ class Network:
         for seat in self.seats.values():  # nodes without clients share the knowledge of their pool
             absent = seat.node
             if absent and absent.frozen_at is None and seat.name not in absent.pool.present:
-                self._object(absent)
+                self._refute(absent)
 
-    def _object(self, node: AgentProcess) -> None:
+    def _refute(self, node: AgentProcess) -> None:
         """Let a node object, with a newer record, because it was reported as failed."""
         node.seat.incarnation += 1
         record = node.record

@@ -1,7 +1,7 @@
 """
 Decodes requests like Serf's agent.
 
-Missing values are zero or empty. A value of the wrong type closes the connection.
+IncompleteResult values are zero or empty. A value of the wrong type closes the connection.
 """
 
 from __future__ import annotations

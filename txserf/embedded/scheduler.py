@@ -24,7 +24,7 @@ _log = Logger(namespace="txserf.embedded")
 
 
 class Entry:
-    """A scheduled call. See `Agenda.later`."""
+    """A scheduled call. See `Scheduler.later`."""
 
     __slots__ = ("call",)
 
@@ -36,7 +36,7 @@ class Entry:
         self.call = None
 
 
-class Agenda:
+class Scheduler:
     """
     Schedules calls, and makes them in order.
 

@@ -65,7 +65,7 @@ def is_terminal(stream: IO[str] | None) -> bool:
         return False
 
 
-class Look:
+class Console:
     """
     How text looks on a stream.
 

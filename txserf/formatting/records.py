@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 
 from twisted.logger import formatTime
 
-from txserf.formatting.console import Cell, Look, places, printable
+from txserf.formatting.console import Cell, Console, places, printable
 from txserf.formatting.members import tags_text, where
 from txserf.rpc import codec
 from txserf.rpc.model import (
@@ -34,7 +34,7 @@ Format = Callable[[Record], str]
 _KIND, _NAME, _LONG_NAME = 13, 8, 24
 
 
-def line_format(name: str, look: Look, now: Callable[[], float] | None) -> Format:
+def line_format(name: str, look: Console, now: Callable[[], float] | None) -> Format:
     """
     Return the function that formats records.
 
@@ -78,7 +78,7 @@ class Columns:
     :param now: returns the time in seconds since 1970.
     """
 
-    def __init__(self, look: Look, now: Callable[[], float]) -> None:
+    def __init__(self, look: Console, now: Callable[[], float]) -> None:
         self._look = look
         self._now = now
         self._name = _NAME

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from txserf.errors import SerfError, reason_text
-from txserf.handlers.scripts import Myself
+from txserf.handlers.scripts import LocalNode
 from txserf.serf.serf import Serf
 from txserf.system.processes import ScriptFailed
 
@@ -18,9 +18,9 @@ class LocalNodeCache:
 
     def __init__(self, serf: Serf) -> None:
         self._serf = serf
-        self._node: Myself | None = None
+        self._node: LocalNode | None = None
 
-    async def get(self) -> Myself:
+    async def get(self) -> LocalNode:
         """Return the node. Raise `ScriptFailed` if no agent has ever answered."""
         if self._node is not None and self._serf.why_disconnected is not None:
             return self._node
@@ -32,10 +32,10 @@ class LocalNodeCache:
                 raise ScriptFailed(message) from None
             return self._node
 
-    def update(self, stats: Mapping[str, Mapping[str, str]]) -> Myself:
+    def update(self, stats: Mapping[str, Mapping[str, str]]) -> LocalNode:
         """Remember and return the node from a reply to ``stats`` that has just arrived."""
         factory = self._serf.factory
         label = factory.open_connection and factory.open_connection.host
         agent = next((host for host in factory.hosts if host.label == label), None)
-        self._node = Myself.from_stats(stats, agent)
+        self._node = LocalNode.from_stats(stats, agent)
         return self._node

@@ -65,7 +65,7 @@ def what_is_wrong(command: str, folder: str = ".") -> str | None:
 
 
 @attrs.frozen
-class Myself:
+class LocalNode:
     """The name and tags of the agent's own node, and the address of its RPC."""
 
     name: str
@@ -73,7 +73,7 @@ class Myself:
     agent: Host | None = attrs.field(default=None, eq=False)
 
     @classmethod
-    def from_stats(cls, stats: Mapping[str, Mapping[str, str]], agent: Host | None = None) -> Myself:
+    def from_stats(cls, stats: Mapping[str, Mapping[str, str]], agent: Host | None = None) -> LocalNode:
         """Create it from the reply to ``stats``."""
         return cls(stats.get("agent", {}).get("name", ""), stats.get("tags", {}), agent)
 
@@ -84,7 +84,7 @@ def _variable(tag: str) -> str:
     return "".join(c if len(c) == 1 and ((c.isascii() and c.isalnum()) or c == "_") else "_" for c in letters)
 
 
-def variables(event: Event, myself: Myself, *, rpc_auth: bool = False) -> dict[bytes, bytes]:
+def variables(event: Event, myself: LocalNode, *, rpc_auth: bool = False) -> dict[bytes, bytes]:
     """
     Return the environment variables that describe an event and the agent.
 
@@ -137,7 +137,7 @@ def _line(name: str, address: IPAddress | None, role: str, tags: Mapping[str, st
 
 
 def run(
-    reactor: Any, command: str, event: Event, myself: Myself, *, rpc_auth: bool = False
+    reactor: Any, command: str, event: Event, myself: LocalNode, *, rpc_auth: bool = False
 ) -> Deferred[bytes]:
     """
     Run a script for an event.

@@ -21,8 +21,8 @@ from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.local_node import LocalNodeCache
 from txserf.handlers.membership import MemberTracker
 from txserf.handlers.routes import Audience, Handler, Routes
-from txserf.handlers.scripts import Myself
-from txserf.handlers.task import Observer, Outcome, Work, describe, tell
+from txserf.handlers.scripts import LocalNode
+from txserf.handlers.task import HandlerTask, Observer, Outcome, describe, tell
 from txserf.log import Logger
 from txserf.rpc.model import Event, Gap, Member, MemberEvent, QueryEvent, UserEvent
 from txserf.serf.serf import Serf
@@ -38,7 +38,7 @@ _EVENT_DELAY = 3.5
 _T = TypeVar("_T")
 
 
-class Lane:
+class EventQueue:
     """
     A queue of events that are handled in order. When it is full, the oldest event is dropped.
 
@@ -129,13 +129,13 @@ class RouterService(Service):
         self._resync = resync
         self._stream: EventStream | None = None
         self._started_serf = False
-        self._events = Lane(buffer)
+        self._events = EventQueue(buffer)
         # By the keys of all their handlers, so that "load" does not wait for "deploy".
-        self._queries: defaultdict[Hashable, Lane] = defaultdict(partial(Lane, buffer))
+        self._queries: defaultdict[Hashable, EventQueue] = defaultdict(partial(EventQueue, buffer))
         # Several of these queues can share a handler, for which *concurrency* still holds.
         self._running_queries: Counter[Hashable] = Counter()
         self._blocked_queries: defaultdict[Hashable, deque[Deferred[None]]] = defaultdict(deque)
-        self._works: set[Work] = set()
+        self._works: set[HandlerTask] = set()
         self._waiting: set[Deferred[Any]] = set()  # what events wait for before a handler starts
         self._resyncing: Deferred[None] = succeed(None)
         self._all_handled: Deferred[None] = succeed(None)  # fires during a stop, after the last event
@@ -148,7 +148,7 @@ class RouterService(Service):
         return f"<RouterService: {self._routes}>"
 
     @property
-    def _lanes(self) -> list[Lane]:
+    def _lanes(self) -> list[EventQueue]:
         return [self._events, *self._queries.values()]
 
     # -- status
@@ -182,7 +182,7 @@ class RouterService(Service):
             return reason_text(self._stream.error)
         return self.serf.why_disconnected or (None if self._stream.is_active else "not subscribed")
 
-    def myself(self) -> Deferred[Myself]:
+    def myself(self) -> Deferred[LocalNode]:
         """Return the name and tags of the agent's node. See `LocalNodeCache.get`."""
         return Deferred.fromCoroutine(self._local_node.get())
 
@@ -392,7 +392,7 @@ class RouterService(Service):
         for lane in self._lanes:
             self._handle_next(lane)
 
-    def _handle_next(self, lane: Lane) -> None:
+    def _handle_next(self, lane: EventQueue) -> None:
         """Start the handlers of waiting events, as many as *concurrency* allows."""
         if lane.is_starting:
             return  # a handler has ended inside the loop below, which continues anyway
@@ -408,7 +408,7 @@ class RouterService(Service):
         if draining and not self.working and not self.queued:
             self._all_handled.callback(None)
 
-    async def _handle(self, event: Event, handlers: Sequence[Handler], lane: Lane) -> None:
+    async def _handle(self, event: Event, handlers: Sequence[Handler], lane: EventQueue) -> None:
         lane.working += 1
         try:
             if isinstance(event, UserEvent):
@@ -473,7 +473,7 @@ class RouterService(Service):
         return outcome
 
     async def _run_handler(self, event: Event, handler: Handler) -> Outcome:
-        work = Work(handler, event, self)
+        work = HandlerTask(handler, event, self)
         self._works.add(work)
         outcome, duration = await work.run(self.handler_timeout)
         self._works.remove(work)

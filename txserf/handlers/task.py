@@ -95,7 +95,7 @@ def describe(event: Event) -> str:
     return f"{event.type} {event.name!r} (LTime {event.ltime})"
 
 
-class Work:
+class HandlerTask:
     """A handler that runs for an event."""
 
     def __init__(self, handler: Handler, event: Event, context: Context) -> None:

@@ -44,7 +44,7 @@ LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 AUTHENTICATION_REQUIRED = "Authentication required"
 
 
-class Answered(enum.Enum):
+class ResponseShape(enum.Enum):
     """What an agent sends as the answer to a command."""
 
     HEADER = "a header"
@@ -89,7 +89,7 @@ class Command:
     wire: str
     summary: str
     args: tuple[Arg, ...] = ()
-    reply: Answered = Answered.HEADER
+    reply: ResponseShape = ResponseShape.HEADER
     shape: str = ""
     changes: bool = False
     slow: bool = False
@@ -104,11 +104,11 @@ class Command:
 
     def __attrs_post_init__(self) -> None:
         self.prefix = codec.request_prefix(self.wire)
-        self.streams = self.reply is Answered.RECORDS
+        self.streams = self.reply is ResponseShape.RECORDS
         self.subscribes = self.streams and not self.ends
         self.has_secret = any(arg.secret for arg in self.args)
-        self._body = self.reply in (Answered.BODY, Answered.ALWAYS_BODY)
-        self._body_after_error = self.reply is Answered.ALWAYS_BODY
+        self._body = self.reply in (ResponseShape.BODY, ResponseShape.ALWAYS_BODY)
+        self._body_after_error = self.reply is ResponseShape.ALWAYS_BODY
         self._args_by_name = {arg.name: arg for arg in self.args}
         self._args_by_python = {arg.python: arg for arg in self.args}
 
@@ -240,7 +240,7 @@ def _key_command(name: str, summary: str) -> Command:
         name,
         summary,
         (Arg("Key", TEXT, "key", secret=True),),
-        reply=Answered.ALWAYS_BODY,
+        reply=ResponseShape.ALWAYS_BODY,
         shape=_KEY_REPLY,
         changes=True,
         slow=True,
@@ -284,7 +284,7 @@ JOIN = Command(
     "join",
     "Make the agent join a cluster, given the gossip addresses of some members.",
     (Arg("Existing", TEXTS, "addresses"), Arg("Replay", FLAG, "replay", False)),
-    reply=Answered.ALWAYS_BODY,
+    reply=ResponseShape.ALWAYS_BODY,
     shape="Num: int, the number of joined addresses",
     changes=True,
     slow=True,
@@ -295,7 +295,7 @@ JOIN = Command(
 MEMBERS = Command(
     "members",
     "Return all members.",
-    reply=Answered.BODY,
+    reply=ResponseShape.BODY,
     shape=_MEMBERS,
     decode=model.read_members,
 )
@@ -307,7 +307,7 @@ MEMBERS_FILTERED = Command(
         Arg("Status", PATTERN, "status", ""),
         Arg("Name", PATTERN, "name", ""),
     ),
-    reply=Answered.BODY,
+    reply=ResponseShape.BODY,
     shape=_MEMBERS,
     decode=model.read_members,
     may_close=_may_not_compile,
@@ -323,7 +323,7 @@ STREAM = Command(
     "stream",
     "Follow the events that match a filter.",
     (Arg("Type", TEXT, "type", "*"),),
-    reply=Answered.RECORDS,
+    reply=ResponseShape.RECORDS,
     shape="Event: str, and the fields of this event",
     decode_record=model.read_event,
 )
@@ -331,7 +331,7 @@ MONITOR = Command(
     "monitor",
     "Follow the agent's log, beginning with the last 512 lines.",
     (Arg("LogLevel", TEXT, "level"),),
-    reply=Answered.RECORDS,
+    reply=ResponseShape.RECORDS,
     shape="Log: str, one line",
     decode_record=model.read_log_line,
 )
@@ -349,7 +349,7 @@ QUERY = Command(
         Arg("Timeout", NANOSECONDS, "timeout", 0),
         Arg("RelayFactor", UINT8, "relay_factor", 0),
     ),
-    reply=Answered.RECORDS,
+    reply=ResponseShape.RECORDS,
     shape="Type: ack, response or done; From: str, Payload: bytes or nil",
     changes=True,
     decode_record=model.read_query_record,
@@ -374,7 +374,7 @@ REMOVE_KEY = _key_command("remove-key", "Remove a key from the keyring of every 
 LIST_KEYS = Command(
     "list-keys",
     "Return the keys of all nodes.",
-    reply=Answered.ALWAYS_BODY,
+    reply=ResponseShape.ALWAYS_BODY,
     shape=_KEY_REPLY,
     slow=True,
     decode=model.read_keys,
@@ -383,7 +383,7 @@ LIST_KEYS = Command(
 STATS = Command(
     "stats",
     "Return information about the agent.",
-    reply=Answered.BODY,
+    reply=ResponseShape.BODY,
     shape="{section: {name: text}}",
     decode=model.read_stats,
 )
@@ -391,7 +391,7 @@ GET_COORDINATE = Command(
     "get-coordinate",
     "Return the coordinate of a node.",
     (Arg("Node", FILLED_TEXT, "node"),),
-    reply=Answered.BODY,
+    reply=ResponseShape.BODY,
     shape="Coord: a coordinate, Ok: bool",
     decode=model.read_coordinate,
 )

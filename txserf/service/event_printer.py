@@ -15,7 +15,7 @@ from txserf.formatting.records import Format
 from txserf.serf.serf import Serf
 
 
-class Follower(Service):
+class EventPrinter(Service):
     """
     A service that writes all members, and then every event as it arrives.
 

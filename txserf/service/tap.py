@@ -24,12 +24,12 @@ from txserf.config.agents import MAX_RECONNECT_DELAY
 from txserf.config.loader import Config
 from txserf.connection.hosts import Host
 from txserf.errors import hides_arguments, reason_text
-from txserf.formatting.console import Look, is_terminal
+from txserf.formatting.console import Console, is_terminal
 from txserf.formatting.records import line_format
 from txserf.handlers.service import RouterService
 from txserf.log import Logger
 from txserf.serf.serf import Serf
-from txserf.service.event_printer import Follower
+from txserf.service.event_printer import EventPrinter
 from txserf.service.lifecycle import MainService, SequentialMultiService
 from txserf.service.options import Options
 from txserf.service.output import Output
@@ -41,7 +41,7 @@ from txserf.system.reactors import time_of_day
 
 if TYPE_CHECKING:
     from txserf.embedded import EmbeddedCluster
-    from txserf.web.monitor import Live
+    from txserf.web.monitor import ClusterMonitor
     from txserf.web.service import WebService
 
 _log = Logger(namespace="txserf.service")
@@ -105,8 +105,8 @@ def makeService(options: Options) -> IService:
     parts += [templates, handling]  # handlers stop first, because a template's reload may hang
 
     if not (config.handler or config.app or config.template):
-        format = line_format("text", Look(sys.__stdout__), partial(time_of_day, serf.clock))
-        parts.append(Follower(serf, write, format))
+        format = line_format("text", Console(sys.__stdout__), partial(time_of_day, serf.clock))
+        parts.append(EventPrinter(serf, write, format))
     if cluster is not None:
         parts.insert(0, _demo(config, cluster, write, failed, web))
     if options.owns_process:
@@ -187,15 +187,15 @@ def _web(
     handling: RouterService,
     templates: Templates,
     failed: Callable[[BaseException], object],
-) -> tuple[Live, WebService]:
+) -> tuple[ClusterMonitor, WebService]:
     """Return the services for ``--http``."""
     from txserf.web import (
         api,
         service,  # here, because only --http needs it
     )
-    from txserf.web.monitor import Live
+    from txserf.web.monitor import ClusterMonitor
 
-    live = Live(view_serf, options.config.resync or "auto")
+    live = ClusterMonitor(view_serf, options.config.resync or "auto")
     metrics = None
     try:
         from txserf.web.metrics import Metrics

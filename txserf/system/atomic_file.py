@@ -23,7 +23,7 @@ _POSIX_ACL = "system.posix_acl_access"
 _ACCESS_ATTRIBUTES = {_POSIX_ACL, "system.nfs4_acl", "security.selinux"}
 
 
-class NewFile:
+class AtomicWriter:
     """
     A new file in the same folder as the one that it will replace.
 

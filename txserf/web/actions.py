@@ -21,7 +21,7 @@ from txserf.rpc.model import MemberStatus
 from txserf.serf.query import Query
 from txserf.system.reactors import time_of_day
 from txserf.web.messages import HTTPError, client_address, parse_body
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 from txserf.web.selector import select_members
 from txserf.web.sse import SSEBroadcaster, SSESubscriber, encode_sse
 
@@ -53,7 +53,7 @@ class ForceLeaveBody(Struct, frozen=True, forbid_unknown_fields=True):
 class Actions:
     """The handlers of POST requests. The caller has checked the token."""
 
-    def __init__(self, live: Live, broadcaster: SSEBroadcaster) -> None:
+    def __init__(self, live: ClusterMonitor, broadcaster: SSEBroadcaster) -> None:
         self._live = live
         self._broadcaster = broadcaster
 

@@ -33,7 +33,7 @@ from txserf.web.messages import (
     send_error,
     send_response,
 )
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 from txserf.web.security import SECURITY_HEADERS, AccessControl
 from txserf.web.selector import SELECTORS, select_members
 from txserf.web.server import LimitedSite
@@ -50,7 +50,7 @@ _RequestHandler = Callable[[Request], object]
 
 
 def make_site(
-    live: Live,
+    live: ClusterMonitor,
     *,
     unready: Callable[[], str | None] = lambda: None,
     metrics: Metrics | None = None,
@@ -78,7 +78,7 @@ class APIResource(Resource):
 
     def __init__(
         self,
-        live: Live,
+        live: ClusterMonitor,
         access: AccessControl,
         broadcaster: SSEBroadcaster,
         actions: Actions,

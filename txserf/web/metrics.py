@@ -19,7 +19,7 @@ from txserf.handlers.service import RouterService
 from txserf.handlers.task import Observer, Outcome
 from txserf.rpc.model import MemberStatus
 from txserf.serf.serf import Serf
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 
 
 @attrs.frozen
@@ -99,7 +99,7 @@ class Metrics(Observer, Collector):
     """
 
     def __init__(self, serf: Serf) -> None:
-        self.live: Live | None = None
+        self.live: ClusterMonitor | None = None
         self.service: RouterService | None = None
         self._serf = serf
         self._registry = registry = CollectorRegistry()
@@ -161,7 +161,7 @@ class Metrics(Observer, Collector):
             yield _gauge(QUEUED, self.service.queued)
             yield _gauge(WORKING, self.service.working)
 
-    def _members(self, live: Live) -> GaugeMetricFamily:
+    def _members(self, live: ClusterMonitor) -> GaugeMetricFamily:
         counts = live.by_status()
         members = GaugeMetricFamily(MEMBERS.name, MEMBERS.help, labels=MEMBERS.labels)
         for status in MemberStatus:

@@ -18,7 +18,7 @@ from txserf.system.reactors import time_of_day
 from txserf.web.history import History
 
 
-class Live(Service):
+class ClusterMonitor(Service):
     """
     A service that shares one live view and one stream among all readers.
 

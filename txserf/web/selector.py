@@ -10,7 +10,7 @@ from twisted.web import http
 from txserf.rpc import codec
 from txserf.rpc.model import Member, MemberStatus
 from txserf.web.messages import PARAMETERS_LIMIT, HTTPError
-from txserf.web.monitor import Live
+from txserf.web.monitor import ClusterMonitor
 
 #: The parameters that select members.
 SELECTORS = ("status", "name", "tag.NAME")
@@ -24,7 +24,7 @@ _SAFE_PATTERN = re.compile(rf"{_TEXT}(?:{_WILDCARD})?(?:\|{_TEXT}(?:{_WILDCARD})
 _CACHEABLE_LENGTH = 1024
 
 
-def select_members(live: Live, parameters: Mapping[str, Collection[str]]) -> list[Member]:
+def select_members(live: ClusterMonitor, parameters: Mapping[str, Collection[str]]) -> list[Member]:
     """Return the members that match one pattern of every parameter."""
     if not live.is_read:
         reason = f"the members are not known yet: {live.unready}"

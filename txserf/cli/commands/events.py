@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf import constant
-from txserf.cli.options import ABOVE_0, PLAIN, Missing, command, select
+from txserf.cli.options import ABOVE_0, PLAIN, IncompleteResult, command, select
 from txserf.formatting.console import printable
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ async def query(
     selected = selection.of(living)
     if not selected:
         hint = "; use --payload to send a text" if selection.name else ""
-        raise Missing(f"query {name}: {selection.nobody(living)}{hint}")
+        raise IncompleteResult(f"query {name}: {selection.nobody(living)}{hint}")
     nodes, tags = selection.query_filters(selected)
     asked = run.serf.query(
         name,
@@ -100,7 +100,7 @@ async def query(
     summary = f"{len(answers)} of {max(len(answers) + len(missing), enough)} answered"
     summary += f"; no answer from {_listed(missing)}" if missing else ""
     if missing if expect == "all" else len(answers) < enough:
-        raise Missing(summary)
+        raise IncompleteResult(summary)
     if missing or (run.output == "table" and expect is None):
         run.log.write(summary)
 
@@ -164,7 +164,7 @@ async def events(run: Invocation, filter: str, count: int | None) -> None:
                 return
 
     if not await run.limited(follow()) and count is not None:
-        raise Missing(f"events: received {seen} of {count}")
+        raise IncompleteResult(f"events: received {seen} of {count}")
 
 
 @command("monitor", "monitor debug --timeout 10")

@@ -14,7 +14,7 @@ from txserf.cli.options import (
     PLAIN,
     PORT,
     SECONDS,
-    Missing,
+    IncompleteResult,
     command,
     member_names,
     select,
@@ -129,7 +129,7 @@ async def wait(run: Invocation, number: int, select: tuple[str, ...]) -> None:
         missing = [f"{each.name} ({each.status})" for each in others if each not in found]
         message = f"wait: found {len(found)} of {number} members"
         message += f" ({', '.join(each.name for each in found)})" if found else ""
-        raise Missing(f"{message}; missing: {', '.join(missing)}" if missing else message) from None
+        raise IncompleteResult(f"{message}; missing: {', '.join(missing)}" if missing else message) from None
     else:
         run.show_members(selection.of(view.members.values()))
     finally:
