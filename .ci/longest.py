@@ -13,4 +13,8 @@ for path in Path("txserf").rglob("*.py"):
             lines = (node.end_lineno or 0) - node.lineno + 1
             found.setdefault(kind, []).append((lines, f"{path}: {node.name}"))
 for kind, sizes in found.items():
-    print(f"{kind}:", *(f"{lines:6} {name}" for lines, name in sorted(sizes, reverse=True)[:5]), sep="\n")
+    print(
+        f"{kind}:",
+        *(f"{lines:6} {name}" for lines, name in sorted(sizes, reverse=True)[:5]),
+        sep="\n",
+    )

@@ -24,7 +24,10 @@ CALLS = 300
 
 def main() -> None:
     tags = [{"role": "web"}] * MEMBERS
-    with cluster(MEMBERS, tags=tags, log_level="err") as agents, blocking.Serf(agents[0].rpc) as serf:
+    with (
+        cluster(MEMBERS, tags=tags, log_level="err") as agents,
+        blocking.Serf(agents[0].rpc) as serf,
+    ):
         host, _, port = agents[0].rpc.rpartition(":")
         other = SerfClient(host=host, port=int(port))
         view = blocking.ClusterView(serf).when_ready()
@@ -36,7 +39,9 @@ def main() -> None:
         sys.exit("a goal was missed")
 
 
-def compare(name: str, ours: Callable[[], object], theirs: Callable[[], object], goal: float) -> bool:
+def compare(
+    name: str, ours: Callable[[], object], theirs: Callable[[], object], goal: float
+) -> bool:
     """Print the median ratio of the rates, and return whether it reaches the goal."""
     ratios = [timeit(theirs, number=CALLS) / timeit(ours, number=CALLS) for _ in range(TURNS)]
     ratio = statistics.median(ratios)

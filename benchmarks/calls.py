@@ -31,7 +31,10 @@ async def serf(address: str) -> AsyncIterator[Call]:
 
 
 def ours(
-    calls: int, connected: Callable[[str], AbstractAsyncContextManager[Call]], address: str, in_flight: int
+    calls: int,
+    connected: Callable[[str], AbstractAsyncContextManager[Call]],
+    address: str,
+    in_flight: int,
 ) -> float:
     """Return the seconds of *calls*, with *in_flight* of them at the same time."""
 
@@ -58,7 +61,9 @@ def run(function: Callable[[], Coroutine[Any, Any, float]]) -> float:
     results: list[float | Failure] = []
 
     def begin() -> None:
-        Deferred.fromCoroutine(function()).addBoth(results.append).addBoth(lambda _: running.crash())
+        Deferred.fromCoroutine(function()).addBoth(results.append).addBoth(
+            lambda _: running.crash()
+        )
 
     running.callWhenRunning(begin)
     running.run(installSignalHandlers=False)

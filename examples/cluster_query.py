@@ -21,14 +21,19 @@ async def main(reactor: Any, options: argparse.Namespace) -> None:
     async with txserf.Serf() as serf:
         alive = {member.name for member in await serf.members(status="alive")}
         # Without `expect` the query would last until the timeout, even after all have answered.
-        query = serf.query(options.name, options.payload, expect=len(alive), timeout=options.timeout)
+        query = serf.query(
+            options.name, options.payload, expect=len(alive), timeout=options.timeout
+        )
         async for item in query:
             if isinstance(item, txserf.Answer):
                 print(f"{item.node}: {item.payload.decode(errors='replace').strip()}")
         result = await query
         silent = alive - result.responses.keys()
         for node in sorted(silent):
-            print(f"{node}: no answer" + ("" if node in result.acks else ", the query never reached it"))
+            print(
+                f"{node}: no answer"
+                + ("" if node in result.acks else ", the query never reached it")
+            )
         if silent:
             raise SystemExit(1)
 

@@ -30,7 +30,9 @@ async def main(reactor: Any, program: str, *arguments: str) -> None:
                 out, err, code = await getProcessOutputAndValue(
                     program, arguments, env=os.environ, reactor=reactor, stdinBytes=event.payload
                 )
-                print(f"deploy {event.ltime}: exit code {code}: {(out + err).decode()!r}", flush=True)
+                print(
+                    f"deploy {event.ltime}: exit code {code}: {(out + err).decode()!r}", flush=True
+                )
 
 
 if __name__ == "__main__":

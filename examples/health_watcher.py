@@ -27,7 +27,10 @@ class Health:
             old = self.status.get(member.name)
             if old != member.status:
                 self.status[member.name] = member.status
-                print(f"{member.name} ({member.address}): {old or 'unknown'} -> {member.status}", flush=True)
+                print(
+                    f"{member.name} ({member.address}): {old or 'unknown'} -> {member.status}",
+                    flush=True,
+                )
 
 
 async def main(reactor: Any) -> None:

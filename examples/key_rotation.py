@@ -24,7 +24,9 @@ import txserf
 async def nobody_is_down(serf: txserf.Serf) -> None:
     if down := await serf.members(status="failed"):
         names = ", ".join(member.name for member in down)
-        raise SystemExit(f"{names}: down; start it again, or run 'serf force-leave' if it is gone for good")
+        raise SystemExit(
+            f"{names}: down; start it again, or run 'serf force-leave' if it is gone for good"
+        )
 
 
 async def main(reactor: Any, key: str) -> None:
@@ -35,7 +37,9 @@ async def main(reactor: Any, key: str) -> None:
             await serf.install_key(key)
             await nobody_is_down(serf)  # it could not read what the others encrypt with the new key
             await serf.use_key(key)
-            await nobody_is_down(serf)  # the others could not read what it encrypts with the old key
+            await nobody_is_down(
+                serf
+            )  # the others could not read what it encrypts with the old key
             for unwanted in old:
                 await serf.remove_key(unwanted)
             reply = await serf.list_keys()
@@ -43,7 +47,9 @@ async def main(reactor: Any, key: str) -> None:
             for node, message in error.reply.messages.items():
                 print(f"{node}: {message}")
             raise SystemExit(f"{error.command} failed: {error.message}") from None
-        assert reply.keys == {key: reply.nodes}, "a node has joined meanwhile, or somebody else rotates too"
+        assert reply.keys == {key: reply.nodes}, (
+            "a node has joined meanwhile, or somebody else rotates too"
+        )
         print(f"{reply.nodes} nodes have it, and no other")
 
 

@@ -18,12 +18,16 @@ async def main(reactor: Any) -> None:
     async with txserf.Serf() as serf:
         names = sorted(member.name for member in await serf.members(status="alive"))
         # One request for each member, all at once. The distances are computed here.
-        places = dict(zip(names, await gatherResults([serf.coordinate(name) for name in names]), strict=True))
+        places = dict(
+            zip(names, await gatherResults([serf.coordinate(name) for name in names]), strict=True)
+        )
         width = max(map(len, names)) + 2
         print(" " * width + "".join(name.rjust(max(width, 10)) for name in names))
         for name, here in places.items():
             cells = [
-                f"{here.distance_to(there) * 1000:.3f}" if here is not None and there is not None else "?"
+                f"{here.distance_to(there) * 1000:.3f}"
+                if here is not None and there is not None
+                else "?"
                 for there in places.values()
             ]
             print(name.ljust(width) + "".join(cell.rjust(max(width, 10)) for cell in cells))

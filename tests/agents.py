@@ -106,7 +106,13 @@ def _unpacked_package(work: Path) -> Path:
     def run(*command: str) -> None:
         nothing = subprocess.DEVNULL
         subprocess.run(
-            command, cwd=work, check=True, timeout=240, stdin=nothing, capture_output=True, text=True
+            command,
+            cwd=work,
+            check=True,
+            timeout=240,
+            stdin=nothing,
+            capture_output=True,
+            text=True,
         )
 
     try:
@@ -242,7 +248,13 @@ class Agent:
         environ = os.environ | {"SERF_RPC_ADDR": self.rpc, "SERF_RPC_AUTH": self.rpc_auth or ""}
         argv, nothing = [self._serf, *arguments], subprocess.DEVNULL
         done = subprocess.run(
-            argv, env=environ, check=check, timeout=timeout, stdin=nothing, capture_output=True, text=True
+            argv,
+            env=environ,
+            check=check,
+            timeout=timeout,
+            stdin=nothing,
+            capture_output=True,
+            text=True,
         )
         return done.stdout + done.stderr
 
@@ -311,7 +323,10 @@ def cluster(
         config["encrypt_key"] = encrypt
     agents: list[Agent] = []
     # The stack comes last: it kills the agents before the folder is deleted.
-    with tempfile.TemporaryDirectory(prefix="txserf-agents-") as folder, contextlib.ExitStack() as stack:
+    with (
+        tempfile.TemporaryDirectory(prefix="txserf-agents-") as folder,
+        contextlib.ExitStack() as stack,
+    ):
         for index in range(n):
             own: dict[str, Any] = {"tags": dict(tags[index])} if index < len(tags) else {}
             agent = Agent(f"n{index + 1}", Path(folder), rpc_auth=rpc_auth, **config, **own)
@@ -336,7 +351,10 @@ def free_ports(count: int) -> list[int]:
     ports: list[int] = []
     while len(ports) < count:
         port = random.choice(_PORTS)
-        with socket.socket(type=socket.SOCK_STREAM) as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+        with (
+            socket.socket(type=socket.SOCK_STREAM) as tcp,
+            socket.socket(type=socket.SOCK_DGRAM) as udp,
+        ):
             with contextlib.suppress(OSError):
                 tcp.bind(("127.0.0.1", port))
                 udp.bind(("127.0.0.1", port))
@@ -386,7 +404,9 @@ def _run_beside(agents: list[Agent], command: list[str]) -> int:
     # because the command would inherit an ignored signal.
     signal.signal(signal.SIGINT, lambda *_: None)
     try:
-        process = subprocess.Popen(command, env=environ, preexec_fn=_dies_with_parent(signal.SIGTERM))
+        process = subprocess.Popen(
+            command, env=environ, preexec_fn=_dies_with_parent(signal.SIGTERM)
+        )
     except OSError as error:
         print(f"can't run {command[0]}: {error}", file=sys.stderr)
         return 127
@@ -396,7 +416,9 @@ def _run_beside(agents: list[Agent], command: list[str]) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.agents", description="Run COMMAND beside a cluster.")
+    parser = argparse.ArgumentParser(
+        "python -m tests.agents", description="Run COMMAND beside a cluster."
+    )
     parser.add_argument("-n", type=int, default=2, metavar="N", help="how many agents (default: 2)")
     parser.add_argument("--rpc-auth", metavar="KEY", help="the key of their RPC")
     parser.add_argument("command", nargs="+", metavar="COMMAND", help="what to run, after a --")

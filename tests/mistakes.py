@@ -15,7 +15,9 @@ def rows() -> dict[str, str]:
         for cell in re.split(r"^   (?:\*|  ?) - |^     - ", PAGE.read_text(), flags=re.M)[1:]
     ]
     table = dict(zip(cells[4::3], cells[3::3], strict=True))
-    return {cause: message.removeprefix("``").removesuffix("``") for cause, message in table.items()}
+    return {
+        cause: message.removeprefix("``").removesuffix("``") for cause, message in table.items()
+    }
 
 
 MESSAGES = rows()

@@ -39,7 +39,9 @@ def story(function: Story) -> Story:
 
 @story
 async def calls_run_side_by_side_in_tasks(serf: Serf, cluster: EmbeddedCluster) -> None:
-    members, seconds = await asyncio.gather(serf.members(name="n1"), asyncio.create_task(serf.ping()))
+    members, seconds = await asyncio.gather(
+        serf.members(name="n1"), asyncio.create_task(serf.ping())
+    )
     assert [member.name for member in members] == ["n1"]
     assert seconds > 0
 
@@ -98,7 +100,9 @@ async def an_event_that_comes_as_its_reader_is_cancelled_is_not_lost(
 
 
 @story
-async def a_query_has_answers_and_a_result_and_can_be_cancelled(serf: Serf, cluster: EmbeddedCluster) -> None:
+async def a_query_has_answers_and_a_result_and_can_be_cancelled(
+    serf: Serf, cluster: EmbeddedCluster
+) -> None:
     async def answer() -> None:
         async for event in serf.stream("query:load"):
             await event.respond(b"0.31")
@@ -147,7 +151,9 @@ async def a_view_stops_if_its_block_cannot_begin(serf: Serf, cluster: EmbeddedCl
 
 
 @story
-async def a_view_knows_the_members_and_reports_changes(serf: Serf, cluster: EmbeddedCluster) -> None:
+async def a_view_knows_the_members_and_reports_changes(
+    serf: Serf, cluster: EmbeddedCluster
+) -> None:
     async with ClusterView(serf) as view:
         assert [member.name for member in view.select(role="web")] == ["w1"]
         changes = view.changes()
@@ -158,7 +164,9 @@ async def a_view_knows_the_members_and_reports_changes(serf: Serf, cluster: Embe
 
 
 @story
-async def an_async_callback_may_await_asyncio_and_deferreds(serf: Serf, cluster: EmbeddedCluster) -> None:
+async def an_async_callback_may_await_asyncio_and_deferreds(
+    serf: Serf, cluster: EmbeddedCluster
+) -> None:
     done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     async def changed(old: txserf.Member | None, new: txserf.Member | None) -> None:
@@ -173,7 +181,9 @@ async def an_async_callback_may_await_asyncio_and_deferreds(serf: Serf, cluster:
 
 
 @story
-async def an_async_handler_answers_after_awaiting_asyncio(serf: Serf, cluster: EmbeddedCluster) -> None:
+async def an_async_handler_answers_after_awaiting_asyncio(
+    serf: Serf, cluster: EmbeddedCluster
+) -> None:
     router = txserf.Router()
 
     @router.query("load")
@@ -187,7 +197,9 @@ async def an_async_handler_answers_after_awaiting_asyncio(serf: Serf, cluster: E
 
 
 @story
-async def a_script_that_exits_after_closing_its_output_finishes(serf: Serf, cluster: EmbeddedCluster) -> None:
+async def a_script_that_exits_after_closing_its_output_finishes(
+    serf: Serf, cluster: EmbeddedCluster
+) -> None:
     router = txserf.Router()
     router.add_script("query:load=printf 0.31; exec <&- >&- 2>&-; sleep 0.1")
     async with serf.handling(router):
@@ -247,7 +259,9 @@ async def call():
 @pytest.mark.parametrize("name", ["Serf", "ClusterView", "Query", "Advertisement"])
 def test_the_classes_have_the_methods_of_their_namesakes(name: str) -> None:
     methods = {
-        method for method, _ in inspect.getmembers(getattr(txserf, name), callable) if method[0] != "_"
+        method
+        for method, _ in inspect.getmembers(getattr(txserf, name), callable)
+        if method[0] != "_"
     }
     assert methods - set(dir(getattr(txserf.aio, name))) <= {*dir(Service), *dir(Deferred)}
 

@@ -76,9 +76,13 @@ def blocks() -> Iterator[Block]:
     for page in PAGES:
         text = page.read_text()
         found = list(_BLOCK.finditer(text))
-        written = sum(text.count(f".. code-block:: {language}\n") for language in ("python", "shell"))
+        written = sum(
+            text.count(f".. code-block:: {language}\n") for language in ("python", "shell")
+        )
         assert len(found) == written, f"{page}: a block is not found"
-        assert text.count(".. prints\n") == sum(match["prints"] is not None for match in found), page
+        assert text.count(".. prints\n") == sum(match["prints"] is not None for match in found), (
+            page
+        )
         for match in found:
             line = text.count("\n", 0, match.start("indent")) + 1
             code = textwrap.dedent(match["code"]).strip("\n") + "\n"
@@ -142,7 +146,9 @@ def beside(agents: list[Agent], code: str) -> str:
     return code
 
 
-def environment_and_code(block: Block, request: pytest.FixtureRequest) -> tuple[dict[str, str], str]:
+def environment_and_code(
+    block: Block, request: pytest.FixtureRequest
+) -> tuple[dict[str, str], str]:
     """Return the variables of a block, and its code; if it needs agents, both have their addresses."""
     environ, code = environment(), block.code
     if block.real:
@@ -181,7 +187,9 @@ def runnable(*hows: str) -> list[object]:
     found: list[object] = []
     for block in blocks():
         if block.how.partition(",")[0] in hows:
-            found.append(pytest.param(block, id=block.place, marks=[pytest.mark.real] if block.real else []))
+            found.append(
+                pytest.param(block, id=block.place, marks=[pytest.mark.real] if block.real else [])
+            )
     return found
 
 
@@ -192,7 +200,9 @@ def pages_with_bodies() -> list[str]:
 def referenced() -> set[str]:
     """Return the names that the docs have a reference for."""
     pages = "".join(page.read_text() for page in DOCS.rglob("*.rst"))
-    return set(re.findall(r"^\.\. auto(?:class|exception|function|module):: ([\w.]+)", pages, re.MULTILINE))
+    return set(
+        re.findall(r"^\.\. auto(?:class|exception|function|module):: ([\w.]+)", pages, re.MULTILINE)
+    )
 
 
 def test_every_public_name_has_a_reference_under_that_name() -> None:
@@ -223,7 +233,9 @@ def test_each_file_that_the_architecture_page_names_is_there() -> None:
     named = re.findall(r"``((?:[\w]+/)*[\w]+(?:\.py|/))``", page)
     assert len(named) > 30
     assert [
-        name for name in named if not (ROOT / name).exists() and not (ROOT / "txserf" / name).exists()
+        name
+        for name in named
+        if not (ROOT / name).exists() and not (ROOT / "txserf" / name).exists()
     ] == []
 
 
@@ -231,14 +243,18 @@ def test_every_block_says_how_it_is_run() -> None:
     python = re.compile(r"run: (real|alone|body)|not run: .+")
     shell = re.compile(r"run: shell(, real|, until .+)?|not run: .+")
     known = {"python": python, "shell": shell}
-    assert [block.place for block in blocks() if not known[block.language].fullmatch(block.how)] == []
+    assert [
+        block.place for block in blocks() if not known[block.language].fullmatch(block.how)
+    ] == []
 
 
 def test_every_block_says_its_language() -> None:
     # The README is read by tools that know no directives of Sphinx.
     for page in PAGES[1:]:
         plain = re.findall(r"^(?!\s*\.\. ).*::$", page.read_text(), re.MULTILINE)
-        assert plain == [], f"{page}: write '.. code-block:: shell' with a marker, or '.. code-block:: text'"
+        assert plain == [], (
+            f"{page}: write '.. code-block:: shell' with a marker, or '.. code-block:: text'"
+        )
 
 
 @pytest.mark.parametrize("page", ["README.rst", "CONTRIBUTING.rst"])

@@ -37,7 +37,9 @@ class ImportTests(SynchronousTestCase):
         self.assertNotIn("twisted.internet.reactor", loaded)
         self.assertIn("embedded", dir(txserf))
 
-    def test_importing_all_public_names_the_command_and_the_service_installs_no_reactor(self) -> None:
+    def test_importing_all_public_names_the_command_and_the_service_installs_no_reactor(
+        self,
+    ) -> None:
         statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"
         others = "import txserf.cli.main, txserf.service.tap, txserf.web.api, txserf.web.service"
         self.assertNotIn("twisted.internet.reactor", modules_after(f"{statement}; {others}"))

@@ -29,7 +29,8 @@ from txserf.rpc.model import UserEvent
 from txserf.serf.serf import Serf
 
 FILES = [
-    Path(__file__).parent / name for name in ("test_mistakes.py", "test_aio.py", "real/test_mistakes.py")
+    Path(__file__).parent / name
+    for name in ("test_mistakes.py", "test_aio.py", "real/test_mistakes.py")
 ]
 
 
@@ -51,7 +52,9 @@ class MistakeCase(OptionsCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.patch(os, "environ", {n: v for n, v in os.environ.items() if not n.startswith("SERF_")})
+        self.patch(
+            os, "environ", {n: v for n, v in os.environ.items() if not n.startswith("SERF_")}
+        )
         self.clock = Clock()
         self.cluster: Any = EmbeddedCluster(self.clock, nodes=1, auth_key=self.auth_key, seed=1)
 
@@ -85,7 +88,9 @@ class KeyTests(MistakeCase):
 
     def test_wrong(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "wrong"})
-        told = self.message(self.client().auth(AuthKey="wrong").members().request(), AuthenticationError)
+        told = self.message(
+            self.client().auth(AuthKey="wrong").members().request(), AuthenticationError
+        )
         self.check_host("The key is not the agent's ``rpc_auth``.", told)
 
 
@@ -122,7 +127,9 @@ class ProgramTests(MistakeCase):
 
         error = self.assertRaises(RuntimeError, asyncio.run, main())
         told = re.sub("0x[0-9a-f]+", "0x...", f"RuntimeError: {error}")
-        self.check("You called txserf from an asyncio program.", re.sub(" current result.*>", ">", told))
+        self.check(
+            "You called txserf from an asyncio program.", re.sub(" current result.*>", ">", told)
+        )
 
     def test_asyncio_outside_of_the_event_loop(self) -> None:
         error = self.assertRaises(RuntimeError, aio.ClusterView(aio.Serf()).select)

@@ -48,7 +48,5 @@ def test_serf_is_closed_after_its_test() -> None:
 
 
 def test_importing_txserf_does_not_need_pytest() -> None:
-    code = (
-        "import sys; sys.modules['pytest'] = None; import txserf.embedded, txserf; txserf.Serf, txserf.Client"
-    )
+    code = "import sys; sys.modules['pytest'] = None; import txserf.embedded, txserf; txserf.Serf, txserf.Client"
     subprocess.run([sys.executable, "-c", code], check=True, cwd=Path(txserf.__file__).parents[1])

@@ -222,5 +222,9 @@ class ReprTests(SynchronousTestCase):
 
         endpoint: Any = Broken()
         directlyProvides(endpoint, IStreamClientEndpoint)
-        for shown in (txserf.Client(endpoint), txserf.Serf(endpoint), txserf.Host(endpoint=endpoint)):
+        for shown in (
+            txserf.Client(endpoint),
+            txserf.Serf(endpoint),
+            txserf.Host(endpoint=endpoint),
+        ):
             self.assertIn("Broken", repr(shown))

@@ -34,7 +34,9 @@ class LimitTests(SynchronousTestCase):
 
     def test_each_limit_that_a_program_can_set_is_there(self) -> None:
         numbers = {
-            name for name, value in vars(constant).items() if name.isupper() and name != "DEFAULT_PORT"
+            name
+            for name, value in vars(constant).items()
+            if name.isupper() and name != "DEFAULT_PORT"
         }
         numbers = {name for name in numbers if isinstance(getattr(constant, name), (int, float))}
         told = {name.rpartition(".")[2] for name in limits() if name.startswith("txserf.constant.")}

@@ -38,9 +38,11 @@ ANSWERS: dict[str, list[dict[str, Any]]] = {
 NAMED = {"event": "Name", "query": "Name", "join": "Existing"}
 
 STEPS = (
-    "dial dial dial accept refuse connect_and_fail reply reply reply lose wait close "  # agents and the clock
-    "one several auth watch callback open_gate shut_gate cancel disconnect"  # the program
-).split()
+    (
+        "dial dial dial accept refuse connect_and_fail reply reply reply lose wait close "  # agents and the clock
+        "one several auth watch callback open_gate shut_gate cancel disconnect"  # the program
+    ).split()
+)
 
 
 class Mistake(Exception):
@@ -57,7 +59,9 @@ class Story:
 
     def __init__(self, reconnect: bool) -> None:
         self.clock, self.host = Clock(), Endpoint()
-        self.client = Client([self.host], auto_reconnect=reconnect, reactor=self.clock, heartbeat=None)
+        self.client = Client(
+            [self.host], auto_reconnect=reconnect, reactor=self.clock, heartbeat=None
+        )
         self.waiting: list[Deferred[Any]] = []
         self.ends: list[list[object]] = []
         self.changed: list[str] = []
@@ -105,7 +109,9 @@ class Story:
             data: list[bytes] = []
             for one in asked[: len(asked) - number]:
                 first = [None] if one.command in ("stream", "monitor", "query") else []
-                data += [reply(one.seq, body) for body in [*first, *ANSWERS.get(one.command, [None])]]
+                data += [
+                    reply(one.seq, body) for body in [*first, *ANSWERS.get(one.command, [None])]
+                ]
             agent.send(*data)
 
     def lose(self, number: int) -> None:
@@ -147,8 +153,17 @@ class Story:
     def callback(self, number: int) -> None:
         """Make a request with two callbacks: one with the behaviour that *number* selects, and one that does nothing."""
         self._queue(number)
-        behaviours = (self._gate, self._wait_for_gate, self._ask, self._fail, self._stop, self._close)
-        self.client.add_callback(self._guarded(behaviours[number % 6]), self._guarded(lambda _: None))
+        behaviours = (
+            self._gate,
+            self._wait_for_gate,
+            self._ask,
+            self._fail,
+            self._stop,
+            self._close,
+        )
+        self.client.add_callback(
+            self._guarded(behaviours[number % 6]), self._guarded(lambda _: None)
+        )
         self._request()
 
     def open_gate(self, number: int) -> None:
@@ -181,7 +196,9 @@ class Story:
 
     def _read(self, agent: Agent) -> list[Asked]:
         asked = agent.asked()
-        self.changed += [str(body_of(one)[NAMED[one.command]]) for one in asked if one.command in NAMED]
+        self.changed += [
+            str(body_of(one)[NAMED[one.command]]) for one in asked if one.command in NAMED
+        ]
         return asked
 
     def _queue(self, number: int) -> None:
@@ -239,7 +256,9 @@ class Story:
 class StoryTests(SynchronousTestCase):
     # Shorter stories hardly ever get as far as a reply.
     @given(
-        story=st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 7)), min_size=20, max_size=60),
+        story=st.lists(
+            st.tuples(st.sampled_from(STEPS), st.integers(0, 7)), min_size=20, max_size=60
+        ),
         reconnect=st.booleans(),
     )
     @settings(deadline=None, max_examples=300)
@@ -253,6 +272,8 @@ class StoryTests(SynchronousTestCase):
             self.assertEqual(len(end), 1, happened.ends)
             if isinstance(end[0], Failure):
                 self.assertIsNotNone(end[0].check(SerfError, CancelledError, Mistake), end[0])
-        self.assertEqual(len(happened.changed), len(set(happened.changed)), "a change was sent twice")
+        self.assertEqual(
+            len(happened.changed), len(set(happened.changed)), "a change was sent twice"
+        )
         self.assertEqual(happened.host.waiting, 0, "a connection attempt is left")
         self.assertEqual(happened.clock.getDelayedCalls(), [], "timers are left")

@@ -20,7 +20,9 @@ def run_as_documented(sample: str, folder: Path) -> str:
     copy = Path(shutil.copy(ROOT / "examples" / "testing" / sample, folder))
     documented = _DOCUMENTED.search(copy.read_text())
     assert documented is not None, f"{sample} does not say how to run it"
-    programs = os.pathsep.join((str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)))
+    programs = os.pathsep.join(
+        (str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath))
+    )
     done = subprocess.run(
         shlex.split(documented[1]),
         cwd=folder,

@@ -35,7 +35,9 @@ def found(
         return None
     target = f"{full_name}{dot}{rest}"
     domain = env.get_domain("py")
-    return domain.resolve_xref(env, node["refdoc"], app.builder, node["reftype"], target, node, content)
+    return domain.resolve_xref(
+        env, node["refdoc"], app.builder, node["reftype"], target, node, content
+    )
 
 
 def setup(app: Sphinx) -> ExtensionMetadata:

@@ -32,7 +32,9 @@ def used_addresses(inventories: dict[str, Path]) -> set[str]:
 
     def note(app: Sphinx, document: nodes.document, name: str) -> None:
         used.update(
-            reference["refuri"] for reference in document.findall(nodes.reference) if "refuri" in reference
+            reference["refuri"]
+            for reference in document.findall(nodes.reference)
+            if "refuri" in reference
         )
 
     mapping = {name: (base, str(inventories[name].absolute())) for name, base in bases().items()}
@@ -48,7 +50,9 @@ def bases() -> dict[str, str]:
     """Return the address of each project by its name in ``conf.py``."""
     return {
         name: base
-        for name, (base, _) in runpy.run_path(str(HERE.parent / "conf.py"))["intersphinx_mapping"].items()
+        for name, (base, _) in runpy.run_path(str(HERE.parent / "conf.py"))[
+            "intersphinx_mapping"
+        ].items()
     }
 
 
@@ -65,7 +69,9 @@ def selected(whole: bytes, used: set[str]) -> bytes:
 
 
 def main(arguments: list[str]) -> None:
-    inventories = {name: Path(path) for name, path in (argument.split("=", 1) for argument in arguments)}
+    inventories = {
+        name: Path(path) for name, path in (argument.split("=", 1) for argument in arguments)
+    }
     used = used_addresses(inventories)
     for name, path in inventories.items():
         small = selected(path.read_bytes(), used)

@@ -30,9 +30,13 @@ def needs(*packages: str) -> pytest.MarkDecorator:
 class Program:
     """A running program, whose output goes to a file, unless it writes a log of its own there."""
 
-    def __init__(self, argv: Sequence[str | Path], folder: Path, agents: list[Agent], log: str) -> None:
+    def __init__(
+        self, argv: Sequence[str | Path], folder: Path, agents: list[Agent], log: str
+    ) -> None:
         self._output = folder / log
-        programs = os.pathsep.join((str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)))
+        programs = os.pathsep.join(
+            (str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath))
+        )
         addresses = ",".join(agent.rpc for agent in agents)
         self.process = subprocess.Popen(
             argv,
@@ -66,7 +70,9 @@ class Program:
 
 
 @contextmanager
-def running(*argv: str | Path, folder: Path, agents: list[Agent], log: str = "output") -> Iterator[Program]:
+def running(
+    *argv: str | Path, folder: Path, agents: list[Agent], log: str = "output"
+) -> Iterator[Program]:
     """Run a program, and end it and its children."""
     program = Program(argv, folder, agents, log)
     try:

@@ -32,7 +32,10 @@ def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> No
         worker.says(f"deploying '{version}' to ['n1']")
 
     argv = "celery -A tasks --config celeryconfig worker --pool prefork --concurrency 1".split()
-    with running(*argv, folder=tmp_path, agents=[agent]) as worker, blocking.Serf(agent.rpc) as serf:
+    with (
+        running(*argv, folder=tmp_path, agents=[agent]) as worker,
+        blocking.Serf(agent.rpc) as serf,
+    ):
         check("v1")
         agent.restart()
         check("v2")

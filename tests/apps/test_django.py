@@ -51,7 +51,9 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_a_handler_stores_the_events_of_a_view_across_a_restart(project: Path, agent: Agent) -> None:
+def test_a_handler_stores_the_events_of_a_view_across_a_restart(
+    project: Path, agent: Agent
+) -> None:
     def received(_: Program, version: str) -> bool:
         with closing(sqlite3.connect(project / "db.sqlite3")) as database:
             return (version,) in database.execute("SELECT version FROM shop_deploy").fetchall()

@@ -15,7 +15,9 @@ pytestmark = needs("flask", "gunicorn", "gevent")
 
 
 @pytest.mark.parametrize("worker", ["sync", "gevent"])
-def test_workers_follow_the_cluster_across_a_restart(tmp_path: Path, agent: Agent, worker: str) -> None:
+def test_workers_follow_the_cluster_across_a_restart(
+    tmp_path: Path, agent: Agent, worker: str
+) -> None:
     def received(server: Program, version: str) -> bool:
         return f"deploying b'{version}'" in server.output
 

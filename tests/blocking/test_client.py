@@ -34,7 +34,9 @@ def test_the_time_of_a_callback_does_not_count(client: serf.Client) -> None:
         client.stream().request(timeout=1)
 
     caller = threading.current_thread()
-    assert client.connect().members().add_callback(outlast_the_timeout).request(timeout=1).is_success
+    assert (
+        client.connect().members().add_callback(outlast_the_timeout).request(timeout=1).is_success
+    )
 
 
 def test_a_stop_that_a_callback_has_queued_ends_the_watch(client: serf.Client) -> None:
@@ -66,7 +68,9 @@ def test_it_can_disconnect_after_the_responses(
     assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
 
 
-def test_connect_raises_without_an_agent(client: serf.Client, blocking_cluster: serf.EmbeddedCluster) -> None:
+def test_connect_raises_without_an_agent(
+    client: serf.Client, blocking_cluster: serf.EmbeddedCluster
+) -> None:
     blocking_cluster.fail("n1")
     with pytest.raises(serf.ConnectError):
         client.connect()

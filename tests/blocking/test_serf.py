@@ -195,7 +195,9 @@ def test_objects_of_another_reactor_are_refused() -> None:
 
 def test_a_custom_endpoint_receives_the_private_reactor(blocking_cluster: EmbeddedCluster) -> None:
     address: Any = blocking_cluster.listen()[0].getHost()
-    endpoint = blocking.Endpoint(lambda reactor: TCP4ClientEndpoint(reactor, address.host, address.port))
+    endpoint = blocking.Endpoint(
+        lambda reactor: TCP4ClientEndpoint(reactor, address.host, address.port)
+    )
     with Serf(endpoint) as serf:
         assert serf.me().name == "n1"
 

@@ -86,7 +86,9 @@ class CliCase(SynchronousTestCase):
     hosts: Sequence[IStreamClientEndpoint]
 
     def setUp(self) -> None:
-        self.patch(constant, "PAYLOAD_SIZE_LIMIT", constant.PAYLOAD_SIZE_LIMIT)  # `txserf event` changes it
+        self.patch(
+            constant, "PAYLOAD_SIZE_LIMIT", constant.PAYLOAD_SIZE_LIMIT
+        )  # `txserf event` changes it
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=3, seed=1)
         self.hosts = self.cluster.endpoints()
@@ -105,7 +107,9 @@ class CliCase(SynchronousTestCase):
         out, err = Output() if out is None else out, io.StringIO()
 
         def start(command: Command, options: Mapping[str, Any]) -> Deferred[int]:
-            run = Invocation(options, self.hosts, self.clock, out, log or StderrLog(self.clock, err))
+            run = Invocation(
+                options, self.hosts, self.clock, out, log or StderrLog(self.clock, err)
+            )
             return Deferred.fromCoroutine(run.exit_code(command))
 
         self.patch(runner, "run_in_reactor", start)

@@ -26,7 +26,9 @@ class MembersTests(CliCase):
     def test_n2_comes_before_n10(self) -> None:
         self.cluster.add("n10")
         self.advance(3)
-        self.assertEqual(self.run_command("members", "-o", "names").lines, ["n1", "n2", "n3", "n10", "web1"])
+        self.assertEqual(
+            self.run_command("members", "-o", "names").lines, ["n1", "n2", "n3", "n10", "web1"]
+        )
 
     def test_a_terminal_gets_a_table_and_a_pipe_the_same_lines_without_a_heading(self) -> None:
         self.patch(os, "environ", {"NO_COLOR": "1"})
@@ -34,7 +36,8 @@ class MembersTests(CliCase):
         self.assertEqual(running.code(0.2), 0)
         self.assertEqual(running.lines[0].split(), ["NAME", "ADDRESS", "STATUS", "TAGS"])
         self.assertEqual(
-            {line.index("127.0.0.1") for line in running.lines[1:]}, {running.lines[0].index("ADDRESS")}
+            {line.index("127.0.0.1") for line in running.lines[1:]},
+            {running.lines[0].index("ADDRESS")},
         )
         lines = self.run_command("members").lines
         self.assertEqual([line.split()[0] for line in lines], ["n1", "n2", "n3", "web1"])
@@ -88,7 +91,8 @@ class MembersTests(CliCase):
             self.assertEqual(running.code(1), 2)
             self.assertEqual(running.errors.count("\n"), 1)
             self.assertRegex(
-                running.errors, rf"^txserf: (SELECT: )?{re.escape(named)} is not a regular expression"
+                running.errors,
+                rf"^txserf: (SELECT: )?{re.escape(named)} is not a regular expression",
             )
 
 
@@ -97,7 +101,9 @@ class ShowTests(CliCase):
         self.cluster.add("web1", {"role": "web"})
         self.advance(10)
         lines = self.run_command("show", "web1").lines
-        self.assertEqual([line.split()[0] for line in lines[:4]], ["name", "address", "status", "round"])
+        self.assertEqual(
+            [line.split()[0] for line in lines[:4]], ["name", "address", "status", "round"]
+        )
         self.assertRegex(lines[3], r" \d+\.\d{3} ms$")
         self.assertRegex(lines[4], r"^protocol +2 \(from 1 to 5\)$")
         self.assertRegex(lines[6], r"^tag role +web$")
@@ -146,12 +152,18 @@ class EventTests(CliCase):
         self.assertEqual((running.code(0.2), running.output), (2, ""))
         self.assertIn("run 'txserf query deploy role=web'", running.errors)
         self.assertEqual(self.start("event", "deploy", "version=2", out=Terminal()).code(0.2), 0)
-        self.assertEqual(self.run_command("event", "deploy", "role=web").lines, ["sent the event deploy"])
+        self.assertEqual(
+            self.run_command("event", "deploy", "role=web").lines, ["sent the event deploy"]
+        )
 
     def test_it_says_so_in_text_and_in_json(self) -> None:
         self.assertEqual(self.run_command("event", "deploy").lines, ["sent the event deploy"])
-        self.assertEqual(self.run_command("event", "deploy", "-o", "json").json, {"event": "deploy"})
-        self.assertEqual(self.run_command("event", "deploy", "-o", "jsonl").lines, ['{"event": "deploy"}'])
+        self.assertEqual(
+            self.run_command("event", "deploy", "-o", "json").json, {"event": "deploy"}
+        )
+        self.assertEqual(
+            self.run_command("event", "deploy", "-o", "jsonl").lines, ['{"event": "deploy"}']
+        )
 
 
 class NetworkTests(CliCase):
@@ -173,7 +185,9 @@ class NetworkTests(CliCase):
     def test_nearest_leaves_out_the_node_from_which_it_measures(self) -> None:
         found = self.run_command("nearest", "--from", "n3", "-o", "json").json
         self.assertEqual({member["name"] for member in found}, {"n1", "n2"})
-        self.assertEqual(self.run_command("nearest", "--from", "n3", "-n", "1", "-o", "json").json, found[:1])
+        self.assertEqual(
+            self.run_command("nearest", "--from", "n3", "-n", "1", "-o", "json").json, found[:1]
+        )
         self.assertEqual(self.run_command("nearest", "--within", "0", "-o", "names").lines, [])
 
     def test_rtt_is_between_two_nodes_or_from_the_agents_own(self) -> None:
@@ -237,7 +251,9 @@ class AgentTests(CliCase):
             running = self.start("force-leave", node)
             self.assertEqual((running.code(0.2), running.errors), (1, f"txserf: {told}\n"))
         self.assertEqual(len(self.run_command("members", "alive").lines), 4)
-        self.assertEqual(self.run_command("force-leave", "n2", "--yes").lines, ["asked to leave: n2"])
+        self.assertEqual(
+            self.run_command("force-leave", "n2", "--yes").lines, ["asked to leave: n2"]
+        )
 
 
 class TagsTests(CliCase):
@@ -277,7 +293,8 @@ class KeysTests(CliCase):
     def test_one_is_installed_used_and_the_other_removed(self) -> None:
         for action, key in (("install", self.second), ("use", self.second), ("remove", self.first)):
             self.assertEqual(
-                self.run_command("keys", action, key, after=5).lines, [f"{action}: done on 2 of 2 nodes"]
+                self.run_command("keys", action, key, after=5).lines,
+                [f"{action}: done on 2 of 2 nodes"],
             )
         self.assertEqual(self.run_command("keys", after=5).lines, [f"{self.second}  2/2"])
 
@@ -314,5 +331,6 @@ class StandardInputTests(CliCase):
         self.hosts = self.cluster.endpoints()
         self.given(self.key.encode() + b"\n")
         self.assertEqual(
-            self.run_command("keys", "install", "-", after=5).lines, ["install: done on 1 of 1 nodes"]
+            self.run_command("keys", "install", "-", after=5).lines,
+            ["install: done on 1 of 1 nodes"],
         )

@@ -65,7 +65,10 @@ class ParsingTests(CommandLineCase):
         return seen
 
     def test_common_options_may_stand_before_the_command_or_after_it(self) -> None:
-        for argv in (["-a", "h", "-o", "json", "members"], ["-a", "x", "members", "-a", "h", "-o", "json"]):
+        for argv in (
+            ["-a", "h", "-o", "json", "members"],
+            ["-a", "x", "members", "-a", "h", "-o", "json"],
+        ):
             values = self.given(*argv)
             self.assertEqual((values["agent"], values["output"]), ("h", "json"))
 
@@ -76,7 +79,9 @@ class ParsingTests(CommandLineCase):
 
     def test_run_and_demo_have_all_options_of_the_service(self) -> None:
         seen = self.services()
-        self.run_line("-a", "h", "run", "--handler", "user:a=b", "--handler", "c", "--script-rpc-auth")
+        self.run_line(
+            "-a", "h", "run", "--handler", "user:a=b", "--handler", "c", "--script-rpc-auth"
+        )
         chosen = [seen[-1][name] for name in ("agent", "handler", "script_rpc_auth")]
         self.assertEqual(chosen, ["h", ("user:a=b", "c"), True])
         self.run_line("demo", "--http", "9100")
@@ -110,8 +115,14 @@ class HelpTests(CommandLineCase):
     def test_without_a_command_all_are_listed_in_groups(self) -> None:
         text = self.run_line()
         self.assertEqual(text, self.run_line("-h"))
-        listed = [line.split()[0] for line in text.partition("Options:")[0].splitlines() if line[:2] == "  "]
-        self.assertEqual([name for name in listed if name in PROGRAM.commands], list(PROGRAM.commands))
+        listed = [
+            line.split()[0]
+            for line in text.partition("Options:")[0].splitlines()
+            if line[:2] == "  "
+        ]
+        self.assertEqual(
+            [name for name in listed if name in PROGRAM.commands], list(PROGRAM.commands)
+        )
         self.assertIn("\nEvents and queries:\n  event ", text)
         self.assertIn("\n  -o, --output FORM", text)
 
@@ -136,7 +147,10 @@ class RefusalTests(CommandLineCase):
     def test_what_is_wrong_is_named(self) -> None:
         for line, named in (
             ("-a h", "missing command; run 'txserf --help' for a list"),
-            ("members --nothing", "there is no option '--nothing'; run 'txserf members --help' for a list"),
+            (
+                "members --nothing",
+                "there is no option '--nothing'; run 'txserf members --help' for a list",
+            ),
             ("members -o", "option '-o' requires an argument"),
             ("event", "missing argument 'NAME'; see 'txserf event --help'"),
             ("completion", "bash"),
@@ -171,13 +185,20 @@ class ClusterTests(CommandLineCase):
 
     def test_a_cluster_that_the_file_does_not_have_is_answered_with_the_nearest(self) -> None:
         self.file.write_text('[prod]\nagent = "h"\n')
-        self.assertIn("no table [prd] (did you mean prod?)", self.refusal("--cluster", "prd", "members"))
+        self.assertIn(
+            "no table [prd] (did you mean prod?)", self.refusal("--cluster", "prd", "members")
+        )
 
     def test_an_empty_name_does_not_mean_the_default_cluster(self) -> None:
         self.assertIn("--cluster is empty", self.refusal("--cluster", "", "members"))
 
     def test_a_file_that_can_not_be_used_is_named(self) -> None:
-        for text in (None, "[prod", "[prod]\nagent = 3\n", '[prod]\nagent = "h"\nauth-key = "s3cret"\n'):
+        for text in (
+            None,
+            "[prod",
+            "[prod]\nagent = 3\n",
+            '[prod]\nagent = "h"\nauth-key = "s3cret"\n',
+        ):
             if text is not None:
                 self.file.write_text(text)
             errors = self.refusal("--cluster", "prod", "members")
@@ -200,4 +221,6 @@ class ClusterTests(CommandLineCase):
     def test_the_shell_completes_their_names(self) -> None:
         self.file.write_text('[prod]\nagent = "p"\n[test]\nagent = "t"\n')
         shell = ShellComplete(PROGRAM, {}, "txserf", "")
-        self.assertEqual([item.value for item in shell.get_completions(["members", "-C"], "p")], ["prod"])
+        self.assertEqual(
+            [item.value for item in shell.get_completions(["members", "-C"], "p")], ["prod"]
+        )

@@ -43,7 +43,12 @@ class QueryTests(CliCase):
 
     def test_a_member_that_does_not_answer_is_named(self) -> None:
         self.handle("n1", "n3")
-        for argv, code in (([], 0), (["--expect", "0"], 0), (["--expect", "all"], 3), (["--expect", "3"], 3)):
+        for argv, code in (
+            ([], 0),
+            (["--expect", "0"], 0),
+            (["--expect", "all"], 3),
+            (["--expect", "3"], 3),
+        ):
             running = self.start("query", "load", *argv)
             self.assertEqual(running.code(10), code)
             self.assertEqual(running.errors, "txserf: 2 of 3 answered; no answer from n2\n")
@@ -58,7 +63,9 @@ class QueryTests(CliCase):
         self.cluster.agents["n1"].handle_query("load", lambda query: query.payload + b"\n\n")
         self.handle("n2", "n3")
         running = self.run_command("query", "load", "--payload", "role=web", after=0.5)
-        self.assertEqual(sorted(running.lines), ["answer n1 role=web\\n", "answer n2 0.31", "answer n3 0.31"])
+        self.assertEqual(
+            sorted(running.lines), ["answer n1 role=web\\n", "answer n2 0.31", "answer n3 0.31"]
+        )
         running = self.run_command("query", "load", "--expect", "2", "-o", "jsonl", after=0.5)
         self.assertEqual([json.loads(line)["type"] for line in running.lines], ["answer"] * 2)
 
@@ -68,7 +75,11 @@ class QueryTests(CliCase):
         self.assertEqual(running.code(10), 3)
         self.assertEqual(
             running.json,
-            {"acks": ["n1", "n2", "n3"], "answers": {"n1": "0.31", "n3": "0.31"}, "missing": ["n2"]},
+            {
+                "acks": ["n1", "n2", "n3"],
+                "answers": {"n1": "0.31", "n3": "0.31"},
+                "missing": ["n2"],
+            },
         )
 
     def test_words_select_who_is_asked(self) -> None:
@@ -87,7 +98,9 @@ class QueryTests(CliCase):
         self.cluster.add("web1", {"role": "web"}).handle_query("load", answer)
         self.handle("n1", "n2", "n3")
         self.advance(3)
-        self.assertEqual(self.run_command("query", "load", "role=.*", after=0.5).lines, ["answer web1 0.31"])
+        self.assertEqual(
+            self.run_command("query", "load", "role=.*", after=0.5).lines, ["answer web1 0.31"]
+        )
 
     def test_names_that_do_not_fit_into_a_query_lead_to_the_advice_to_use_a_tag(self) -> None:
         for number in range(12):
@@ -95,7 +108,9 @@ class QueryTests(CliCase):
         self.advance(3)
         running = self.start("query", "load", ".*x")
         self.assertEqual(running.code(0.5), 1)
-        self.assertIn("exceeds limit of 1024 bytes; to ask many nodes, select them by tags", running.errors)
+        self.assertIn(
+            "exceeds limit of 1024 bytes; to ask many nodes, select them by tags", running.errors
+        )
 
     def test_a_query_to_nobody_is_refused(self) -> None:
         for word, why in (
@@ -120,7 +135,9 @@ class EventsTests(CliCase):
         self.run_command("event", "other")
         self.run_command("event", "deploy", "v2")
         self.advance(1)
-        self.assertEqual([line.split(" ", 1)[1] for line in following.lines], ["user deploy ltime=2 v2"])
+        self.assertEqual(
+            [line.split(" ", 1)[1] for line in following.lines], ["user deploy ltime=2 v2"]
+        )
         self.assertFalse(following.has_ended)
         self.failureResultOf(following.cancel(), CancelledError)
 
@@ -171,7 +188,9 @@ class MonitorTests(CliCase):
     def test_text_is_the_agents_own_line(self) -> None:
         running = self.start("monitor", "--timeout", "1")
         self.assertEqual(running.code(1.2), 0)
-        self.assertRegex(running.lines[0], r"^\d{4}/\d\d/\d\d .* \[INFO\] agent: Serf agent starting$")
+        self.assertRegex(
+            running.lines[0], r"^\d{4}/\d\d/\d\d .* \[INFO\] agent: Serf agent starting$"
+        )
 
 
 class WaitTests(CliCase):
@@ -210,7 +229,9 @@ class WaitTests(CliCase):
         for argv in (["wait", "1"], ["events"]):
             running = self.start(*argv, "--timeout", "2")
             self.assertEqual(running.code(2.2), 1)
-            self.assertEqual(running.errors, "txserf: no agent answered within 2 s: not connected\n")
+            self.assertEqual(
+                running.errors, "txserf: no agent answered within 2 s: not connected\n"
+            )
 
 
 class WatchTests(CliCase):

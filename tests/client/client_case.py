@@ -18,7 +18,9 @@ class ClientCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         # The tests must not use an address or a key from the environment they run in.
-        self.patch(os, "environ", {n: v for n, v in os.environ.items() if not n.startswith("SERF_")})
+        self.patch(
+            os, "environ", {n: v for n, v in os.environ.items() if not n.startswith("SERF_")}
+        )
         self.clock = Clock()
         self.hosts = [Endpoint(), Endpoint()]
 

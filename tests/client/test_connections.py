@@ -10,11 +10,19 @@ from tests.client.client_case import ClientCase
 from tests.fakes import MEMBERS, Agent, Endpoint, body_of, header, reply, user_event
 from txserf.client.requests import Response, Responses
 from txserf.connection.hosts import Host
-from txserf.errors import AuthenticationError, ConnectError, ConnectionLost, Disconnected, RequestTimeout
+from txserf.errors import (
+    AuthenticationError,
+    ConnectError,
+    ConnectionLost,
+    Disconnected,
+    RequestTimeout,
+)
 
 
 class LossWithoutReconnectTests(ClientCase):
-    def test_a_loss_ends_what_was_in_flight_and_the_next_request_starts_with_the_next_host(self) -> None:
+    def test_a_loss_ends_what_was_in_flight_and_the_next_request_starts_with_the_next_host(
+        self,
+    ) -> None:
         client, agent = self.connected()
         stream = client.stream().watch()
         agent.reply(1)
@@ -77,7 +85,9 @@ class ReconnectTests(ClientCase):
         agent.reply(agent.asked_one("stop").seq)
         self.assertEqual(len(self.successResultOf(waiting)), 1)
 
-    def test_a_stream_of_a_seq_that_was_stopped_in_vain_is_stopped_on_the_next_connection(self) -> None:
+    def test_a_stream_of_a_seq_that_was_stopped_in_vain_is_stopped_on_the_next_connection(
+        self,
+    ) -> None:
         waiting = self.client_.stream().watch()
         self.agent.reply(1)
         stopping = self.client_.stop(Stop=1).request()
@@ -114,7 +124,9 @@ class DisconnectTests(ClientCase):
         client.disconnect()
         agent.finish_closing()
         now = self.clock.seconds()
-        self.assertEqual([call for call in self.clock.getDelayedCalls() if call.getTime() > now], [])
+        self.assertEqual(
+            [call for call in self.clock.getDelayedCalls() if call.getTime() > now], []
+        )
         self.clock.advance(0)
 
     def test_with_wait_it_closes_behind_the_responses_of_the_coming_request(self) -> None:
@@ -259,7 +271,9 @@ class GreetingTests(ClientCase):
         self.clock.advance(0)
         self.assertEqual([(n, b) for n, _, b in asked][1], ("auth", {"AuthKey": "s3cret"}))
         responses = self.successResultOf(waiting)
-        self.assertEqual([type(r).__name__ for r in responses], ["ResponseHandshake", "ResponseAuth"])
+        self.assertEqual(
+            [type(r).__name__ for r in responses], ["ResponseHandshake", "ResponseAuth"]
+        )
         self.assertEqual([r.seq for r in responses], [0, 1])
         self.assertNotIn("s3cret", repr(responses))
 
@@ -300,7 +314,9 @@ class GreetingTests(ClientCase):
         waiting = client.auth(AuthKey="s3cret").event(Name="e").members().request()
         agent.reply(agent.asked_one("auth").seq, error="Invalid authentication token")
         error = self.reason(waiting, AuthenticationError)
-        self.assertEqual((error.host, agent.asked(), agent.closed_by_client), (agent_label(agent), [], False))
+        self.assertEqual(
+            (error.host, agent.asked(), agent.closed_by_client), (agent_label(agent), [], False)
+        )
 
 
 def agent_label(agent: Agent) -> str:

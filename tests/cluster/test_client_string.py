@@ -46,7 +46,9 @@ class ClientStringTests(EndpointCase):
         self.hosts_are_of_the_cluster()
         for number in (1, 2):
             self.nodes.add(f"w{number}", {"role": "web", "http": f"800{number}"})
-        endpoint = self.from_string(r"serf:role=web:portTag=http:policy=round-robin:agent=10.0.0.1\:7373")
+        endpoint = self.from_string(
+            r"serf:role=web:portTag=http:policy=round-robin:agent=10.0.0.1\:7373"
+        )
         for _ in range(3):
             connecting = endpoint.connect(FACTORY)
             self.run_for(0.5)
@@ -58,9 +60,17 @@ class ClientStringTests(EndpointCase):
     def test_those_of_one_reactor_and_agent_share_a_view_and_others_have_their_own(self) -> None:
         views = [
             view_of(self.from_string("serf:port=80" + rest))
-            for rest in ("", ":role=web", r":agent=127.0.0.1\:7373", ":agent=10.0.0.1,b", ":agent=10.0.0.2")
+            for rest in (
+                "",
+                ":role=web",
+                r":agent=127.0.0.1\:7373",
+                ":agent=10.0.0.1,b",
+                ":agent=10.0.0.2",
+            )
         ]
-        self.assertEqual([host.label for host in views[3].serf.factory.hosts], ["10.0.0.1:7373", "b:7373"])
+        self.assertEqual(
+            [host.label for host in views[3].serf.factory.hosts], ["10.0.0.1:7373", "b:7373"]
+        )
         self.assertIs(views[0], views[1])
         self.assertIs(views[0], views[2])
         self.assertEqual(len(set(views)), 3)
@@ -111,7 +121,9 @@ class ClientStringTests(EndpointCase):
         ]:
             error = self.assertRaises(InvalidRequest, self.from_string, description)
             self.assertIn(named, str(error))
-        error = self.assertRaises(InvalidHostURL, self.from_string, r"serf:port=80:agent=s3cret@10.0.0.1\:x")
+        error = self.assertRaises(
+            InvalidHostURL, self.from_string, r"serf:port=80:agent=s3cret@10.0.0.1\:x"
+        )
         self.assertNotIn("s3cret", str(error))
 
     def test_a_tag_may_have_the_name_of_anything_of_python_or_of_the_parser(self) -> None:

@@ -51,7 +51,9 @@ class RequestTests(EndpointCase):
         verifyObject(IAgent, agent)
         for _ in range(3):
             self.answer(self.get(agent))
-        self.assertEqual(self.dialled, [("127.0.0.1", 8001), ("127.0.0.1", 8002), ("127.0.0.1", 8001)])
+        self.assertEqual(
+            self.dialled, [("127.0.0.1", 8001), ("127.0.0.1", 8002), ("127.0.0.1", 8001)]
+        )
 
     def test_a_member_gets_the_path_and_the_host_of_the_url(self) -> None:
         request = self.answer(self.get(self.agent(port_tag="http"), b"http://web/a/b?c=d"))

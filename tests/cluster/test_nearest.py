@@ -75,7 +75,9 @@ class NearestTests(ViewCase):
         failing = self.ready().nearest("nobody")
         self.run_for(0.5)
         failure = self.failureResultOf(failing, RpcError)
-        self.assertEqual(str(failure.value), "get-coordinate: the agent has no coordinate of 'nobody'")
+        self.assertEqual(
+            str(failure.value), "get-coordinate: the agent has no coordinate of 'nobody'"
+        )
 
     def test_a_member_that_has_just_joined_is_asked_for_again_soon(self) -> None:
         self.nodes.add("new", {"role": "web"})

@@ -46,7 +46,9 @@ class MovedKeysTests(SynchronousTestCase):
             self.assertLess(abs(owned / len(KEYS) - 1 / 10), 0.01)
 
     @given(st.lists(st.text(), min_size=2, unique=True), st.one_of(st.text(), st.binary()))
-    def test_without_its_owner_a_key_goes_to_the_next_one(self, names: list[str], key: str | bytes) -> None:
+    def test_without_its_owner_a_key_goes_to_the_next_one(
+        self, names: list[str], key: str | bytes
+    ) -> None:
         owners = Ring(names).owners(key, len(names))
         self.assertEqual(sorted(owners), sorted(names))
         rest = Ring(name for name in names if name != owners[0])
@@ -81,6 +83,9 @@ class UseTests(SynchronousTestCase):
                 "ring: the key contains a character that cannot be encoded as UTF-8",
             ),
             (lambda: ring.owners("job", 0), "ring: count must be an int of at least 1, not 0"),
-            (lambda: ring.owners("job", True), "ring: count must be an int of at least 1, not True"),
+            (
+                lambda: ring.owners("job", True),
+                "ring: count must be an int of at least 1, not True",
+            ),
         ):
             self.assertEqual(str(self.assertRaises(InvalidRequest, call)), text)

@@ -196,7 +196,9 @@ class RenderTests(TemplateCase):
         self.assertEqual(self.file.read_text(), "a part")
         self.assertEqual(self.logged("t.j2, line 1: "), 1)
 
-    def test_what_can_not_be_rendered_is_logged_with_its_line_and_the_next_change_tries_again(self) -> None:
+    def test_what_can_not_be_rendered_is_logged_with_its_line_and_the_next_change_tries_again(
+        self,
+    ) -> None:
         for wrong in (
             "{{ nobody }}",
             "{{ agent.tags.nobody.x }}",
@@ -205,7 +207,9 @@ class RenderTests(TemplateCase):
             "{{ select.__self__ }}",
             "{{ members.n1.tags.update(a='b') }}",
         ):
-            self.source.write_text(f"one\n{{% if members.n3.status == 'alive' %}}\n{wrong}\n{{% endif %}}\n")
+            self.source.write_text(
+                f"one\n{{% if members.n3.status == 'alive' %}}\n{wrong}\n{{% endif %}}\n"
+            )
             made = self.template()
             self.run_for(61.0)
             made.stopService()
@@ -236,13 +240,19 @@ class StrangerTests(TemplateCase):
             self.nodes.add(name, {"role": "web", "http": tag})
 
     def test_such_members_are_left_out_and_the_log_names_them_once(self) -> None:
-        self.source.write_text("{{ members | list }} {{ select(role='web') | map(attribute='name') | list }}")
+        self.source.write_text(
+            "{{ members | list }} {{ select(role='web') | map(attribute='name') | list }}"
+        )
         self.template()
-        self.assertEqual(self.file.read_text(), "['n1', 'n2', 'n3', 'w1', 'w7', 'w8'] ['w1', 'w7', 'w8']")
+        self.assertEqual(
+            self.file.read_text(), "['n1', 'n2', 'n3', 'w1', 'w7', 'w8'] ['w1', 'w7', 'w8']"
+        )
         self.nodes.fail("n3")
         self.run_for(2 * LATE)
         (line,) = (text for text in self.log.texts if "left out" in text)
-        self.assertIn(r"'w2\n    server evil 10.0.0.1:80', 'w3 weight 0', 'w4\xa0', 'w5', 'w6'", line)
+        self.assertIn(
+            r"'w2\n    server evil 10.0.0.1:80', 'w3 weight 0', 'w4\xa0', 'w5', 'w6'", line
+        )
 
     def test_the_own_node_is_left_out_too_and_for_the_name_of_a_tag(self) -> None:
         self.serf.set_tags({"a\nb": "1"})
@@ -384,11 +394,15 @@ class WriteTests(TemplateCase):
         self.file.write_text("n1\n")
         self.template()
         self.run_for(50.0)
-        self.assertEqual((self.file.read_text(), self.ran(), self.logged("old file stays")), ("n1\n", [], 1))
+        self.assertEqual(
+            (self.file.read_text(), self.ran(), self.logged("old file stays")), ("n1\n", [], 1)
+        )
         self.run_for(20.0)
         self.assertEqual((self.file.read_text(), self.ran()), ("n4\n", ["reload"]))
 
-    def test_the_file_of_an_isolated_agent_stays_until_a_minute_after_its_last_failure(self) -> None:
+    def test_the_file_of_an_isolated_agent_stays_until_a_minute_after_its_last_failure(
+        self,
+    ) -> None:
         self.nodes = self.cluster(8)
         self.nodes.failure_detection = 15.0  # so that all failures take more than a minute
         self.serf = self.new_serf("n1")
@@ -448,8 +462,12 @@ class CommandTests(TemplateCase):
         self.answer = self.refuse
         self.template(check="check %s")
         self.assertEqual(len(self.ran()), 1)
-        self.assertEqual(self.logged("out: the check failed: exit code 1: line 3: no such thing"), 1)
-        self.assertEqual((self.file.read_text(), sorted(os.listdir(self.folder))), ("old", ["out", "t.j2"]))
+        self.assertEqual(
+            self.logged("out: the check failed: exit code 1: line 3: no such thing"), 1
+        )
+        self.assertEqual(
+            (self.file.read_text(), sorted(os.listdir(self.folder))), ("old", ["out", "t.j2"])
+        )
         self.run_for(60.0)
         self.assertEqual((self.file.read_text(), len(self.ran())), ("old", 1))
         self.answer = lambda command: succeed(b"")
@@ -457,11 +475,15 @@ class CommandTests(TemplateCase):
         self.run_for(2 * LATE)
         self.assertEqual((self.file.read_text(), len(self.ran())), ("n1\nn2\n", 2))
 
-    def test_a_reload_that_fails_is_logged_and_run_again_after_a_minute_until_one_succeeds(self) -> None:
+    def test_a_reload_that_fails_is_logged_and_run_again_after_a_minute_until_one_succeeds(
+        self,
+    ) -> None:
         self.answer = self.refuse
         self.template()
         self.run_for(60.5)
-        self.assertEqual((self.file.read_text(), self.ran()), ("n1\nn2\nn3\n", ["reload", "reload"]))
+        self.assertEqual(
+            (self.file.read_text(), self.ran()), ("n1\nn2\nn3\n", ["reload", "reload"])
+        )
         self.assertEqual(self.logged("out: the reload failed: exit code 1"), 2)
         self.answer = lambda command: succeed(b"")
         self.run_for(200.0)
@@ -579,7 +601,12 @@ class RefusalTests(TemplateCase):
             ({"source": 3}, "source"),
             ({"view": None}, "view"),
         ):
-            arguments = {"view": self.view(), "source": self.source, "destination": self.file, **options}
+            arguments = {
+                "view": self.view(),
+                "source": self.source,
+                "destination": self.file,
+                **options,
+            }
             self.assertIn(f"{what}", str(self.assertRaises(InvalidRequest, Template, **arguments)))
 
     def test_without_jinja2_the_error_names_the_extra(self) -> None:
@@ -603,7 +630,9 @@ async def write(folder: Path, **commands: str) -> None:
 
 
 @in_reactor
-async def test_a_shell_runs_the_commands_and_a_reload_may_leave_a_program_running(tmp_path: Path) -> None:
+async def test_a_shell_runs_the_commands_and_a_reload_may_leave_a_program_running(
+    tmp_path: Path,
+) -> None:
     copy, pid = tmp_path / "copy", tmp_path / "pid"
     reload = f"cp {shlex.quote(str(tmp_path / 'a b'))} {copy}; sleep 1000 & echo $! > {pid}"
     await write(tmp_path, check="grep -q n1 %s", reload=reload)

@@ -15,7 +15,13 @@ from txserf import Router, constant
 from txserf.cluster.changes import Change, Changes
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import Host
-from txserf.errors import AuthenticationError, Disconnected, InvalidRequest, RequestTimeout, StopReceiveData
+from txserf.errors import (
+    AuthenticationError,
+    Disconnected,
+    InvalidRequest,
+    RequestTimeout,
+    StopReceiveData,
+)
 from txserf.rpc.model import Member, UserEvent
 from txserf.serf.serf import Serf
 
@@ -75,10 +81,14 @@ class SnapshotTests(ViewCase):
         self.nodes.fail("n3")
         self.nodes.leave("n4")
         self.run_for(LATE)
-        self.assertEqual(sorted(replay.take()), [("n3", "alive", "failed"), ("n4", "alive", "left")])
+        self.assertEqual(
+            sorted(replay.take()), [("n3", "alive", "failed"), ("n4", "alive", "left")]
+        )
         self.assertEqual([member.name for member in view.select()], ["n1", "n2"])
         self.assertEqual([member.name for member in view.select(status="left")], ["n4"])
-        self.assertEqual([member.name for member in view.select(status=None)], ["n1", "n2", "n3", "n4"])
+        self.assertEqual(
+            [member.name for member in view.select(status=None)], ["n1", "n2", "n3", "n4"]
+        )
         self.assertEqual(replay.members, view.members)
 
     def test_a_ring_has_the_members_that_match_and_does_not_change_with_the_view(self) -> None:
@@ -363,11 +373,18 @@ class SilentAgentTests(SerfCase):
         self.reconnect()
         self.assertTrue(self.view.stale)
         self.opened()
-        self.answer(self.member("n4"), self.member("n3", "left"), self.member("n2"), self.member("n1"))
+        self.answer(
+            self.member("n4"), self.member("n3", "left"), self.member("n2"), self.member("n1")
+        )
         self.clock.advance(0)
         self.assertEqual(
             self.replay.take(),
-            [("n2", None, "alive"), ("n3", "alive", "left"), ("n4", None, "alive"), ("n5", "alive", None)],
+            [
+                ("n2", None, "alive"),
+                ("n3", "alive", "left"),
+                ("n4", None, "alive"),
+                ("n5", "alive", None),
+            ],
         )
         self.assertEqual(list(self.view.members), ["n1", "n2", "n3", "n4"])
         self.assertEqual(self.view.repairs, 0)
@@ -446,7 +463,9 @@ class SilentAgentTests(SerfCase):
         self.clock.advance(0)
         self.assertEqual(self.replay.take(), [("n1", None, "alive")])
 
-    def test_the_serf_closed_under_it_ends_it_without_a_timer_and_a_start_of_both_goes_on(self) -> None:
+    def test_the_serf_closed_under_it_ends_it_without_a_timer_and_a_start_of_both_goes_on(
+        self,
+    ) -> None:
         self.opened()
         self.answer(self.member("n1"))
         changes = self.view.changes()

@@ -29,7 +29,9 @@ class Replay:
     def __call__(self, old: Member | None, new: Member | None) -> None:
         change = Change(old, new)
         assert old != new
-        assert self.members.get(change.name) == old, f"{change} behind {self.members.get(change.name)}"
+        assert self.members.get(change.name) == old, (
+            f"{change} behind {self.members.get(change.name)}"
+        )
         self.told.append(change)
         if new is None:
             del self.members[change.name]

@@ -49,7 +49,9 @@ class EndpointTests(SynchronousTestCase):
     def test_tls_is_one_and_shows_no_path(self) -> None:
         folder = new_folder(self)
         self.assertEqual(labels("tls:agent.example:7373"), ["tls:agent.example:7373"])
-        self.assertEqual(labels(f"tls:agent.example:7373:trustRoots={folder}"), ["tls:agent.example:7373"])
+        self.assertEqual(
+            labels(f"tls:agent.example:7373:trustRoots={folder}"), ["tls:agent.example:7373"]
+        )
         self.assertEqual(labels(r"tls:agent.example:0:endpoint=unix\:/run/x"), ["tls:unix:/run/x"])
 
     def test_it_stands_beside_hosts_in_order(self) -> None:
@@ -128,7 +130,9 @@ class KeyFileTests(SynchronousTestCase):
         self.assertEqual(read_key(path, "http-token-file"), "s3cret")
         self.assertEqual(
             log.texts,
-            [f"--http-token-file {path} can be opened by other users (mode 0644); run: chmod 600 {path}"],
+            [
+                f"--http-token-file {path} can be opened by other users (mode 0644); run: chmod 600 {path}"
+            ],
         )
         self.assertNotIn("s3cret", log.everything)
 
@@ -178,7 +182,9 @@ class OptionTests(OptionsCase):
         key.touch(0o600)
         key.write_text("one")
         options = self.options("--config", self.file('auth-key-file = "key"\nagent = "tcp:h:1"'))
-        self.assertEqual([(host.label, host.auth_key) for host in options.config.hosts], [("tcp:h:1", "one")])
+        self.assertEqual(
+            [(host.label, host.auth_key) for host in options.config.hosts], [("tcp:h:1", "one")]
+        )
         key.write_text("two")
         os.chdir("/")
         options.config = options.loader.reload(options.config)

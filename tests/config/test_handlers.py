@@ -58,7 +58,8 @@ class ApplicationTests(AppCase):
     def test_handlers_of_an_application_come_before_scripts(self) -> None:
         self.module("txserf_test_app", APP.format(name="first"))
         self.assertEqual(
-            self.labels("user=then", app="txserf_test_app:router"), ["txserf_test_app.first", "then"]
+            self.labels("user=then", app="txserf_test_app:router"),
+            ["txserf_test_app.first", "then"],
         )
 
     def test_it_may_be_an_attribute_of_something(self) -> None:

@@ -33,7 +33,9 @@ class FileCase(SynchronousTestCase):
 
 class LoadTests(FileCase):
     def test_the_keys_are_the_names_of_the_options(self) -> None:
-        path = self.file('agent = "db1,db2"\nhandler = ["user:deploy=./deploy.sh"]\nhandler-timeout = 2.5\n')
+        path = self.file(
+            'agent = "db1,db2"\nhandler = ["user:deploy=./deploy.sh"]\nhandler-timeout = 2.5\n'
+        )
         self.assertEqual(
             settings.load(path),
             {"agent": "db1,db2", "handler": ("user:deploy=./deploy.sh",), "handler-timeout": 2.5},
@@ -104,12 +106,18 @@ class LoadTests(FileCase):
 
     def test_what_is_nested_too_deep_is_refused(self) -> None:
         for text in ("[" * 5000, "[" * 5000 + "]" * 5000, "{a = " * 5000):
-            self.assertEqual(self.refusal(f"handler = {text}"), "FILE is not TOML: it is nested too deeply")
+            self.assertEqual(
+                self.refusal(f"handler = {text}"), "FILE is not TOML: it is nested too deeply"
+            )
 
     def test_what_is_no_regular_file_is_refused_and_not_waited_for(self) -> None:
         path = new_folder(self) / "fifo"
         os.mkfifo(path)
-        for name, kind in ((path, "a FIFO"), (path.parent, "a directory"), (Path("/dev/zero"), "a device")):
+        for name, kind in (
+            (path, "a FIFO"),
+            (path.parent, "a directory"),
+            (Path("/dev/zero"), "a device"),
+        ):
             told = str(self.assertRaises(ConfigError, settings.load, name))
             self.assertEqual(told, f"cannot read {name}: it is {kind}")
 

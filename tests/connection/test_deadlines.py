@@ -100,7 +100,9 @@ class PropertyTests(SynchronousTestCase):
         clock = Clock()
         deadlines = Deadlines(lambda: clock)
         added: list[Any] = []
-        due: dict[int, float] = {}  # a simple model: the deadlines that were neither called nor cancelled
+        due: dict[
+            int, float
+        ] = {}  # a simple model: the deadlines that were neither called nor cancelled
         called: list[int] = []
         expected: list[int] = []
         for what, value in steps:

@@ -38,7 +38,10 @@ ACCEPTED: list[tuple[Hosts, list[Host]]] = [
     ("serf://a?AuthKey=", [Host("a", auth_key="")]),
     ("serf://a?AuthKey=%2525%2C%26%23+%C3%A9é%FF", [Host("a", auth_key="%25,&#+éé\udcff")]),
     ("serf://a?AuthKey=a/b:c@d=?; e", [Host("a", auth_key="a/b:c@d=?; e")]),
-    (" a , b:1,serf://c?AuthKey=k,a", [Host("a"), Host("b", 1), Host("c", auth_key="k"), Host("a")]),
+    (
+        " a , b:1,serf://c?AuthKey=k,a",
+        [Host("a"), Host("b", 1), Host("c", auth_key="k"), Host("a")],
+    ),
     (
         ["a,b", Host("c", 2, "k"), ENDPOINT],
         [Host("a"), Host("b"), Host("c", 2, "k"), Host(endpoint=ENDPOINT)],
@@ -54,7 +57,10 @@ REFUSED: list[tuple[Any, str]] = [
     ("", "'' is not a host"),
     (["a", None], "NoneType is not a host"),
     (b"a", "int is not a host"),
-    ("::1", "'::1' is not a host; use HOST, HOST:PORT, [IPV6]:PORT or serf://HOST:PORT?AuthKey=KEY"),
+    (
+        "::1",
+        "'::1' is not a host; use HOST, HOST:PORT, [IPV6]:PORT or serf://HOST:PORT?AuthKey=KEY",
+    ),
     ("[1:2]:7373", "'1:2' is not an address"),
     ("[fe80::1%]", "'fe80***' is not an address"),
     ("[db1]", "'[db1]' is not a host"),
@@ -70,8 +76,14 @@ REFUSED: list[tuple[Any, str]] = [
     ("serf://user:s3cret@db1", "'***' is not a host"),
     ("s3cret@db1:7373", "'***' is not a host"),
     ("s3cret+x=", "'***' is not a host"),
-    ("db1:7373?AuthKey=s3cret", "'db1:7373***' is not a host; use serf://HOST:PORT?AuthKey=KEY, and %25"),
-    ("serf://db1?authkey=s3cret", "'serf://db1***' is not a host; use serf://HOST:PORT?AuthKey=KEY"),
+    (
+        "db1:7373?AuthKey=s3cret",
+        "'db1:7373***' is not a host; use serf://HOST:PORT?AuthKey=KEY, and %25",
+    ),
+    (
+        "serf://db1?authkey=s3cret",
+        "'serf://db1***' is not a host; use serf://HOST:PORT?AuthKey=KEY",
+    ),
     ("serf://db1?AuthKey=s3cret&AuthKey=x", "'serf://db1***' is not a host"),
     ("serf://db1?AuthKey=x,s3cret x", "what follows 'serf://db1***' is not a host"),
     ("serf://db1?AuthKey=s3cret\ud800", "the AuthKey of db1:7373 is not text"),
@@ -106,7 +118,9 @@ class HostListTests(SynchronousTestCase):
         name=st.sampled_from(("AuthKey", "authkey", "Key")),
         after=st.text("a1:/[]@%#&;,?= "),
     )
-    def test_no_key_is_shown_whatever_stands_around_it(self, before: str, name: str, after: str) -> None:
+    def test_no_key_is_shown_whatever_stands_around_it(
+        self, before: str, name: str, after: str
+    ) -> None:
         self.assertNotIn("s3cret", shown_by(f"{before}?{name}=s3cret{after}"))
 
     def test_the_environment_has_the_defaults(self) -> None:

@@ -39,7 +39,9 @@ def _fixture(
     return pytest.fixture(params=BOTH, scope=scope)(nodes)
 
 
-_shared = _fixture("The agents of `shared`.", [{"role": "web", "dc": "east"}, {"role": "db"}], "session")
+_shared = _fixture(
+    "The agents of `shared`.", [{"role": "web", "dc": "east"}, {"role": "db"}], "session"
+)
 _locked = _fixture("The agent of `locked`.", [{}], "session", auth_key=AUTH_KEY)
 single = _fixture("One agent without tags, for one test only.", [{}])
 pair = _fixture("Two agents without tags, for one test only.", [{}, {}])

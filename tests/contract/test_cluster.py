@@ -22,7 +22,8 @@ async def member_event(raw: Raw, seq: int, kind: str, name: str) -> dict[str, st
     record = await raw.record_where(
         seq,
         lambda record: (
-            record["Event"] == f"member-{kind}" and name in [each["Name"] for each in record["Members"]]
+            record["Event"] == f"member-{kind}"
+            and name in [each["Name"] for each in record["Members"]]
         ),
     )
     assert list(record) == ["Event", "Members"]
@@ -57,7 +58,9 @@ async def test_an_agent_joins_itself(single: Nodes) -> None:
     ids=repr,
 )
 @on_agents
-async def test_a_join_that_fails_names_each_address(existing: list[Any], error: str, shared: Nodes) -> None:
+async def test_a_join_that_fails_names_each_address(
+    existing: list[Any], error: str, shared: Nodes
+) -> None:
     raw = await shared.connect()
     refused = await raw.call("join", {"Existing": existing})
     assert (refused.error.replace(REFUSED_BY_NEWER, REFUSED), refused.body) == (error, {"Num": 0})
@@ -66,7 +69,12 @@ async def test_a_join_that_fails_names_each_address(existing: list[Any], error: 
 @on_agents
 async def test_a_join_succeeds_with_one_address_that_works(shared: Nodes) -> None:
     raw = await shared.connect()
-    addresses = ["127.0.0.1:1", shared.cluster.agents[1].bind, "a:b:c", f"n2/{shared.cluster.agents[1].bind}"]
+    addresses = [
+        "127.0.0.1:1",
+        shared.cluster.agents[1].bind,
+        "a:b:c",
+        f"n2/{shared.cluster.agents[1].bind}",
+    ]
     assert await raw.call("join", {"Existing": addresses}) == ("", {"Num": 2})
 
 
@@ -77,7 +85,10 @@ async def test_two_agents_that_join_know_each_other_and_tell_their_streams(singl
     streams = [await each.opened("stream", {"Type": "member-join"}) for each in (raw, other)]
     await single.sleep(1.2)  # until both streams have had the join of their own agent
     with single.takes(1.0, 1.1):
-        assert await raw.call("join", {"Existing": [single.cluster.agents[index].bind]}) == ("", {"Num": 1})
+        assert await raw.call("join", {"Existing": [single.cluster.agents[index].bind]}) == (
+            "",
+            {"Num": 1},
+        )
         assert (await member_event(raw, streams[0], "join", "n9"))["n9"] == "alive"
     assert (await member_event(other, streams[1], "join", "n1"))["n1"] == "alive"
     assert [await single.status(each, name) for each in (raw, other) for name in ("n1", "n9")] == [
@@ -131,7 +142,9 @@ async def test_a_join_of_an_agent_that_hangs_times_out_and_others_go_on(pair: No
 
 
 @on_agents
-async def test_an_agent_that_is_alone_answers_a_leave_after_a_second_and_ends(single: Nodes) -> None:
+async def test_an_agent_that_is_alone_answers_a_leave_after_a_second_and_ends(
+    single: Nodes,
+) -> None:
     raw, other = await single.connect(), await single.connect()
     stream = await other.opened("stream", {"Type": "member-leave"})
     leave = raw.request("leave")
@@ -177,7 +190,9 @@ async def test_a_second_leave_ends_the_agent_at_once(pair: Nodes) -> None:
 
 
 @on_agents
-async def test_an_agent_that_crashes_is_failed_for_the_others_and_may_come_back(pair: Nodes) -> None:
+async def test_an_agent_that_crashes_is_failed_for_the_others_and_may_come_back(
+    pair: Nodes,
+) -> None:
     raw, far = await pair.connect(0), await pair.connect(1)
     stream = await raw.opened("stream", {"Type": "member-failed,member-join"})
     pair.cluster.fail(1)
@@ -217,7 +232,9 @@ async def test_updates_in_a_second_are_one_event_of_the_latest(pair: Nodes) -> N
         await raw.ok("tags", {"Tags": {"a": number}})
     for each, stream in zip((raw, far), streams, strict=True):
         record = await each.record(stream)
-        assert [(member["Name"], member["Tags"]) for member in record["Members"]] == [("n1", {"a": "2"})]
+        assert [(member["Name"], member["Tags"]) for member in record["Members"]] == [
+            ("n1", {"a": "2"})
+        ]
     assert await raw.quiet(1.3, streams[0]) == []
     await raw.ok("tags", {"Tags": {"a": "3"}})
     assert await member_event(raw, streams[0], "update", "n1") == {"n1": "alive"}
@@ -236,7 +253,9 @@ async def test_tags_that_stay_the_same_are_no_event(pair: Nodes) -> None:
 # -- force-leave
 
 
-@pytest.mark.parametrize("body", [{"Node": "nobody"}, {"Node": "nobody", "Prune": True}, {"Node": ""}, {}])
+@pytest.mark.parametrize(
+    "body", [{"Node": "nobody"}, {"Node": "nobody", "Prune": True}, {"Node": ""}, {}]
+)
 @on_agents
 async def test_a_force_leave_of_an_unknown_node_succeeds(body: Any, pair: Nodes) -> None:
     raw = await pair.connect()
@@ -267,7 +286,9 @@ async def test_a_failed_node_is_forced_to_have_left(prune: bool, pair: Nodes) ->
 
 
 @on_agents
-async def test_with_two_nodes_only_the_forcing_agent_sees_an_alive_node_leaving(pair: Nodes) -> None:
+async def test_with_two_nodes_only_the_forcing_agent_sees_an_alive_node_leaving(
+    pair: Nodes,
+) -> None:
     raw, far = await pair.connect(0), await pair.connect(1)
     await raw.ok("force-leave", {"Node": "n2"})
     assert await pair.status(raw, "n2") == "leaving"

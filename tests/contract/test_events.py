@@ -30,7 +30,11 @@ async def test_a_user_event_reaches_the_streams_of_all_agents(shared: Nodes) -> 
     for raw, seq in zip((near, far), seqs, strict=True):
         record = await raw.record(seq)
         assert list(record) == ["Coalesce", "Event", "LTime", "Name", "Payload"]
-        assert (record["Event"], record["Name"], record["Payload"]) == ("user", "deploy", b"v2\x00\xff")
+        assert (record["Event"], record["Name"], record["Payload"]) == (
+            "user",
+            "deploy",
+            b"v2\x00\xff",
+        )
         assert record["Coalesce"] is False
         assert record["LTime"] > 0
     await send(far, "deploy")
@@ -44,12 +48,18 @@ async def test_equal_events_stay_separate_and_in_order(single: Nodes) -> None:
     for payload in (b"1", b"1", b"2"):
         await send(raw, "x", payload)
     records = [await raw.record(seq) for _ in range(3)]
-    assert [(record["LTime"], record["Payload"]) for record in records] == [(1, b"1"), (2, b"1"), (3, b"2")]
+    assert [(record["LTime"], record["Payload"]) for record in records] == [
+        (1, b"1"),
+        (2, b"1"),
+        (3, b"2"),
+    ]
 
 
 @pytest.mark.parametrize("payload", [{}, {"Payload": None}, {"Payload": b""}])
 @on_agents
-async def test_an_empty_payload_comes_as_nil_or_empty(payload: dict[str, Any], shared: Nodes) -> None:
+async def test_an_empty_payload_comes_as_nil_or_empty(
+    payload: dict[str, Any], shared: Nodes
+) -> None:
     raw = await shared.connect()
     seq = await raw.opened("stream", {"Type": "user:empty"})
     await raw.ok("event", {"Name": "empty", **payload})
@@ -72,7 +82,9 @@ async def test_the_last_of_coalesced_events_comes_a_second_later(single: Nodes) 
     with single.takes(1.0, 1.1):
         # In one write, so that no second passes between two of them.
         requests = [
-            raw.request("event", {"Name": name, "Payload": b"%d" % number, "Coalesce": name != "direct"})
+            raw.request(
+                "event", {"Name": name, "Payload": b"%d" % number, "Coalesce": name != "direct"}
+            )
             for name, number in [*itertools.product(("held", "other"), range(3)), ("direct", 0)]
         ]
         for each in requests:
@@ -125,7 +137,9 @@ async def test_an_event_may_have_480_bytes(size: int, error: str, single: Nodes)
     ],
 )
 @on_agents
-async def test_a_stream_has_the_events_that_its_type_names(kind: str, seen: list[str], shared: Nodes) -> None:
+async def test_a_stream_has_the_events_that_its_type_names(
+    kind: str, seen: list[str], shared: Nodes
+) -> None:
     raw = await shared.connect()
     seq = await raw.opened("stream", {"Type": kind})
     end = await raw.opened("stream", {"Type": "user:end"})
@@ -138,8 +152,12 @@ async def test_a_stream_has_the_events_that_its_type_names(kind: str, seen: list
     await raw.record(end)
     await raw.ok("stop", {"Stop": UNUSED})
     await raw.ok("stop", {"Stop": seq})
-    told = [f"{record['Event']} {record['Name']}" for record in raw.records[seq] if "Name" in record]
-    assert [each for each in told if each[-2:] in (" a", " b")] == seen  # others may come from earlier tests
+    told = [
+        f"{record['Event']} {record['Name']}" for record in raw.records[seq] if "Name" in record
+    ]
+    assert [
+        each for each in told if each[-2:] in (" a", " b")
+    ] == seen  # others may come from earlier tests
 
 
 @pytest.mark.parametrize("kind", ["unheard", "user,", "user, query", "member-join:n1"])
@@ -151,7 +169,9 @@ async def test_an_unknown_type_is_refused(kind: str, shared: Nodes) -> None:
 
 
 @on_agents
-async def test_a_stream_with_the_seq_of_another_is_refused_and_the_other_goes_on(shared: Nodes) -> None:
+async def test_a_stream_with_the_seq_of_another_is_refused_and_the_other_goes_on(
+    shared: Nodes,
+) -> None:
     raw = await shared.connect()
     seq = await raw.opened("stream", {"Type": "user:again"})
     raw.send({"Command": "stream", "Seq": seq}, {"Type": "*"})
@@ -165,7 +185,9 @@ async def test_a_stream_with_the_seq_of_another_is_refused_and_the_other_goes_on
 @on_agents
 async def test_each_stream_that_matches_gets_the_event_once(shared: Nodes) -> None:
     raw = await shared.connect()
-    seqs = [await raw.opened("stream", {"Type": kind}) for kind in ("user:each", "user,user:each", "*")]
+    seqs = [
+        await raw.opened("stream", {"Type": kind}) for kind in ("user:each", "user,user:each", "*")
+    ]
     await send(raw, "each")
     for seq in seqs:
         assert (await named(raw, seq, "each"))["Event"] == "user"
@@ -199,7 +221,9 @@ async def test_after_a_stop_and_a_round_trip_nothing_more_comes(shared: Nodes) -
 
 
 @on_agents
-async def test_a_client_that_does_not_read_loses_the_newest_events_and_nothing_else(single: Nodes) -> None:
+async def test_a_client_that_does_not_read_loses_the_newest_events_and_nothing_else(
+    single: Nodes,
+) -> None:
     slow, raw = await single.connect(), await single.connect()
     seq = await slow.opened("stream", {"Type": "user"})
     log = await raw.opened("monitor", {"LogLevel": "WARN"})

@@ -16,7 +16,11 @@ NOT_ENCRYPTED = "No keyring to modify (encryption not enabled)"
 
 
 def body(
-    nodes: int = 2, messages: str = "", errors: int = 0, keys: Any = None, responses: int | None = None
+    nodes: int = 2,
+    messages: str = "",
+    errors: int = 0,
+    keys: Any = None,
+    responses: int | None = None,
 ) -> dict[str, Any]:
     """Return the body of a key command's reply."""
     return {
@@ -48,7 +52,10 @@ async def test_without_encryption_every_node_refuses(
 ) -> None:
     raw = await shared.connect()
     request = [] if command == "list-keys" else [{"Key": KEY}]
-    assert await raw.call(command, *request) == (FAILED, body(messages=message, errors=2, keys=keys))
+    assert await raw.call(command, *request) == (
+        FAILED,
+        body(messages=message, errors=2, keys=keys),
+    )
 
 
 @pytest.mark.parametrize("command", ["install-key", "use-key", "remove-key"])

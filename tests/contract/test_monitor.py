@@ -30,7 +30,12 @@ async def test_a_monitor_replays_the_log_and_follows_it_until_it_is_stopped(sing
 
 @pytest.mark.parametrize(
     ("level", "error"),
-    [("debug", ""), ("Info", ""), ("ERROR", "Unknown log level: ERROR"), ("", "Unknown log level: ")],
+    [
+        ("debug", ""),
+        ("Info", ""),
+        ("ERROR", "Unknown log level: ERROR"),
+        ("", "Unknown log level: "),
+    ],
 )
 @on_agents
 async def test_a_level_may_be_in_any_case(level: str, error: str, shared: Nodes) -> None:
@@ -45,10 +50,13 @@ async def test_a_level_shows_its_own_lines_and_those_of_higher_levels(single: No
     await raw.ok("event", {"Name": "x"})
     bad.request("unheard-of")
     await raw.record_where(
-        seq, lambda record: "[ERR]" in record["Log"] and "'unheard-of' not recognized" in record["Log"]
+        seq,
+        lambda record: "[ERR]" in record["Log"] and "'unheard-of' not recognized" in record["Log"],
     )
     await raw.ok("stop", {"Stop": UNUSED})
-    assert not [each for each in raw.records[seq] if "[INFO]" in each["Log"] or "[DEBUG]" in each["Log"]]
+    assert not [
+        each for each in raw.records[seq] if "[INFO]" in each["Log"] or "[DEBUG]" in each["Log"]
+    ]
 
 
 @on_agents
@@ -62,7 +70,9 @@ async def test_a_connection_has_one_monitor_until_that_is_stopped(shared: Nodes)
 
 
 @on_agents
-async def test_a_monitor_and_a_stream_may_have_one_seq_and_one_stop_ends_both(single: Nodes) -> None:
+async def test_a_monitor_and_a_stream_may_have_one_seq_and_one_stop_ends_both(
+    single: Nodes,
+) -> None:
     raw = await single.connect()
     for _ in range(2):
         for command, body in (("stream", {"Type": "user:none"}), ("monitor", {"LogLevel": "ERR"})):

@@ -51,7 +51,9 @@ async def test_a_query_brings_acks_and_responses_and_done_at_the_deadline(shared
         assert await far.call("respond", {"ID": event["ID"], "Payload": b"0.31"}) == ("", None)
         records = await raw.all_of_query(seq)
     assert all(list(record) == ["From", "Payload", "Type"] for record in records)
-    assert sorted((record["Type"], record["From"], record["Payload"]) for record in records[:-1]) == [
+    assert sorted(
+        (record["Type"], record["From"], record["Payload"]) for record in records[:-1]
+    ) == [
         ("ack", "n1", None),
         ("ack", "n2", None),
         ("response", "n2", b"0.31"),
@@ -157,7 +159,11 @@ async def test_a_ping_is_allowed_without_a_payload_and_no_stream_shows_it(shared
     raw = await shared.connect()
     stream = await raw.opened("stream", {"Type": "query"})
     records = await raw.all_of_query(await asked(raw, "_serf_ping", RequestAck=True, Payload=None))
-    assert sorted(record["Type"] + record["From"] for record in records) == ["ackn1", "ackn2", "done"]
+    assert sorted(record["Type"] + record["From"] for record in records) == [
+        "ackn1",
+        "ackn2",
+        "done",
+    ]
     assert not [record for record in raw.records[stream] if record["Name"] == "_serf_ping"]
     refused = await raw.call("query", {"Name": "_serf_ping", "Payload": b"x"})
     assert refused.error == "Queries cannot contain the '_serf_' prefix"
@@ -174,7 +180,9 @@ async def test_a_ping_is_allowed_without_a_payload_and_no_stream_shows_it(shared
     ids=repr,
 )
 @on_agents
-async def test_a_query_may_have_1024_bytes_encoded(fits: int, body: dict[str, Any], single: Nodes) -> None:
+async def test_a_query_may_have_1024_bytes_encoded(
+    fits: int, body: dict[str, Any], single: Nodes
+) -> None:
     raw = await single.connect()
     body = {"Name": "x", "Timeout": QUICK, **body}
     assert (await raw.call("query", {**body, "Payload": bytes(fits)})).error == ""
@@ -198,7 +206,8 @@ async def test_only_the_first_answer_of_an_agent_counts(shared: Nodes) -> None:
     streams = [await each.opened("stream", {"Type": "query:first"}) for each in (one, other)]
     seq = await asked(raw, "first")
     events = [
-        await received(each, stream, "first") for each, stream in zip((one, other), streams, strict=True)
+        await received(each, stream, "first")
+        for each, stream in zip((one, other), streams, strict=True)
     ]
     assert await one.call("respond", {"ID": events[0]["ID"], "Payload": b"first"}) == ("", None)
     late = await other.call("respond", {"ID": events[1]["ID"], "Payload": b"second"})
@@ -225,7 +234,9 @@ async def test_an_id_means_nothing_on_another_connection(shared: Nodes) -> None:
     stream = await raw.opened("stream", {"Type": "query:mine"})
     await asked(raw, "mine")
     event = await received(raw, stream, "mine")
-    assert (await other.call("respond", {"ID": event["ID"]})).error == "No pending queries matching ID"
+    assert (
+        await other.call("respond", {"ID": event["ID"]})
+    ).error == "No pending queries matching ID"
 
 
 @pytest.mark.parametrize("payload", [{}, {"Payload": None}, {"Payload": b""}, {"Payload": ""}])
@@ -260,11 +271,15 @@ async def test_past_the_deadline_there_is_nothing_to_answer(shared: Nodes) -> No
     event = await received(raw, stream, "late")
     await raw.all_of_query(seq)
     await shared.sleep(0.1)
-    assert (await raw.call("respond", {"ID": event["ID"]})).error == "No pending queries matching ID"
+    assert (
+        await raw.call("respond", {"ID": event["ID"]})
+    ).error == "No pending queries matching ID"
 
 
 @on_agents
-async def test_queries_have_an_ltime_of_their_own_that_grows_whichever_node_asks(pair: Nodes) -> None:
+async def test_queries_have_an_ltime_of_their_own_that_grows_whichever_node_asks(
+    pair: Nodes,
+) -> None:
     near, far = await pair.connect(0), await pair.connect(1)
     streams = [(raw, await raw.opened("stream", {"Type": "query"})) for raw in (near, far)]
     times = []
@@ -287,7 +302,9 @@ async def test_a_node_that_hangs_does_not_acknowledge(pair: Nodes) -> None:
 
 
 @on_agents
-async def test_an_agent_that_hangs_accepts_connections_and_answers_when_it_goes_on(pair: Nodes) -> None:
+async def test_an_agent_that_hangs_accepts_connections_and_answers_when_it_goes_on(
+    pair: Nodes,
+) -> None:
     raw = await pair.connect()
     pair.cluster.agents[0].pause()
     try:

@@ -31,7 +31,9 @@ async def test_before_the_handshake_a_command_is_refused_and_the_connection_clos
 
 @pytest.mark.parametrize("body", [{"Version": 2}, {}])
 @on_agents
-async def test_an_unknown_version_is_refused_and_a_right_one_may_follow(body: Any, shared: Nodes) -> None:
+async def test_an_unknown_version_is_refused_and_a_right_one_may_follow(
+    body: Any, shared: Nodes
+) -> None:
     raw = await shared.connect(shaken=False)
     assert (await raw.call("handshake", body)).error == "Unsupported IPC version"
     assert await raw.call("handshake", {"Version": 1}) == ("", None)
@@ -96,12 +98,18 @@ async def test_a_body_before_auth_is_read_as_a_header_and_refused_again(locked: 
     raw = await locked.connect()
     raw.send({"Command": "event", "Seq": 7}, {"Name": "x"})
     raw.send({"Command": "auth", "Seq": 8}, {"AuthKey": AUTH_KEY})
-    for expected in (header(7, "Authentication required"), header(7, "Authentication required"), header(8)):
+    for expected in (
+        header(7, "Authentication required"),
+        header(7, "Authentication required"),
+        header(8),
+    ):
         assert await raw.read() == expected
 
 
 @on_agents
-async def test_a_wrong_key_is_refused_as_often_as_it_comes_and_a_right_one_may_follow(locked: Nodes) -> None:
+async def test_a_wrong_key_is_refused_as_often_as_it_comes_and_a_right_one_may_follow(
+    locked: Nodes,
+) -> None:
     raw = await locked.connect()
     for key in ("wrong", "", AUTH_KEY + " "):
         assert await raw.call("auth", {"AuthKey": key}) == ("Invalid authentication token", None)

@@ -15,7 +15,9 @@ from txserf.embedded import EmbeddedCluster
 
 async def members(port: Any) -> Any:
     """Ask the agent that listens on a port, or raise `ConnectError`."""
-    async with txserf.Client(f"{port.getHost().host}:{port.getHost().port}", reactor=reactor) as client:
+    async with txserf.Client(
+        f"{port.getHost().host}:{port.getHost().port}", reactor=reactor
+    ) as client:
         (response,) = await client.members().request()
     return response.body["Members"]
 

@@ -36,7 +36,9 @@ class Serf:
         """Run a command, and return its output. It has to end with this code."""
         address = f"127.0.0.1:{self._ports[index]}"
         environ = os.environ | {"SERF_RPC_ADDR": address, "SERF_RPC_AUTH": AUTH_KEY}
-        out, err, ended = await getProcessOutputAndValue(self._binary, arguments, environ, reactor=reactor)
+        out, err, ended = await getProcessOutputAndValue(
+            self._binary, arguments, environ, reactor=reactor
+        )
         output: str = (out + err).decode()
         assert ended == code, output
         return output
@@ -55,7 +57,9 @@ async def test_members_and_tags(serf: Serf) -> None:
     assert {each["name"]: (each["addr"], each["status"]) for each in listed["members"]} == {
         name: (agent.bind, "alive") for name, agent in serf.cluster.agents.items()
     }
-    assert "n1" in await serf("members", "-role=web") and "n2" not in await serf("members", "-role=web")
+    assert "n1" in await serf("members", "-role=web") and "n2" not in await serf(
+        "members", "-role=web"
+    )
     assert "client closed" in await serf("members", "-name=(", code=1)
     assert "Invalid authentication token" in await serf("members", "-rpc-auth=wrong", code=1)
     await serf("tags", "-set=dc=east", "-delete=role")

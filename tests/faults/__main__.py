@@ -11,9 +11,13 @@ import time
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.faults", description=(__doc__ or "").partition(":")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.faults", description=(__doc__ or "").partition(":")[0]
+    )
     parser.add_argument("--minutes", type=float, default=10.0, help="how long (default: 10)")
-    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="of the first round")
+    parser.add_argument(
+        "--seed", type=int, default=random.randrange(10**6), help="of the first round"
+    )
     options = parser.parse_args()
     end, seed, code = time.monotonic() + 60 * options.minutes, options.seed, 0
     while not code and time.monotonic() < end:

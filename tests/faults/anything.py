@@ -103,7 +103,9 @@ def changed(rng: random.Random, value: Any) -> Any:
     if isinstance(value, dict) and value and rng.random() < 0.8:
         key = rng.choice(list(value))
         return (
-            {**value, key: changed(rng, value[key])} if rng.random() < 0.8 else {**value, rng.choice(KEYS): 1}
+            {**value, key: changed(rng, value[key])}
+            if rng.random() < 0.8
+            else {**value, rng.choice(KEYS): 1}
         )
     if isinstance(value, list) and value and rng.random() < 0.8:
         place = rng.randrange(len(value))

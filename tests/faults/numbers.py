@@ -59,7 +59,9 @@ class Gossip(DatagramProtocol):
     :param back: takes the answers, if this is the address by which the agent knows one of the others.
     """
 
-    def __init__(self, listen: Callable[[Any], int], back: Callable[[bytes], object] | None = None) -> None:
+    def __init__(
+        self, listen: Callable[[Any], int], back: Callable[[bytes], object] | None = None
+    ) -> None:
         self.lost = LOST
         self.agent: tuple[str, int] | None = None
         self._listen, self._back = listen, back
@@ -70,7 +72,9 @@ class Gossip(DatagramProtocol):
             self._back(data)
         elif random.random() >= self.lost:
             if address not in self._others:
-                self._others[address] = Gossip(self._listen, lambda answer: self.send(answer, address))
+                self._others[address] = Gossip(
+                    self._listen, lambda answer: self.send(answer, address)
+                )
                 self._listen(self._others[address])
             self._others[address].send(data, self.agent)
 
@@ -133,7 +137,9 @@ class Run:
                 f"{host}:{self._listen(FaultProxy(plans, TCP4ClientEndpoint(reactor, host, int(rpc))))}"
             )
         self._hosts = ",".join(hosts)
-        self._senders = [txserf.Serf(agent.rpc, timeout=1.0, connect_timeout=1.0) for agent in self._agents]
+        self._senders = [
+            txserf.Serf(agent.rpc, timeout=1.0, connect_timeout=1.0) for agent in self._agents
+        ]
 
     def _listen(self, protocol: Any, port: int = 0) -> int:
         udp = isinstance(protocol, DatagramProtocol)
@@ -150,7 +156,9 @@ class Run:
             for each in objects.feed(data):
                 if way is Way.DOWN and each.get("Event") == "user":
                     number = int(each["Payload"])
-                    self.counts["delivered again" if number in self._delivered else "delivered"] += 1
+                    self.counts[
+                        "delivered again" if number in self._delivered else "delivered"
+                    ] += 1
                     self._delivered.setdefault(number, self._reactor.seconds())
 
         return read
@@ -183,7 +191,9 @@ class Run:
 
     def _send(self) -> None:
         self.counts["sent"] += 1
-        sent = random.choice(self._senders).event("number", str(self.counts["sent"]), coalesce=False)
+        sent = random.choice(self._senders).event(
+            "number", str(self.counts["sent"]), coalesce=False
+        )
         sent.addErrback(lambda failure: failure.trap(txserf.SerfError) and None)
 
     def _start(self) -> None:
@@ -247,7 +257,9 @@ class Run:
         """Compare what has reached the service with what it has handled."""
         handled = Counter(map(int, (self._folder / "handled").read_text().split()))
         self.counts["handled"] = len(handled)
-        yield from (f"{number} was handled {times} times" for number, times in handled.items() if times > 1)
+        yield from (
+            f"{number} was handled {times} times" for number, times in handled.items() if times > 1
+        )
         for number, at in self._delivered.items():
             if number not in handled and not any(abs(at - end) < LAST for end in self._ends):
                 yield f"{number} has reached the service and was not handled"

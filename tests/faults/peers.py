@@ -10,7 +10,14 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.fakes import DONE, MEMBER, MEMBERS, answer, user_event
-from tests.faults.anything import AGENT_LIMIT, STRANGER_LIMIT, any_value, bounded, broken_bytes, changed
+from tests.faults.anything import (
+    AGENT_LIMIT,
+    STRANGER_LIMIT,
+    any_value,
+    bounded,
+    broken_bytes,
+    changed,
+)
 from tests.faults.ledger import packed, unpacker
 from tests.faults.programs import BACK, CONNECT, PROGRAMS
 from tests.faults.relay import in_memory, no_faults
@@ -90,7 +97,9 @@ class _HostileAgent(Protocol):
         elif how == 7:
             return packed(*objects)[: rng.randrange(len(packed(*objects)))]
         elif how == 8:
-            return packed(*objects[: rng.randrange(len(objects))]) + broken_bytes(rng, deep=greeting)
+            return packed(*objects[: rng.randrange(len(objects))]) + broken_bytes(
+                rng, deep=greeting
+            )
         else:
             return b""
         return packed(*objects)
@@ -157,7 +166,9 @@ def _strange_bytes(rng: random.Random) -> bytearray:
         packed({"Command": "handshake", "Seq": 1}, {"Version": 1}),
         packed({"Command": "auth", "Seq": 1}, {"AuthKey": AUTH_KEY}),
     ]
-    pieces = greeting[: rng.randrange(3)] + [request(number) for number in range(2, rng.randrange(3, 12))]
+    pieces = greeting[: rng.randrange(3)] + [
+        request(number) for number in range(2, rng.randrange(3, 12))
+    ]
     if rng.random() < 0.5:
         pieces.insert(rng.randrange(len(pieces) + 1), broken_bytes(rng, deep=True))
     data = bytearray(b"".join(pieces))
@@ -171,7 +182,9 @@ def stranger(seed: str) -> Report:
     rng = random.Random(seed)
     world = MemoryWorld(no_faults, 1, rng.choice((None, AUTH_KEY)))
     witness = Witness(world.clock)
-    serf = txserf.Serf([txserf.Host(endpoint=world.agent, auth_key=world.auth_key)], reactor=world.clock)
+    serf = txserf.Serf(
+        [txserf.Host(endpoint=world.agent, auth_key=world.auth_key)], reactor=world.clock
+    )
     data = _strange_bytes(rng)
 
     async def whole() -> None:

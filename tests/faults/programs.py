@@ -51,7 +51,9 @@ class Program:
     operations: dict[str, Callable[[], object]]
     followed: Watched
 
-    def __init__(self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool) -> None:
+    def __init__(
+        self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool
+    ) -> None:
         self.world, self.witness, self.rng, self.careful = world, witness, rng, careful
         self.back: float = BACK
         self.delivered: list[str] = []
@@ -117,10 +119,16 @@ class Program:
 class SerfProgram(Program):
     """A program with a `Serf`."""
 
-    def __init__(self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool) -> None:
+    def __init__(
+        self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool
+    ) -> None:
         super().__init__(world, witness, rng, name, careful)
         self.serf = serf = txserf.Serf(
-            world.hosts, reactor=world.clock, timeout=CALL, connect_timeout=CONNECT, heartbeat=HEARTBEAT
+            world.hosts,
+            reactor=world.clock,
+            timeout=CALL,
+            connect_timeout=CONNECT,
+            heartbeat=HEARTBEAT,
         )
         serf.factory.maxDelay = 0.2
         self._streams: list[Any] = []
@@ -139,7 +147,9 @@ class SerfProgram(Program):
             "use_key": lambda timeout: serf.use_key(self.key(), timeout=timeout),
             "remove_key": lambda timeout: serf.remove_key(self.key(), timeout=timeout),
         }
-        self.operations = {what: functools.partial(self._call, what, call) for what, call in calls.items()}
+        self.operations = {
+            what: functools.partial(self._call, what, call) for what, call in calls.items()
+        }
         self.operations |= {
             "event": self._event,
             "query": self._query,
@@ -152,11 +162,15 @@ class SerfProgram(Program):
 
     def begin(self) -> None:
         self.events = self.serf.stream("user", gaps=True)
-        self.followed = self.witness.watch("the stream", Deferred.fromCoroutine(self._follow()), None)
+        self.followed = self.witness.watch(
+            "the stream", Deferred.fromCoroutine(self._follow()), None
+        )
         self._queries = self.serf.stream("query").add_callback(self._respond)
 
     async def _follow(self) -> None:
-        await self.events.when_active(math.inf)  # the iteration alone would end if no agent answers in time
+        await self.events.when_active(
+            math.inf
+        )  # the iteration alone would end if no agent answers in time
         async for event in self.events:
             self.deliver(event)
 
@@ -168,7 +182,9 @@ class SerfProgram(Program):
 
     def deliver(self, event: Any) -> None:
         # An agent that says anything sends other events, too.
-        self.delivered.append(GAP if isinstance(event, Gap) else getattr(event, "name", repr(event)))
+        self.delivered.append(
+            GAP if isinstance(event, Gap) else getattr(event, "name", repr(event))
+        )
 
     def _respond(self, event: Any) -> None:
         if isinstance(event, QueryEvent):
@@ -180,23 +196,31 @@ class SerfProgram(Program):
 
     def _event(self) -> None:
         name, patience = self.event_name(), self.patience()
-        sent = self.serf.event(name, b"x" * self.rng.randrange(50), coalesce=False, timeout=patience)
+        sent = self.serf.event(
+            name, b"x" * self.rng.randrange(50), coalesce=False, timeout=patience
+        )
         self.under_way("event", sent, patience, lambda _: self.sure.append(name))
 
     def _query(self, expect: int | None = None) -> None:
         timeout = 0.3 if self.careful or self.rng.random() < 0.8 else None
-        query = self.serf.query(self.rng.choice(("ask", self.tag())), expect=expect, timeout=timeout)
+        query = self.serf.query(
+            self.rng.choice(("ask", self.tag())), expect=expect, timeout=timeout
+        )
         within = self.query_limit if timeout is None else CALL + timeout + CALL
         watched = [self.witness.awaited("query", query, within)]
         if self.rng.random() < 0.3:
-            watched.append(self.witness.consume("the answers of a query", query, lambda answer: None))
+            watched.append(
+                self.witness.consume("the answers of a query", query, lambda answer: None)
+            )
         if self.rng.random() < 0.1:
             for each in watched:
                 each.cancelled = True
             query.cancel()
 
     def _stream(self) -> None:
-        stream = self.serf.stream(self.rng.choice(("*", "user:x,query", "member-join", "no such type")))
+        stream = self.serf.stream(
+            self.rng.choice(("*", "user:x,query", "member-join", "no such type"))
+        )
         self._streams.append(stream)
         self.witness.consume("another stream", stream, lambda event: None)
         self.witness.watch("when_active", stream.when_active(), None)
@@ -217,7 +241,9 @@ class SerfProgram(Program):
 class ClientProgram(Program):
     """A program with a `Client` that stays connected, and one that does not."""
 
-    def __init__(self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool) -> None:
+    def __init__(
+        self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool
+    ) -> None:
         super().__init__(world, witness, rng, name, careful)
         settings: Any = {"reactor": world.clock, "connect_timeout": CONNECT, "heartbeat": HEARTBEAT}
         self._clients = [
@@ -283,7 +309,9 @@ class ClientProgram(Program):
             if responses.is_success:
                 self.sure.append(name)
 
-        client = self._client().event(Name=name, Payload=b"x" * self.rng.randrange(50), Coalesce=False)
+        client = self._client().event(
+            Name=name, Payload=b"x" * self.rng.randrange(50), Coalesce=False
+        )
         self.under_way("event", client.request(timeout=patience), patience, sent)
 
     def _query(self) -> None:

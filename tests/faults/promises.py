@@ -45,7 +45,9 @@ def check_delivered(program: Program, listener: Listener, first: str) -> list[st
     return wrong
 
 
-async def play(world: World, witness: Witness, program: Program, steps: Sequence[str], first: str) -> None:
+async def play(
+    world: World, witness: Witness, program: Program, steps: Sequence[str], first: str
+) -> None:
     """
     Run a program to its end, and accuse whatever it was not told as it should be.
 
@@ -109,7 +111,9 @@ async def comes_back(
     witness.accuse("the stream did not come back, or delivers nothing")
 
 
-async def _delivers(world: World, witness: Witness, program: Program, listener: Listener, event: str) -> bool:
+async def _delivers(
+    world: World, witness: Witness, program: Program, listener: Listener, event: str
+) -> bool:
     back = witness.watch("the way back", program.active(), program.back)
     await world.until(lambda: back.fired > 0, program.back + 2.0)
     gaps = program.delivered.count(GAP)

@@ -154,7 +154,9 @@ class Relay:
                 end.loseConnection()
 
 
-def in_memory(clock: IReactorTime, accept: Callable[[], Protocol], name: str) -> IStreamClientEndpoint:
+def in_memory(
+    clock: IReactorTime, accept: Callable[[], Protocol], name: str
+) -> IStreamClientEndpoint:
     """Return an endpoint that connects in memory to what *accept* makes. Logs and errors call it by *name*."""
     return MemoryEndpoint(lambda: clock, IPv4Address("TCP", "127.0.0.1", 7373), accept, name)
 

@@ -87,11 +87,19 @@ def planned(faults: dict[int, list[Fault]]) -> Plan:
 
 
 def described(face: str, seed: str, faults: dict[int, list[Fault]]) -> str:
-    return f"{face}, seed {seed}: {'; '.join(f'{number}: {own[0]}' for number, own in faults.items())}"
+    return (
+        f"{face}, seed {seed}: {'; '.join(f'{number}: {own[0]}' for number, own in faults.items())}"
+    )
 
 
 async def played(
-    world: World, witness: Witness, face: str, kind: Kind | None, steps: Sequence[str], seed: int, name: str
+    world: World,
+    witness: Witness,
+    face: str,
+    kind: Kind | None,
+    steps: Sequence[str],
+    seed: int,
+    name: str,
 ) -> None:
     """Run a program to its end, and let the witness judge it."""
     program = PROGRAMS[face](world, witness, random.Random(seed), name, kind in CARELESS)
@@ -101,7 +109,9 @@ async def played(
 # -- in memory
 
 
-def report(what: str, witness: Witness, world: MemoryWorld, play: Coroutine[Any, Any, None]) -> Report:
+def report(
+    what: str, witness: Witness, world: MemoryWorld, play: Coroutine[Any, Any, None]
+) -> Report:
     """Run *play* to its end beside an embedded agent, and report what was seen."""
 
     async def whole() -> None:
@@ -181,7 +191,9 @@ def places(face: str, kinds: Sequence[Kind]) -> Iterator[tuple[int, Fault]]:
 # -- on a real agent
 
 
-async def random_real_run(reactor: Any, agent: Agent, face: str, kind: Kind | None, seed: str) -> Report:
+async def random_real_run(
+    reactor: Any, agent: Agent, face: str, kind: Kind | None, seed: str
+) -> Report:
     """Run a random program with random faults beside a real agent."""
     rng = random.Random(seed)
     faults = random_plan(rng, kind)
@@ -189,7 +201,9 @@ async def random_real_run(reactor: Any, agent: Agent, face: str, kind: Kind | No
     world = RealWorld(planned(faults), reactor, agent)
     witness = Witness(world.clock, SECRETS)
     try:
-        await played(world, witness, face, kind, steps, rng.randrange(2**31), f"r{rng.randrange(16**8):08x}")
+        await played(
+            world, witness, face, kind, steps, rng.randrange(2**31), f"r{rng.randrange(16**8):08x}"
+        )
     except error.ConnectError as refused:
         witness.agent_failed = f"it can't be reached: {refused}"
     finally:

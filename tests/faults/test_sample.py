@@ -74,8 +74,12 @@ def agent_with_key() -> Iterator[Agent]:
 @pytest.mark.parametrize("face", PROGRAMS)
 @pytest.mark.parametrize("turn", range(TIMES))
 @in_reactor
-async def test_a_random_program_on_a_real_agent(face: str, turn: int, agent_with_key: Agent) -> None:
-    await deferLater(reactor, 0)  # it may have begun with this test, and has a few readers of its own
+async def test_a_random_program_on_a_real_agent(
+    face: str, turn: int, agent_with_key: Agent
+) -> None:
+    await deferLater(
+        reactor, 0
+    )  # it may have begun with this test, and has a few readers of its own
     before = left_in(reactor)
     runs = [
         Deferred.fromCoroutine(
@@ -93,7 +97,9 @@ async def test_a_random_program_on_a_real_agent(face: str, turn: int, agent_with
 
 @pytest.mark.real
 @in_reactor
-async def test_txserf_run_handles_no_event_twice_and_leaves_none_out_though_everything_fails() -> None:
+async def test_txserf_run_handles_no_event_twice_and_leaves_none_out_though_everything_fails() -> (
+    None
+):
     report = await numbered_run(reactor, 3.0 * TIMES)
     assert report.operations > 0
     assert report.violations == ()

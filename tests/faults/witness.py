@@ -78,10 +78,16 @@ class Witness:
         failure: Failure | None = event.get("log_failure")
         if failure is not None and failure.check(Mistake) is None:
             self.accuse(f"logged: {formatEvent(event)}\n{failure.getTraceback()}")
-        self._look_for_keys(f"{formatEvent(event)} {event!r}", f"the log: {event.get('log_format')}")
+        self._look_for_keys(
+            f"{formatEvent(event)} {event!r}", f"the log: {event.get('log_format')}"
+        )
 
     def watch(
-        self, what: str, result: Deferred[T], within: float | None, then: Callable[[T], object] | None = None
+        self,
+        what: str,
+        result: Deferred[T],
+        within: float | None,
+        then: Callable[[T], object] | None = None,
     ) -> Watched:
         """
         See that *result* fires once.

@@ -34,7 +34,9 @@ class World:
     hosts: list[txserf.Host]
     joinable = "127.0.0.1:1"
 
-    def __init__(self, clock: Any, plan: Plan, agent: IStreamClientEndpoint, auth_key: str | None) -> None:
+    def __init__(
+        self, clock: Any, plan: Plan, agent: IStreamClientEndpoint, auth_key: str | None
+    ) -> None:
         self.clock, self.agent, self.auth_key = clock, agent, auth_key
         self.ledger = Ledger()
         self.plans = Plans(clock, plan, self.ledger)
@@ -98,9 +100,13 @@ class RealWorld(World):
 
     def __init__(self, plan: Plan, reactor: Any, agent: Agent) -> None:
         host, _, port = agent.rpc.rpartition(":")
-        super().__init__(reactor, plan, TCP4ClientEndpoint(reactor, host, int(port)), agent.rpc_auth)
+        super().__init__(
+            reactor, plan, TCP4ClientEndpoint(reactor, host, int(port)), agent.rpc_auth
+        )
         self._ports = [reactor.listenTCP(0, self.proxy, interface="127.0.0.1") for _ in range(2)]
-        self.hosts = [txserf.Host("127.0.0.1", port.getHost().port, self.auth_key) for port in self._ports]
+        self.hosts = [
+            txserf.Host("127.0.0.1", port.getHost().port, self.auth_key) for port in self._ports
+        ]
 
     async def close(self) -> None:
         for port in self._ports:

@@ -43,7 +43,9 @@ class ColorTests(SynchronousTestCase):
             (None, xterm, False, "n1"),
         ):
             look = Console(stream, environ)
-            self.assertEqual((look.is_terminal, look.styled("n1", "alive")), (is_terminal, shown), environ)
+            self.assertEqual(
+                (look.is_terminal, look.styled("n1", "alive")), (is_terminal, shown), environ
+            )
         with mock.patch.object(console, "find_spec", return_value=None):  # without rich
             self.assertEqual(Console(Screen(), xterm).styled("n1", "alive"), "n1")
 

@@ -83,8 +83,12 @@ class OutputsTests(CliCase):
         labels = {"name": "web1", "status": "alive", "tag_the_role": "web", "tag_metrics": "9101"}
         labels = {f"__meta_serf_{name}": value for name, value in labels.items()}
         self.assertEqual(entry, {"targets": ["127.0.0.1:9101"], "labels": labels})
-        found = self.shown("prometheus", "n1", "web1", "--port-tag", "metrics", "--port", "9100").json
-        self.assertEqual([each["targets"] for each in found], [["127.0.0.1:9100"], ["127.0.0.1:9101"]])
+        found = self.shown(
+            "prometheus", "n1", "web1", "--port-tag", "metrics", "--port", "9100"
+        ).json
+        self.assertEqual(
+            [each["targets"] for each in found], [["127.0.0.1:9100"], ["127.0.0.1:9101"]]
+        )
 
     def test_an_option_for_another_output_is_2(self) -> None:
         for words, output in (("--port 9100", "prometheus"), ("--host n1 -o json", "ansible")):

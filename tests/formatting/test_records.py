@@ -58,7 +58,8 @@ class TextTests(SynchronousTestCase):
 
     def test_what_could_steer_a_terminal_is_escaped(self) -> None:
         self.assertEqual(
-            as_text(UserEvent("a\x1b[2Jb", b"\x1b]0;x\x07\xff")), r"user a\x1b[2Jb ltime=0 \x1b]0;x\x07\\xff"
+            as_text(UserEvent("a\x1b[2Jb", b"\x1b]0;x\x07\xff")),
+            r"user a\x1b[2Jb ltime=0 \x1b]0;x\x07\\xff",
         )
         self.assertNotIn("\n", as_text(UserEvent("a\nb")))
 

@@ -38,7 +38,9 @@ class DuplicateTests(RouterCase):
         self.send("a", "b")
         self.successResultOf(service.stopService())
         again = self.bind(state=state)
-        self.feed(again, UserEvent("a", b"", 1), UserEvent("b", b"", 2), UserEvent("missed", b"", 2))
+        self.feed(
+            again, UserEvent("a", b"", 1), UserEvent("b", b"", 2), UserEvent("missed", b"", 2)
+        )
         self.send("c")
         self.assertEqual(self.names(), ["a", "b", "missed", "c"])
         self.assertEqual({path.name for path in state.parent.iterdir()}, {"state", "state.lock"})

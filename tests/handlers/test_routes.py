@@ -44,7 +44,9 @@ class MatchingTests(SynchronousTestCase):
         router.user_event("web-1")(two)
         router.user_event("*")(one)  # added once more
         router.add_script("user:web-1,user=three")  # as Serf's agent runs it
-        self.assertEqual(self.matched(router, UserEvent("web-1")), ["one", "two", "one", "three", "three"])
+        self.assertEqual(
+            self.matched(router, UserEvent("web-1")), ["one", "two", "one", "three", "three"]
+        )
 
     def test_names_from_the_network_do_not_fill_the_memory(self) -> None:
         router = Router()

@@ -88,7 +88,9 @@ class LifeTests(RouterCase):
         self.turn(0.5)
         self.send("b", "a")
         self.turn(2.5)
-        self.assertEqual((service.working, len(self.logged("stop was cancelled after 2.0"))), (0, 1))
+        self.assertEqual(
+            (service.working, len(self.logged("stop was cancelled after 2.0"))), (0, 1)
+        )
         self.successResultOf(service.stopService())
 
     def test_started_again_before_it_has_stopped_it_goes_on(self) -> None:
@@ -158,7 +160,9 @@ class LifeTests(RouterCase):
             await held[0]
             return b"in time"
 
-        service = self.bind(serf := Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock))
+        service = self.bind(
+            serf := Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
+        )
         asked = self.peer.query("q", timeout=5.0, expect=1)
         answer = Deferred.fromCoroutine(self.result_of(asked))
         self.turn(0.5)
@@ -209,7 +213,9 @@ class LifeTests(RouterCase):
         self.turn(1.0)
         self.send("a")
         self.assertEqual((self.names(), service.unready), (["a"], None))
-        self.assertEqual(len(self.logged("interrupted for up to 0.480 s; events may be missing")), 1)
+        self.assertEqual(
+            len(self.logged("interrupted for up to 0.480 s; events may be missing")), 1
+        )
 
     def test_it_tells_when_no_event_is_missed_any_more(self) -> None:
         self.router.user_event()(self.got.append)
@@ -240,7 +246,9 @@ class LifeTests(RouterCase):
         service.replace(self.router.routes())
         self.assertEqual(len(going), 2)
         self.turn(1.1)
-        self.assertEqual([len(going), *(result.called for result in going)], [3, False, True, False])
+        self.assertEqual(
+            [len(going), *(result.called for result in going)], [3, False, True, False]
+        )
 
     def test_events_without_a_handler_take_no_place_in_the_queue(self) -> None:
         going = self.slow()

@@ -157,7 +157,9 @@ class UsersErrorTests(RouterCase):
             def raises(event: UserEvent, mistake: type[BaseException] = mistake) -> None:
                 raise mistake
 
-            async def raises_later(event: UserEvent, mistake: type[BaseException] = mistake) -> None:
+            async def raises_later(
+                event: UserEvent, mistake: type[BaseException] = mistake
+            ) -> None:
                 wait: Deferred[None] = Deferred()
                 self.clock.callLater(0.1, wait.callback, None)
                 await wait
@@ -200,11 +202,15 @@ class UsersErrorTests(RouterCase):
         self.assertIn("in bad", failure.getTraceback())
 
     def test_the_reason_of_a_function_that_took_too_long_is_logged(self) -> None:
-        self.router.user_event()(lambda event: Deferred(lambda late: late.errback(OSError("no route"))))
+        self.router.user_event()(
+            lambda event: Deferred(lambda late: late.errback(OSError("no route")))
+        )
         self.bind(timeout=0.5)
         self.send("a")
         self.turn(1.0)
-        self.assertEqual(len(self.logged("took too long and was cancelled after 0.500 s: no route")), 1)
+        self.assertEqual(
+            len(self.logged("took too long and was cancelled after 0.500 s: no route")), 1
+        )
 
     def test_the_words_of_an_agent_are_logged(self) -> None:
         @self.router.user_event()
@@ -252,7 +258,9 @@ class BlockingTests(RouterCase):
         self.bind()
         self.send("a", "b")
         (told,) = self.logged("blocked")
-        self.assertRegex(told, r"slow blocked the reactor for 1\.5 s; use deferToThread\(\) for slow calls$")
+        self.assertRegex(
+            told, r"slow blocked the reactor for 1\.5 s; use deferToThread\(\) for slow calls$"
+        )
 
     def test_a_coroutine_function_is_named_wherever_it_blocks(self) -> None:
         @self.router.user_event()
@@ -278,10 +286,13 @@ class NameTests(RouterCase):
         self.assertEqual(describe(MemberEvent("join", few)), r"member-join of 'n0\n', 'n1\n'")
         many = tuple(Member.new(f"n{number}") for number in range(6))
         self.assertEqual(
-            describe(MemberEvent("failed", many)), "member-failed of 'n0', 'n1', 'n2', 'n3', 'n4', 1 more"
+            describe(MemberEvent("failed", many)),
+            "member-failed of 'n0', 'n1', 'n2', 'n3', 'n4', 1 more",
         )
 
-    def test_a_function_is_called_by_its_module_and_name_and_anything_else_by_its_class(self) -> None:
+    def test_a_function_is_called_by_its_module_and_name_and_anything_else_by_its_class(
+        self,
+    ) -> None:
         for function in (describe, partial(partial(describe), 1)):
             self.assertEqual(FunctionHandler(function).label, "txserf.handlers.task.describe")
         self.assertEqual(FunctionHandler(self.got.append).label, "?.list.append")

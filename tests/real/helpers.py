@@ -102,7 +102,9 @@ class Proxy(FaultProxy, Watched):
     def __init__(self, agent: Agent) -> None:
         Watched.__init__(self)
         host, _, port = agent.rpc.partition(":")
-        super().__init__(Plans(reactor, no_faults, self), TCP4ClientEndpoint(reactor, host, int(port)))
+        super().__init__(
+            Plans(reactor, no_faults, self), TCP4ClientEndpoint(reactor, host, int(port))
+        )
 
     def reader(self, way: Way) -> Callable[[bytes], object]:
         """Return what reads one direction of a new connection."""

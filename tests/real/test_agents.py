@@ -47,7 +47,9 @@ def test_the_program_runs_a_command_beside_a_cluster_and_lets_it_find_serf(
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
-def test_the_program_takes_command_and_agents_with_it(number: signal.Signals, tmp_path: Path) -> None:
+def test_the_program_takes_command_and_agents_with_it(
+    number: signal.Signals, tmp_path: Path
+) -> None:
     script = "import os, signal; print(os.getpid(), os.environ['SERF_RPC_ADDR'], flush=True); signal.pause()"
     program = start_program(tmp_path, "-n", "1", "--", sys.executable, "-c", script)
     assert program.stdout is not None

@@ -60,12 +60,17 @@ def test_agents_come_from_the_option_or_the_environment_and_the_next_one_is_aske
     shared_cluster: list[Agent],
 ) -> None:
     hosts = f"127.0.0.1:1,{shared_cluster[1].rpc}"
-    for done in (txserf("members", "-a", hosts), txserf("members", environ={"SERF_RPC_ADDR": hosts})):
+    for done in (
+        txserf("members", "-a", hosts),
+        txserf("members", environ={"SERF_RPC_ADDR": hosts}),
+    ):
         assert [line.split()[0] for line in done.stdout.splitlines()] == ["n1", "n2"]
         assert done.stderr == ""
 
 
-def test_the_key_comes_from_the_url_the_environment_or_a_file(auth_agent: Agent, tmp_path: Path) -> None:
+def test_the_key_comes_from_the_url_the_environment_or_a_file(
+    auth_agent: Agent, tmp_path: Path
+) -> None:
     from urllib.parse import quote
 
     key = auth_agent.rpc_auth or ""
@@ -111,13 +116,17 @@ def test_no_agent_is_1_and_one_line() -> None:
 def test_ansible_finds_a_group_and_reads_tags_as_text_whatever_they_look_like(
     agent: Agent, tmp_path: Path
 ) -> None:
-    program = shutil.which("ansible", path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}")
+    program = shutil.which(
+        "ansible", path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    )
     if program is None:
         pytest.skip("there is no ansible, which the extra test brings")
     script = tmp_path / "inventory.sh"
     script.write_text(f'#!/bin/sh\nexec {sys.executable} -m txserf members -o ansible "$@"\n')
     script.chmod(0o700)
-    template = f"#jinja2: variable_start_string: '<<'\n<< lookup('pipe', 'touch {tmp_path}/ran') }}}}"
+    template = (
+        f"#jinja2: variable_start_string: '<<'\n<< lookup('pipe', 'touch {tmp_path}/ran') }}}}"
+    )
     others = ["__ansible_type=x", "__ansible_vault=x", "__ansible_unsafe=x", "latin=\udcff"]
     txserf("tags", "set", f"role={template}", *others, "-a", agent.rpc)
     done = subprocess.run(
@@ -192,7 +201,9 @@ def test_a_pipe_that_is_closed_ends_it_quietly(shared_cluster: list[Agent]) -> N
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(["sh", "-c", command], env=environment(), text=True, **pipes) as running:  # type: ignore[call-overload]
         while running.poll() is None:
-            shared_cluster[0].serf("members")  # so that the agent logs one more line, which can't be written
+            shared_cluster[0].serf(
+                "members"
+            )  # so that the agent logs one more line, which can't be written
         printed, errors = running.communicate()
     assert printed.count("\n") == 1
     assert errors == ""
@@ -230,7 +241,9 @@ def test_bash_completes_commands_names_of_members_and_statuses(
     """
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
     environ = environment({"SERF_RPC_ADDR": shared_cluster[0].rpc, "PATH": path})
-    done = subprocess.run(["bash", "-c", script], env=environ, capture_output=True, text=True, timeout=30)
+    done = subprocess.run(
+        ["bash", "-c", script], env=environ, capture_output=True, text=True, timeout=30
+    )
     assert (done.stdout, done.stderr) == ("show\nn1 n2\nleaving left\n", "")
 
 

@@ -25,7 +25,9 @@ async def test_commands_of_one_request_are_answered_in_their_order(
     client.event(Name="chained", Payload="é").join(Existing=["127.0.0.1:1"]).respond(ID=99)
     responses = await client.request(timeout=LIMIT)
     members, refused, stats, filtered, coordinate, event, join, respond = responses
-    assert [response.seq for response in responses] == sorted(response.seq for response in responses)
+    assert [response.seq for response in responses] == sorted(
+        response.seq for response in responses
+    )
     assert len(members.body["Members"]) == 2
     assert refused.error == "Invalid event filter"
     assert stats.body["agent"] == {"name": "n1"}

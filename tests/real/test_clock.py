@@ -21,7 +21,9 @@ sys.exit(main(sys.argv[1:]))
 
 
 @pytest.mark.parametrize("command", [["wait", "1"], ["run"]])
-def test_an_agent_is_tried_again_though_the_clock_of_the_system_is_set_back(command: list[str]) -> None:
+def test_an_agent_is_tried_again_though_the_clock_of_the_system_is_set_back(
+    command: list[str],
+) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(20)
         agent = f"127.0.0.1:{server.getsockname()[1]}"

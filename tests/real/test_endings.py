@@ -108,9 +108,13 @@ def test_the_advertised_tag_is_deleted_wherever_the_program_was(
     assert "http=8080" not in two_agents[0].serf("members", "-detailed")
 
 
-def test_a_change_that_was_not_answered_is_no_error(two_agents: list[Agent], tmp_path: Path) -> None:
+def test_a_change_that_was_not_answered_is_no_error(
+    two_agents: list[Agent], tmp_path: Path
+) -> None:
     program = BUSY.replace('await serf.advertise({"http": "8080"}).when_set()', "")
-    (tmp_path / "program.py").write_text(program.replace("WAIT", "await serf.set_tags({'role': 'web'})"))
+    (tmp_path / "program.py").write_text(
+        program.replace("WAIT", "await serf.set_tags({'role': 'web'})")
+    )
     ended(tmp_path / "program.py", agents=two_agents)
 
 
@@ -124,7 +128,9 @@ def test_an_agent_that_is_gone_is_not_waited_for(
     with subprocess.Popen(
         argv, env=environ, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as program:
-        assert program.stdout is not None and program.stderr is not None and agent.process is not None
+        assert (
+            program.stdout is not None and program.stderr is not None and agent.process is not None
+        )
         assert program.stdout.readline() == "ready\n"
         agent.process.send_signal(number)
         # The agent may answer until it has really stopped.

@@ -39,7 +39,11 @@ class Program(ProcessProtocol, Watched):
         super().__init__()
         self.output = ""
         self.code: int | None = None
-        environ = {**os.environ, "PYTHONPATH": str(ROOT), "SERF_RPC_ADDR": ",".join(a.rpc for a in agents)}
+        environ = {
+            **os.environ,
+            "PYTHONPATH": str(ROOT),
+            "SERF_RPC_ADDR": ",".join(a.rpc for a in agents),
+        }
         argv = [sys.executable, str(ROOT / "examples" / name), *arguments]
         self.process: IProcessTransport = reactor.spawnProcess(self, sys.executable, argv, environ)
 
@@ -54,7 +58,9 @@ class Program(ProcessProtocol, Watched):
 
     async def says(self, pattern: str) -> None:
         """Wait until its output matches *pattern*."""
-        await self.until(lambda: re.search(pattern, self.output) is not None or self.code is not None)
+        await self.until(
+            lambda: re.search(pattern, self.output) is not None or self.code is not None
+        )
         assert re.search(pattern, self.output), self.output
 
     def ended(self) -> Deferred[None]:
@@ -140,10 +146,14 @@ async def test_the_cluster_query_prints_each_answer_and_the_nodes_without_one(
 
     async with txserf.Serf(near.rpc) as one, txserf.Serf(far.rpc) as other:
         await one.stream("query:load").add_callback(respond).when_active()
-        output = await finishes("cluster_query.py", "load", "more", "--timeout", "1", agents=[near], code=1)
+        output = await finishes(
+            "cluster_query.py", "load", "more", "--timeout", "1", agents=[near], code=1
+        )
         assert output.splitlines() == ["n1: 0.3 and more", "n2: no answer"]
         await other.stream("query:load").add_callback(respond).when_active()
-        output = await finishes("cluster_query.py", "load", "more", "--timeout", "30", agents=[near])
+        output = await finishes(
+            "cluster_query.py", "load", "more", "--timeout", "30", agents=[near]
+        )
         assert sorted(output.splitlines()) == ["n1: 0.3 and more", "n2: 0.3 and more"]
 
 
@@ -170,7 +180,9 @@ async def test_the_hosts_file_has_the_members_that_are_alive(
 ) -> None:
     near, far = two_agents
     target = tmp_path / "hosts"
-    keeper = Program("hosts_file.py", str(target), f"echo reloaded; cp {target} {target}.copy", agents=[near])
+    keeper = Program(
+        "hosts_file.py", str(target), f"echo reloaded; cp {target} {target}.copy", agents=[near]
+    )
     programs.append(keeper)
     copy = tmp_path / "hosts.copy"
 
@@ -198,7 +210,10 @@ async def test_the_config_push_brings_a_file_to_all_nodes(
     for agent, target in zip(two_agents, targets, strict=True):
         programs.append(Program("config_push.py", "follow", str(target), agents=[agent]))
     await gatherResults([Deferred.fromCoroutine(program.says("following")) for program in programs])
-    assert await finishes("config_push.py", "push", str(source), agents=[far]) == "2 nodes have app.conf\n"
+    assert (
+        await finishes("config_push.py", "push", str(source), agents=[far])
+        == "2 nodes have app.conf\n"
+    )
     assert [target.read_bytes() for target in targets] == [source.read_bytes()] * 2
     source.write_bytes(b"x" * 600)
     output = await finishes("config_push.py", "push", str(source), agents=[near], code=1)
@@ -226,7 +241,9 @@ async def test_the_key_rotation_leaves_one_key_everywhere(encrypted_agents: list
 
 
 @in_reactor
-async def test_the_rtt_matrix_has_a_row_and_a_column_for_each_member(shared_cluster: list[Agent]) -> None:
+async def test_the_rtt_matrix_has_a_row_and_a_column_for_each_member(
+    shared_cluster: list[Agent],
+) -> None:
     async with txserf.Serf(shared_cluster[0].rpc) as serf:
         while await serf.coordinate("n2") is None:  # until n1 has probed n2 once
             pass
@@ -238,14 +255,18 @@ async def test_the_rtt_matrix_has_a_row_and_a_column_for_each_member(shared_clus
 
 
 @in_reactor
-async def test_the_web_client_asks_the_members_of_a_role_whose_servers_live(two_agents: list[Agent]) -> None:
+async def test_the_web_client_asks_the_members_of_a_role_whose_servers_live(
+    two_agents: list[Agent],
+) -> None:
     arguments = ("web_client.py", "web", "http", "/", "4")
     assert "no member is alive" in await finishes(*arguments, agents=two_agents, code=1)
     servers = [WebProcess(agent) for agent in two_agents]
     try:
         for server in servers:
             await server.advertise()
-        await deferToThread(holds_in_time, lambda: "role=web" in two_agents[0].serf("members", "-name=n2"))
+        await deferToThread(
+            holds_in_time, lambda: "role=web" in two_agents[0].serf("members", "-name=n2")
+        )
         assert await finishes(*arguments, agents=two_agents) == "200 n1\n200 n2\n200 n1\n200 n2\n"
         servers[0].kill()
         assert await finishes(*arguments, agents=two_agents) == "200 n2\n" * 4
@@ -258,4 +279,6 @@ async def test_the_web_client_asks_the_members_of_a_role_whose_servers_live(two_
 def test_there_is_a_test_for_each_example() -> None:
     source = Path(__file__).read_text()
     assert [name for name in EXAMPLES if f'"{name}"' not in source] == []
-    assert [name for name in EXAMPLES if name not in (ROOT / "examples" / "README.rst").read_text()] == []
+    assert [
+        name for name in EXAMPLES if name not in (ROOT / "examples" / "README.rst").read_text()
+    ] == []

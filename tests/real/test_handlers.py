@@ -43,7 +43,13 @@ KEEP = (
     'cat /proc/$$/environ > "$d/$n.env"; cat > "$d/$n.tmp"; mv "$d/$n.tmp" "$d/$n.in"'
 )
 
-ODD_TAGS = {"role": "we\tb\nx", "my-tag.x": "v=1,2 'q'", "é": "ü$(x)", "straße": "s", "lower_case9": "\\t"}
+ODD_TAGS = {
+    "role": "we\tb\nx",
+    "my-tag.x": "v=1,2 'q'",
+    "é": "ü$(x)",
+    "straße": "s",
+    "lower_case9": "\\t",
+}
 
 EVENTS = [
     ("deploy", b""),
@@ -63,7 +69,11 @@ def environment(folder: Path, name: str) -> set[bytes]:
     """Return the environment that a script got, without the differences that the test itself makes."""
     lines = set((folder / f"{name}.env").read_bytes().split(b"\0"))
     # LINES and COLUMNS: readline, which pytest loads, sets them only for the agent. Only txserf tells the agent's address.
-    return {line for line in lines if not line.startswith((b"SIDE=", b"LINES=", b"COLUMNS=", b"SERF_RPC_"))}
+    return {
+        line
+        for line in lines
+        if not line.startswith((b"SIDE=", b"LINES=", b"COLUMNS=", b"SERF_RPC_"))
+    }
 
 
 def standard_input(folder: Path, name: str) -> bytes | list[list[bytes]]:
@@ -159,7 +169,9 @@ async def test_a_script_gives_the_same_answers(run: Run, tmp_path: Path) -> None
         running = run(plain)
         await running.start(*specs)
         asked = [running.serf.query(name, b"payload", timeout=2.0) for name in ANSWERS]
-        answers = {name: (await query).responses for name, query in zip(ANSWERS, asked, strict=True)}
+        answers = {
+            name: (await query).responses for name, query in zip(ANSWERS, asked, strict=True)
+        }
     assert {name: by for name, by in answers.items() if by.get("n1") != by.get("n2")} == {}
     assert sum("n2" in by for by in answers.values()) == 10
     assert (tmp_path / "n1").read_text() == (tmp_path / "n2").read_text() == "x\nx\n"
@@ -175,4 +187,6 @@ async def test_a_script_whose_background_process_keeps_its_output_open_is_told_t
     assert await running.ended.count(1) == [Outcome.TIMEOUT]
     await running.service.stopService()
     (said,) = [line for line in log if "took too long" in line]
-    assert said.endswith("its output is still open; start background processes with '>/dev/null 2>&1 &'")
+    assert said.endswith(
+        "its output is still open; start background processes with '>/dev/null 2>&1 &'"
+    )

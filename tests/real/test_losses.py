@@ -25,7 +25,9 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 async def tally(results: list[Deferred[Responses]]) -> Counter[str]:
     """Wait for all results, and count the successes and the errors by class."""
     outcomes: Any = await DeferredList(results, consumeErrors=True)
-    return Counter("success" if good else type(failure.value).__name__ for good, failure in outcomes)
+    return Counter(
+        "success" if good else type(failure.value).__name__ for good, failure in outcomes
+    )
 
 
 @in_reactor
@@ -75,7 +77,9 @@ async def test_an_agent_that_is_killed_in_the_middle_of_writes_runs_none_twice(
     outcomes = await tally(requests)
     assert set(outcomes) <= {"success", "ConnectionLost"}
     assert outcomes["success"] >= 10
-    await client.members().request(timeout=LIMIT)  # a read is sent again, so it finds the other host
+    await client.members().request(
+        timeout=LIMIT
+    )  # a read is sent again, so it finds the other host
     await client.event(Name="end", Coalesce=False).request(timeout=LIMIT)
     await heard.until(lambda: "end" in heard.names)
     assert set(Counter(heard.names).values()) == {1}

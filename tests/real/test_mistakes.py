@@ -47,14 +47,17 @@ class Web(Protocol):
 
 @in_reactor
 async def test_an_http_server() -> None:
-    port = await TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1").listen(Factory.forProtocol(Web))
+    port = await TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1").listen(
+        Factory.forProtocol(Web)
+    )
     host = f"127.0.0.1:{port.getHost().port}"
     try:
         told = await message(host)
     finally:
         await port.stopListening()
     assert (
-        told.replace(host, "127.0.0.1:8500") == MESSAGES["Another program, such as Consul, uses this port."]
+        told.replace(host, "127.0.0.1:8500")
+        == MESSAGES["Another program, such as Consul, uses this port."]
     )
 
 
@@ -69,7 +72,12 @@ def test_a_pid_file_of_another_life(tmp_path: Path) -> None:
     assert told == MESSAGES["``twistd`` found an old pid file in a container."]
     run = [*PROGRAM, "run", "--embedded", "1"]
     with subprocess.Popen(
-        run, cwd=tmp_path, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+        run,
+        cwd=tmp_path,
+        env=environment(),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        text=True,
     ) as running:
         assert running.stdout is not None
         assert running.stdout.readline().startswith("This is a simulated cluster of 1 agent")

@@ -30,7 +30,9 @@ from txserf import Serf
 EXAMPLE = ROOT / "examples" / "prometheus"
 BINARY = os.environ.get("PROMETHEUS_BINARY") or shutil.which("prometheus")
 
-pytestmark = pytest.mark.skipif(BINARY is None, reason="no prometheus in $PROMETHEUS_BINARY or on PATH")
+pytestmark = pytest.mark.skipif(
+    BINARY is None, reason="no prometheus in $PROMETHEUS_BINARY or on PATH"
+)
 
 
 class Prometheus:
@@ -99,11 +101,14 @@ async def test_members_become_targets_and_the_queries_of_the_dashboard_have_resu
         await serf.set_tags({"role": "web", "metrics": site.rpartition(":")[2]})
         server = prometheus(site)
         found = await server.until(
-            "targets", lambda data: [t for t in data["activeTargets"] if t["labels"]["job"] == "members"]
+            "targets",
+            lambda data: [t for t in data["activeTargets"] if t["labels"]["job"] == "members"],
         )
         (target,) = [t for t in found["activeTargets"] if t["labels"]["job"] == "members"]
         assert (target["labels"]["instance"], target["labels"]["role"]) == ("n1", "web")
-        await server.until("query", lambda data: data["result"], query='up{job="members",instance="n1"} == 1')
+        await server.until(
+            "query", lambda data: data["result"], query='up{job="members",instance="n1"} == 1'
+        )
         dashboard = json.loads((EXAMPLE / "dashboard.json").read_text())
         queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
         for number in range(3):  # a rate needs a growing count
@@ -116,5 +121,6 @@ async def test_members_become_targets_and_the_queries_of_the_dashboard_have_resu
         # Without the tag it is no target any more.
         await serf.set_tags(delete=["metrics"])
         await server.until(
-            "targets", lambda data: all(t["labels"]["job"] != "members" for t in data["activeTargets"])
+            "targets",
+            lambda data: all(t["labels"]["job"] != "members" for t in data["activeTargets"]),
         )

@@ -40,7 +40,9 @@ def stranger(tmp_path: Path) -> Iterator[Agent]:
 
 
 @in_reactor
-async def test_a_node_that_joins_is_told_and_listed_and_can_be_removed(agent: Agent, stranger: Agent) -> None:
+async def test_a_node_that_joins_is_told_and_listed_and_can_be_removed(
+    agent: Agent, stranger: Agent
+) -> None:
     async with txserf.Serf(agent.rpc) as serf:
         events = serf.stream("member-join,member-failed,member-leave,member-reap")
         await events.when_active()
@@ -83,7 +85,9 @@ async def test_a_closed_serf_that_has_advertised_tags_is_forgotten(agent: Agent)
 
 
 @in_reactor
-async def test_the_estimated_round_trip_is_the_one_that_serf_rtt_prints(shared_cluster: list[Agent]) -> None:
+async def test_the_estimated_round_trip_is_the_one_that_serf_rtt_prints(
+    shared_cluster: list[Agent],
+) -> None:
     near, _ = shared_cluster
     async with txserf.Serf(near.rpc) as serf:
         while await serf.coordinate("n2") is None:  # until n1 has probed n2 once
@@ -162,7 +166,9 @@ async def test_no_event_is_missed_once_a_stream_is_active(shared_cluster: list[A
 
 
 @in_reactor
-async def test_a_stream_goes_on_with_another_agent_and_tells_the_gap(two_agents: list[Agent]) -> None:
+async def test_a_stream_goes_on_with_another_agent_and_tells_the_gap(
+    two_agents: list[Agent],
+) -> None:
     near, far = two_agents
     async with txserf.Serf(f"{near.rpc},{far.rpc}") as serf:
         stream = serf.stream("user", gaps=True)

@@ -49,7 +49,9 @@ async def pages(running: Twistd) -> str:
 def handled(running: Twistd) -> list[str]:
     """Return the names of the handled user events, in order, from the JSON log."""
     done = [
-        record for record in running.logged_records if record.get("type") == "user" and "result" in record
+        record
+        for record in running.logged_records
+        if record.get("type") == "user" and "result" in record
     ]
     return [record["event"].split("'")[1] for record in done]
 
@@ -80,7 +82,14 @@ async def test_scripts_and_functions_handle_events_and_answer_queries(
 ) -> None:
     (tmp_path / "ops.py").write_text(APP)
     running = [
-        twistd("--agent", agent.rpc, "--app", "ops:router", "--handler", f"user:deploy=cat >{agent.name}")
+        twistd(
+            "--agent",
+            agent.rpc,
+            "--app",
+            "ops:router",
+            "--handler",
+            f"user:deploy=cat >{agent.name}",
+        )
         for agent in two_agents
     ]
     for each in running:
@@ -124,7 +133,9 @@ async def test_it_handles_events_and_ends_though_nobody_reads_its_log(
     agent: Agent, twistd: Start, tmp_path: Path
 ) -> None:
     (tmp_path / "ops.py").write_text(APP)
-    running = twistd("--agent", agent.rpc, "--app", "ops:router", "--handler", "user:last=touch last")
+    running = twistd(
+        "--agent", agent.rpc, "--app", "ops:router", "--handler", "user:last=touch last"
+    )
     await running.logged("ready")
     running.process.pauseProducing()
     async with Serf(agent.rpc) as serf:
@@ -151,7 +162,9 @@ async def test_an_embedded_cluster_listens_from_the_port_that_was_asked_for_and_
 
 
 @in_reactor
-async def test_reloads_lose_no_event_and_double_none(agent: Agent, twistd: Start, tmp_path: Path) -> None:
+async def test_reloads_lose_no_event_and_double_none(
+    agent: Agent, twistd: Start, tmp_path: Path
+) -> None:
     def configure(number: int) -> None:
         handlers = ["user:never=true", "member-leave=true"][: number % 3]
         text = f'app = "ops:router"\nconcurrency = {number + 1}\nhandler = {handlers}\n'
@@ -193,7 +206,9 @@ atexit.register(pathlib.Path("done").touch)
     (tmp_path / "ops.py").write_text(APP + hooks)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
-        running = twistd("--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--http", port)
+        running = twistd(
+            "--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--http", port
+        )
         assert await running.ended == 1
     assert "--http: Couldn't listen on 127.0.0.1:" in running.log
     assert "Traceback" not in running.log
@@ -202,7 +217,9 @@ atexit.register(pathlib.Path("done").touch)
 
 
 @in_reactor
-async def test_on_sigterm_running_handlers_are_finished(agent: Agent, twistd: Start, tmp_path: Path) -> None:
+async def test_on_sigterm_running_handlers_are_finished(
+    agent: Agent, twistd: Start, tmp_path: Path
+) -> None:
     os.mkfifo(tmp_path / "fifo")
     running = twistd("--agent", agent.rpc, "--handler", "query=cat fifo")
     await running.logged("ready: ")
@@ -231,7 +248,9 @@ def hang(event):
 
 
 @in_reactor
-async def test_a_second_signal_ends_it_immediately_and_kills_scripts(twistd: Start, tmp_path: Path) -> None:
+async def test_a_second_signal_ends_it_immediately_and_kills_scripts(
+    twistd: Start, tmp_path: Path
+) -> None:
     script = "user=echo $$ >pid.new; mv pid.new pid; sleep 1000"
     running = twistd(
         "--embedded", "1", "--handler", script, "--handler-timeout", "0", "--drain-timeout", "1000"
@@ -249,7 +268,9 @@ async def test_a_second_signal_ends_it_immediately_and_kills_scripts(twistd: Sta
 
 
 @in_reactor
-async def test_a_second_signal_ends_it_in_a_function_that_hangs(twistd: Start, tmp_path: Path) -> None:
+async def test_a_second_signal_ends_it_in_a_function_that_hangs(
+    twistd: Start, tmp_path: Path
+) -> None:
     (tmp_path / "ops.py").write_text(HANGS)
     running = twistd("--embedded", "1", "--app", "ops:router")
     await deferToThread(holds_in_time, (tmp_path / "pid").exists)
@@ -301,14 +322,18 @@ def daemon(agent: Agent, tmp_path: Path) -> Iterator[int]:
     own = ["--pidfile", "pid", "--logfile", "log", "--rundir", "work"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     command = [*twistd, *own, "txserf", "--config", "txserf.toml"]
-    subprocess.run(command, cwd=tmp_path, env=environment, check=True, timeout=30, stdin=subprocess.DEVNULL)
+    subprocess.run(
+        command, cwd=tmp_path, env=environment, check=True, timeout=30, stdin=subprocess.DEVNULL
+    )
     process = int((tmp_path / "pid").read_text())
     yield process
     if (tmp_path / "pid").exists():
         os.kill(process, signal.SIGKILL)
 
 
-def test_a_daemon_finds_its_files_reloads_and_ends(agent: Agent, daemon: int, tmp_path: Path) -> None:
+def test_a_daemon_finds_its_files_reloads_and_ends(
+    agent: Agent, daemon: int, tmp_path: Path
+) -> None:
     def logged(part: str) -> bool:
         return holds_in_time(lambda: part in (tmp_path / "log").read_text())
 

@@ -37,7 +37,9 @@ def new_certificate() -> PrivateCertificate:
         .sign(key, hashes.SHA256())
     )
     pem = serialization.Encoding.PEM
-    both: PrivateCertificate = PrivateCertificate.loadPEM(certificate.public_bytes(pem) + private_pem(key))
+    both: PrivateCertificate = PrivateCertificate.loadPEM(
+        certificate.public_bytes(pem) + private_pem(key)
+    )
     return both
 
 
@@ -58,12 +60,17 @@ def tls_endpoint(address: str, trusted: Certificate) -> IStreamClientEndpoint:
 
 
 def listen_with_tls(listen: Listen, proxy: Proxy, certificate: PrivateCertificate) -> str:
-    return listen(proxy, SSL4ServerEndpoint(reactor, 0, certificate.options(), interface="127.0.0.1"))
+    return listen(
+        proxy, SSL4ServerEndpoint(reactor, 0, certificate.options(), interface="127.0.0.1")
+    )
 
 
 @in_reactor
 async def test_a_proxy_with_tls_is_a_host_whose_streams_outlive_a_loss(
-    new_client: NewClient, shared_cluster: list[Agent], listen: Listen, certificate: PrivateCertificate
+    new_client: NewClient,
+    shared_cluster: list[Agent],
+    listen: Listen,
+    certificate: PrivateCertificate,
 ) -> None:
     proxy, seen = Proxy(shared_cluster[0]), Seen()
     address = listen_with_tls(listen, proxy, certificate)
@@ -81,7 +88,10 @@ async def test_a_proxy_with_tls_is_a_host_whose_streams_outlive_a_loss(
 
 @in_reactor
 async def test_a_certificate_that_is_not_trusted_is_a_connect_error(
-    new_client: NewClient, shared_cluster: list[Agent], listen: Listen, certificate: PrivateCertificate
+    new_client: NewClient,
+    shared_cluster: list[Agent],
+    listen: Listen,
+    certificate: PrivateCertificate,
 ) -> None:
     address = listen_with_tls(listen, Proxy(shared_cluster[0]), certificate)
     client = new_client(tls_endpoint(address, new_certificate()))

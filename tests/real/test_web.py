@@ -53,7 +53,11 @@ class Served:
                     status, text, kind = reply.status, reply.read(), reply.headers["content-type"]
             except HTTPError as refusal:
                 with refusal:
-                    status, text, kind = refusal.code, refusal.read(), refusal.headers["content-type"]
+                    status, text, kind = (
+                        refusal.code,
+                        refusal.read(),
+                        refusal.headers["content-type"],
+                    )
             return status, json.loads(text) if kind == "application/json" else text.decode()
 
         return await deferToThread(ask)
@@ -162,7 +166,9 @@ async def test_it_works_in_a_folder_of_nginx_with_the_block_of_the_docs(
 ) -> None:
     served = serve(agent.rpc)
     await served.ready()
-    (block,) = re.findall(r"code-block:: nginx\n\n((?:    .*\n)+)", (ROOT / "docs" / "http.rst").read_text())
+    (block,) = re.findall(
+        r"code-block:: nginx\n\n((?:    .*\n)+)", (ROOT / "docs" / "http.rst").read_text()
+    )
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -175,7 +181,9 @@ async def test_it_works_in_a_folder_of_nginx_with_the_block_of_the_docs(
         + "}}"
     )
     log = str(tmp_path / "error.log")
-    nginx = subprocess.Popen(["nginx", "-e", log, "-c", str(tmp_path / "nginx.conf"), "-p", str(tmp_path)])
+    nginx = subprocess.Popen(
+        ["nginx", "-e", log, "-c", str(tmp_path / "nginx.conf"), "-p", str(tmp_path)]
+    )
     try:
         while not (tmp_path / "pid").exists():
             assert nginx.poll() is None, Path(log).read_text()

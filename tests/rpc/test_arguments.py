@@ -19,7 +19,9 @@ from txserf.rpc.arguments import count, did_you_mean, nanoseconds, seconds, whol
 from txserf.system.reactors import time_of_day, use_steady_clock
 
 #: Parts of patterns of Go's.
-PARTS = st.lists(st.sampled_from([*"ab||()[]^$-\\*", "\\Q", "\\E", "(?i)", "(?:", "[:alpha:]"]), max_size=9)
+PARTS = st.lists(
+    st.sampled_from([*"ab||()[]^$-\\*", "\\Q", "\\E", "(?i)", "(?:", "[:alpha:]"]), max_size=9
+)
 
 
 class WholePatternTests(SynchronousTestCase):
@@ -56,10 +58,25 @@ class SecondsTests(SynchronousTestCase):
             self.assertIs(type(seconds(value, "timeout")), float)
 
     def test_other_values_are_refused_with_the_arguments_name(self) -> None:
-        for value in (-1, -0.001, math.nan, -math.inf, True, False, None, "5", b"5", [5], Decimal(5), 5j):
+        for value in (
+            -1,
+            -0.001,
+            math.nan,
+            -math.inf,
+            True,
+            False,
+            None,
+            "5",
+            b"5",
+            [5],
+            Decimal(5),
+            5j,
+        ):
             error = self.assertRaises(InvalidRequest, seconds, value, "connect_timeout")
             self.assertEqual(
-                str(error), f"connect_timeout must be a number of seconds, not {value!r}", repr(value)
+                str(error),
+                f"connect_timeout must be a number of seconds, not {value!r}",
+                repr(value),
             )
 
 
@@ -90,12 +107,16 @@ class CountTests(SynchronousTestCase):
 
 class NanosecondsTests(SynchronousTestCase):
     def test_seconds_are_rounded_to_nanoseconds(self) -> None:
-        self.assertEqual([nanoseconds(value) for value in (0.001, 0.1, 3)], [10**6, 10**8, 3 * 10**9])
+        self.assertEqual(
+            [nanoseconds(value) for value in (0.001, 0.1, 3)], [10**6, 10**8, 3 * 10**9]
+        )
 
     def test_values_that_mean_something_else_on_the_wire_are_refused(self) -> None:
         for value in (0, 0.0009, 1e10, math.inf):
             error = self.assertRaises(InvalidRequest, nanoseconds, value)
-            self.assertEqual(str(error), f"query: timeout must be from 0.001 s to 4611686018 s, not {value}")
+            self.assertEqual(
+                str(error), f"query: timeout must be from 0.001 s to 4611686018 s, not {value}"
+            )
 
 
 class DidYouMeanTests(SynchronousTestCase):

@@ -46,7 +46,11 @@ class FramerTests(SynchronousTestCase):
         self, objects: list[Any], garbage: bytes, places: list[int]
     ) -> None:
         framer, packed = codec.Framer(), [codec.pack(each) for each in objects]
-        found = [each for piece in cuts(b"".join(packed) + garbage, places) for each in framer.feed(piece)]
+        found = [
+            each
+            for piece in cuts(b"".join(packed) + garbage, places)
+            for each in framer.feed(piece)
+        ]
         self.assertEqual(found[: len(packed)], packed)
 
     def test_nothing_is_cut_after_garbage_or_the_end(self) -> None:
@@ -97,7 +101,9 @@ class ReaderTests(SynchronousTestCase):
         for body in bodies:
             self.assertRaises(ProtocolError, self.read, codec.pack(body))
         with self.assertRaises(ProtocolError) as caught:
-            codec.reader(codec.Header)(codec.pack({"Seq": 1, "Error": "", "\x1b[31m\n" + "x" * 999: 1}))
+            codec.reader(codec.Header)(
+                codec.pack({"Seq": 1, "Error": "", "\x1b[31m\n" + "x" * 999: 1})
+            )
         self.assertLessEqual(len(str(caught.exception)), 220)
         self.assertTrue(str(caught.exception).isprintable())
 

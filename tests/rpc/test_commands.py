@@ -17,7 +17,14 @@ from tests.fakes import DONE, answer
 from txserf import constant
 from txserf.client.client import Client
 from txserf.embedded.re2 import compile_pattern
-from txserf.errors import InvalidRequest, JoinError, KeyringError, ProtocolError, QueryError, RpcError
+from txserf.errors import (
+    InvalidRequest,
+    JoinError,
+    KeyringError,
+    ProtocolError,
+    QueryError,
+    RpcError,
+)
 from txserf.rpc import arguments, codec, commands
 from txserf.rpc.arguments import Kind
 from txserf.rpc.commands import Command
@@ -75,7 +82,10 @@ WRONG: dict[Kind, list[tuple[Any, str]]] = {
         (2.5, "must be int, not float"),
         (2**63, f"{_INT64} {2**63}"),
         (timedelta(seconds=-1), f"{_INT64} -1000000000"),
-        (1, "must be in nanoseconds, and 1 is less than a millisecond; use a timedelta for seconds"),
+        (
+            1,
+            "must be in nanoseconds, and 1 is less than a millisecond; use a timedelta for seconds",
+        ),
         (
             999_999,
             "must be in nanoseconds, and 999999 is less than a millisecond; use a timedelta for seconds",
@@ -254,7 +264,9 @@ class BodyTests(SynchronousTestCase):
 
     def test_the_timeout_of_respond_is_not_sent(self) -> None:
         for timeout in (0, 5, 2.5, timedelta(seconds=1)):
-            self.assertEqual(sent(commands.RESPOND, ID=3, Timeout=timeout), {"ID": 3, "Payload": None})
+            self.assertEqual(
+                sent(commands.RESPOND, ID=3, Timeout=timeout), {"ID": 3, "Payload": None}
+            )
 
 
 class MayCloseTests(SynchronousTestCase):
@@ -263,7 +275,16 @@ class MayCloseTests(SynchronousTestCase):
         return commands.MEMBERS_FILTERED.may_close(checked(commands.MEMBERS_FILTERED, **filters))
 
     def test_plain_filters_share_a_connection(self) -> None:
-        plain = ("", "n1", "node-1.example", "alive|failed", ".*", "a_b:c/d@e", "^(?:web|db)$", "\\(x\\)")
+        plain = (
+            "",
+            "n1",
+            "node-1.example",
+            "alive|failed",
+            ".*",
+            "a_b:c/d@e",
+            "^(?:web|db)$",
+            "\\(x\\)",
+        )
         for name in plain:
             self.assertFalse(self.may_close(Name=name), name)
             self.assertFalse(self.may_close(Status=name), name)
@@ -292,7 +313,9 @@ class MayCloseTests(SynchronousTestCase):
 class AnswerTests(SynchronousTestCase):
     def test_a_query_ends_by_a_record_and_streams_do_not(self) -> None:
         ending = {row.wire: (row.ends, row.sender) for row in commands.TABLE if row.streams}
-        self.assertEqual(ending, {"query": ("done", "From"), "stream": ("", ""), "monitor": ("", "")})
+        self.assertEqual(
+            ending, {"query": ("done", "From"), "stream": ("", ""), "monitor": ("", "")}
+        )
         self.assertEqual((DONE["Type"], answer("n1")["From"]), ("done", "n1"))
 
     def test_an_agents_error_has_its_class_its_words_and_what_its_body_says(self) -> None:

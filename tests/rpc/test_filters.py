@@ -60,4 +60,6 @@ class MatchingTests(SynchronousTestCase):
             EventFilter("member-join"): events[3:],
             EventFilter("member-leave"): [],
         }.items():
-            self.assertEqual([event for event in events if element.matches(*event)], passing, element)
+            self.assertEqual(
+                [event for event in events if element.matches(*event)], passing, element
+            )

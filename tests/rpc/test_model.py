@@ -60,7 +60,10 @@ MEMBER_EVENT = {"Event": "member-failed", "Members": [MEMBER]}
 KEYS = {"Keys": {"s3cret==": 2}, "Messages": {"n1": "hm"}, "NumErr": 1, "NumNodes": 3, "NumResp": 2}
 COORD = {"Adjustment": -0.5, "Error": 0.25, "Height": 0.125, "Vec": [1.0, 2, -3.5]}
 COORDINATE = {"Coord": COORD, "Ok": True}
-NO_COORDINATE = {"Coord": {"Adjustment": 0.0, "Error": 0.0, "Height": 0.0, "Vec": None}, "Ok": False}
+NO_COORDINATE = {
+    "Coord": {"Adjustment": 0.0, "Error": 0.0, "Height": 0.0, "Vec": None},
+    "Ok": False,
+}
 LINE = "2026/11/24 00:47:08 [WARN] agent.ipc: Dropping event to 127.0.0.1:4"
 
 #: Each reader, and a record that it can read.
@@ -111,7 +114,9 @@ class MemberTests(ModelCase):
         for word in ("alive", "left", "suspect"):
             status = member_from_wire({**MEMBER, "Status": word}).status
             self.assertEqual((status, str(status), hash(status)), (word, word, hash(word)))
-            self.assertEqual((copy.deepcopy(status), pickle.loads(pickle.dumps(status))), (word, word))
+            self.assertEqual(
+                (copy.deepcopy(status), pickle.loads(pickle.dumps(status))), (word, word)
+            )
         self.assertIs(member_from_wire(MEMBER).status, MemberStatus.ALIVE)
 
     def test_tags_can_not_be_changed(self) -> None:
@@ -133,7 +138,9 @@ class MemberTests(ModelCase):
         }
         self.assertEqual(
             json.loads(
-                msgspec.json.encode(Member.new("n\udcff", "::1", tags={"role": "\udcff\xe9"}).as_dict())
+                msgspec.json.encode(
+                    Member.new("n\udcff", "::1", tags={"role": "\udcff\xe9"}).as_dict()
+                )
             ),
             {
                 "name": r"n\xff",
@@ -158,7 +165,10 @@ class EventTests(ModelCase):
         for event, fields in (
             (UserEvent("load", b"\xff", 3, True), {"type": "user", **named, "coalesce": True}),
             (QueryEvent(7, "load", b"\xff", 3), {"type": "query", **named, "id": 7}),
-            (MemberEvent("failed", (member,)), {"type": "member-failed", "members": [member.as_dict()]}),
+            (
+                MemberEvent("failed", (member,)),
+                {"type": "member-failed", "members": [member.as_dict()]},
+            ),
             (Gap(1.0, 2.5), {"type": "gap", "seconds": 1.5}),
         ):
             self.assertEqual(json.loads(msgspec.json.encode(event.as_dict())), fields)
@@ -167,7 +177,8 @@ class EventTests(ModelCase):
         nameless = {**MEMBER, "Name": "n0", "Tags": None}
         members = members_from_wire({"Members": [MEMBER, nameless]})
         self.assertEqual(
-            [(member.name, member.tags) for member in members], [("n0", {}), ("n1", {"role": "web"})]
+            [(member.name, member.tags) for member in members],
+            [("n0", {}), ("n1", {"role": "web"})],
         )
         for nobody in (NO_MEMBERS, {"Members": None}, {}):
             self.assertEqual(members_from_wire(nobody), [])
@@ -190,7 +201,11 @@ class LogLineTests(ModelCase):
         self.assertEqual(
             log_line_from_wire({"Log": LINE}),
             LogLine(
-                LINE, datetime(2026, 11, 24, 0, 47, 8), "WARN", "agent.ipc", "Dropping event to 127.0.0.1:4"
+                LINE,
+                datetime(2026, 11, 24, 0, 47, 8),
+                "WARN",
+                "agent.ipc",
+                "Dropping event to 127.0.0.1:4",
             ),
         )
 
@@ -228,7 +243,9 @@ class CoordinateTests(ModelCase):
     def test_a_coordinate_is_read_and_whole_numbers_are_floats(self) -> None:
         coordinate = coordinate_from_wire(COORDINATE)
         self.assertEqual(coordinate, Coordinate((1.0, 2.0, -3.5), 0.25, -0.5, 0.125))
-        whole = coordinate_from_wire({"Coord": {name: 1 for name in COORD} | {"Vec": [1]}, "Ok": True})
+        whole = coordinate_from_wire(
+            {"Coord": {name: 1 for name in COORD} | {"Vec": [1]}, "Ok": True}
+        )
         assert coordinate is not None and whole is not None
         self.assertEqual(whole, Coordinate((1.0,), 1.0, 1.0, 1.0))
         for value in (*coordinate.vec, *whole.vec, whole.error, whole.adjustment, whole.height):
@@ -292,7 +309,8 @@ _UINT = st.integers(0, (1 << 64) - 1)
 _ANYTHING = st.recursive(
     st.none() | st.booleans() | _INT | st.floats() | _TEXT | st.binary(max_size=18),
     lambda inner: (
-        st.lists(inner, max_size=3) | st.dictionaries(_TEXT | st.binary(max_size=3), inner, max_size=3)
+        st.lists(inner, max_size=3)
+        | st.dictionaries(_TEXT | st.binary(max_size=3), inner, max_size=3)
     ),
     max_leaves=6,
 )
@@ -326,12 +344,18 @@ def by_wire(record: Mapping[str, Any]) -> dict[str, Any]:
 class PropertyTests(SynchronousTestCase):
     @given(data=st.data())
     @settings(deadline=None, max_examples=300)
-    def test_any_value_in_a_field_raises_nothing_but_protocol_error(self, data: st.DataObject) -> None:
+    def test_any_value_in_a_field_raises_nothing_but_protocol_error(
+        self, data: st.DataObject
+    ) -> None:
         read, record = data.draw(st.sampled_from(READERS))
         inner = record.get("Coord", record)
         name = data.draw(st.sampled_from([*record, *inner]))
         value = data.draw(_ANYTHING)
-        wrong = {**record, name: value} if name in record else {**record, "Coord": {**inner, name: value}}
+        wrong = (
+            {**record, name: value}
+            if name in record
+            else {**record, "Coord": {**inner, name: value}}
+        )
         try:
             read(wrong)
         except ProtocolError:

@@ -88,7 +88,9 @@ class LineTests(LogCase):
         first, second = self.monitor(), self.serf.monitor()
         waiting = second.when_active()
         self.agent.reply(self.asked_one("monitor").seq, error="Monitor already exists")
-        self.assertEqual(self.failureResultOf(waiting, RpcError).value.message, "Monitor already exists")
+        self.assertEqual(
+            self.failureResultOf(waiting, RpcError).value.message, "Monitor already exists"
+        )
         first.stop()
         self.agent.reply(self.asked_one("stop").seq)
         again = self.monitor()

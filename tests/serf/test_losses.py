@@ -80,7 +80,9 @@ class LossTests(SerfCase):
         self.clock.advance(0)
         self.assertIs(type(self.failureResultOf(leave).value), Disconnected)
 
-    def test_a_reply_that_breaks_the_rules_costs_its_call_and_the_others_are_sent_again(self) -> None:
+    def test_a_reply_that_breaks_the_rules_costs_its_call_and_the_others_are_sent_again(
+        self,
+    ) -> None:
         self.patch(constant, "MESSAGE_SIZE_LIMIT", 1000)
         self.reconnect()  # to an agent for which the limit counts
         for body in (b"\x81\xa7Members\xc6\x00\x00\x08\x00" + bytes(1500), b"\xc1", header(2)):
@@ -123,7 +125,9 @@ class LossTests(SerfCase):
 class AloneTests(SerfCase):
     """Commands that may hold up or cost a connection have one of their own."""
 
-    def test_each_slow_command_and_each_filter_that_may_not_compile_has_a_connection_of_its_own(self) -> None:
+    def test_each_slow_command_and_each_filter_that_may_not_compile_has_a_connection_of_its_own(
+        self,
+    ) -> None:
         calls: list[tuple[Deferred[Any], str, object]] = [
             (self.serf.join(["n2:7946"]), "join", {"Num": 1}),
             (self.serf.join(["n3:7946"]), "join", {"Num": 1}),
@@ -156,7 +160,9 @@ class AloneTests(SerfCase):
         serf.factory._host = serf.factory.hosts[0]
         reactor.connectors[0].accept().greet()
         serf.set_tags({"a": "b"}).addErrback(lambda _: None)
-        self.assertEqual(reactor.connectors[1].host, "192.168.1.1")  # the address of the fake transport
+        self.assertEqual(
+            reactor.connectors[1].host, "192.168.1.1"
+        )  # the address of the fake transport
 
     def test_a_join_that_failed_altogether_has_the_agents_words(self) -> None:
         for body, error, kind, text in (
@@ -202,13 +208,19 @@ class AloneTests(SerfCase):
 
     def test_a_lost_agent_fails_the_join_and_the_next_is_asked_for_the_keys(self) -> None:
         join, listing = self.serf.join(["n2"]), self.serf.list_keys()
-        for agent in (self.endpoint.accept_and_greet(), self.endpoint.accept_and_greet(), self.agent):
+        for agent in (
+            self.endpoint.accept_and_greet(),
+            self.endpoint.accept_and_greet(),
+            self.agent,
+        ):
             agent.lose()
         self.failureResultOf(join, ConnectionLost)
         self.agent = self.endpoint.accept_and_greet()
         own = self.endpoint.accept_and_greet()
         own.reply(own.asked_one("list-keys").seq, KEYS)
-        self.assertEqual(self.successResultOf(listing), KeyReply({"secret==": 2}, {"n1": "hm"}, 2, 0, 2))
+        self.assertEqual(
+            self.successResultOf(listing), KeyReply({"secret==": 2}, {"n1": "hm"}, 2, 0, 2)
+        )
 
     def test_where_no_other_connection_can_be_made_it_says_so(self) -> None:
         call = self.serf.set_tags({"a": "b"})

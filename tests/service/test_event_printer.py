@@ -16,7 +16,9 @@ class FollowerTests(SerfCase):
         stream = self.opened()
         self.agent.reply(self.asked_one("members").seq, MEMBERS)
         self.agent.reply(stream, user_event("deploy"))
-        self.assertEqual([line.split()[:2] for line in lines], [["member", "n1"], ["user", "deploy"]])
+        self.assertEqual(
+            [line.split()[:2] for line in lines], [["member", "n1"], ["user", "deploy"]]
+        )
         self.reconnect()
         self.opened()
         self.assertIn("gap of ", lines[-1])

@@ -49,7 +49,9 @@ class LineTests(SynchronousTestCase):
         )
 
     def test_fields_that_are_no_scalars_are_left_out(self) -> None:
-        self.logger.info("x", event=UserEvent("a", b"payload"), list=[1], bytes=b"1", nan=float("nan"))
+        self.logger.info(
+            "x", event=UserEvent("a", b"payload"), list=[1], bytes=b"1", nan=float("nan")
+        )
         (line,) = self.lines()
         self.assertEqual(sorted(line), ["level", "namespace", "text", "time"])
 

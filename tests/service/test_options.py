@@ -37,7 +37,9 @@ class OptionsTests(OptionsCase):
         router = self.options("--handler", "user:a=one", "--handler", "two").config.router
         self.assertEqual(router.scripts, ["one", "two"])
 
-    def test_the_scripts_of_the_command_line_get_the_agents_key_where_that_is_asked_for(self) -> None:
+    def test_the_scripts_of_the_command_line_get_the_agents_key_where_that_is_asked_for(
+        self,
+    ) -> None:
         def given(*more: str) -> list[bool]:
             router = self.options("--handler", "one", *more).config.router
             return [handler.rpc_auth for handler in router.routes().handlers(UserEvent("x"))]  # type: ignore[attr-defined]
@@ -52,7 +54,9 @@ class OptionsTests(OptionsCase):
             "--agents": "No such option",
             "members": "Got unexpected extra argument",
         }.items():
-            ended = str(self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [given]))
+            ended = str(
+                self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [given])
+            )
             self.assertTrue(ended.startswith(f"txserf: {told}"), ended)
             self.assertTrue(ended.endswith("; see 'twistd txserf --help'"), ended)
             self.assertEqual(ended.count("\n"), 0)
@@ -67,11 +71,15 @@ class OptionsTests(OptionsCase):
         self.assertIs(options.config.embedded_quiet, True)
 
     def test_zero_on_the_command_line_wins_too(self) -> None:
-        options = self.options("--config", self.file("handler-timeout = 4"), "--handler-timeout", "0")
+        options = self.options(
+            "--config", self.file("handler-timeout = 4"), "--handler-timeout", "0"
+        )
         self.assertEqual(options.config.handler_timeout, 0)
 
     def test_an_application_is_found_where_twistd_is_started(self) -> None:
-        self.file("import txserf\nrouter = txserf.Router()\nrouter.any(print)", "txserf_test_local.py")
+        self.file(
+            "import txserf\nrouter = txserf.Router()\nrouter.any(print)", "txserf_test_local.py"
+        )
         self.addCleanup(sys.modules.pop, "txserf_test_local")
         router = self.options("--app", "txserf_test_local:router").config.router
         self.assertEqual(len(router.routes().handlers(UserEvent("x"))), 1)
@@ -79,7 +87,9 @@ class OptionsTests(OptionsCase):
     def test_files_are_meant_where_twistd_is_started_and_scripts_where_it_works(self) -> None:
         (self.folder / "work").mkdir()
         (self.folder / "work" / "run.sh").touch(mode=0o755)
-        options = self.options("--config", self.file('state = "s"\nhandler = ["./run.sh"]'), rundir="work")
+        options = self.options(
+            "--config", self.file('state = "s"\nhandler = ["./run.sh"]'), rundir="work"
+        )
         self.assertEqual(options.config.state, str(self.folder / "s"))
         os.chdir("work")
         self.assertEqual(options.loader.reload(options.config).warnings, ())
@@ -91,7 +101,12 @@ class OptionsTests(OptionsCase):
             ("--app", "txserf_nowhere:x"): "--app txserf_nowhere:x: there is no module",
             ("--agent", "a:0"): "--agent: ",
             ("--auth-key-file", "nowhere"): "cannot read --auth-key-file ",
-            ("--auth-key-file", "k", "--embedded", "1"): "use either --auth-key-file or --embedded, not both",
+            (
+                "--auth-key-file",
+                "k",
+                "--embedded",
+                "1",
+            ): "use either --auth-key-file or --embedded, not both",
             ("--agent", "tcp:a:x"): "--agent: 'tcp:a***' is not a client endpoint: ValueError",
             ("--http", "nonsense"): "--http: 'nonsense'",
             ("--http-token-file", "t"): "--http-token-file needs --http",
@@ -102,7 +117,10 @@ class OptionsTests(OptionsCase):
             ("--state", "s"): "--state needs",
             ("--config", "nowhere.toml"): "cannot read ",
             ("--concurrency", "0"): "--concurrency must be a whole number above 0, not '0'",
-            ("--handler-timeout", "soon"): "--handler-timeout must be a number of seconds, not 'soon'",
+            (
+                "--handler-timeout",
+                "soon",
+            ): "--handler-timeout must be a number of seconds, not 'soon'",
             ("--handler-timeout", "nan"): "--handler-timeout must be a number of seconds",
             ("--log-format", "xml"): "--log-format must be text or json",
         }.items():
@@ -141,7 +159,9 @@ class OptionsTests(OptionsCase):
 
     def test_a_json_log_goes_where_twistd_writes_its_own(self) -> None:
         for name in ("syslog", "logger"):
-            self.assertIn(f"--{name}, not both", self.refusal("--log-format", "json", **{name: "x"}))
+            self.assertIn(
+                f"--{name}, not both", self.refusal("--log-format", "json", **{name: "x"})
+            )
         self.options("--log-format", "text", syslog=True)
 
     def test_options_of_twistd_that_cannot_work_are_refused(self) -> None:

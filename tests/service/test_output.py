@@ -37,8 +37,12 @@ class OutputTests(SynchronousTestCase):
         read = self.read.decode().splitlines(keepends=True)
         self.assertEqual(read, sorted(set(read)))
         self.assertGreater(len(read), 10_000)
-        said = [text.split(" ", 1) for text in log.texts]  # more than once, if the pipe was read in between
-        self.assertEqual({text for _, text in said}, {"lines were left out, because nobody read the output"})
+        said = [
+            text.split(" ", 1) for text in log.texts
+        ]  # more than once, if the pipe was read in between
+        self.assertEqual(
+            {text for _, text in said}, {"lines were left out, because nobody read the output"}
+        )
         self.assertEqual(len(read) + sum(int(number) for number, _ in said), 20_000)
 
     def test_a_reader_that_is_gone_is_an_error_at_the_next_line(self) -> None:

@@ -65,7 +65,9 @@ class SignalTests(ReloadCase):
     def test_it_does_not_end_a_program_that_is_still_loading(self) -> None:
         command = [sys.executable, "-X", "importtime", "-m", "txserf", "run", "--embedded", "1"]
         nothing = subprocess.DEVNULL
-        with subprocess.Popen(command, text=True, stdout=nothing, stderr=subprocess.PIPE) as program:
+        with subprocess.Popen(
+            command, text=True, stdout=nothing, stderr=subprocess.PIPE
+        ) as program:
             assert program.stderr is not None
             for part, number in (("click", signal.SIGHUP), ("ready: handling", signal.SIGTERM)):
                 next(line for line in program.stderr if part in line)
@@ -154,7 +156,9 @@ class ReloadTests(ReloadCase):
 
     def test_an_option_that_needs_a_restart_fails_the_whole_reload(self) -> None:
         reloader = self.reloader('agent = "127.0.0.1:1"')
-        self.configure('agent = "serf://127.0.0.1?AuthKey=s3cret"', 'app = "a:b"', "concurrency = 2")
+        self.configure(
+            'agent = "serf://127.0.0.1?AuthKey=s3cret"', 'app = "a:b"', "concurrency = 2"
+        )
         reloader.reload()
         (error,) = self.logged("changed nothing")
         self.assertIn("restart the service to change these options: agent, app", error)

@@ -71,7 +71,9 @@ class PageTests(SynchronousTestCase):
         self.file("deploy.sh", "", 0o755)
         self.file("mypackage/__init__.py", "")
         self.file("mypackage/ops.py", "import txserf\nrouter = txserf.Router()")
-        self.addCleanup(lambda: [sys.modules.pop(name, None) for name in ("mypackage", "mypackage.ops")])
+        self.addCleanup(
+            lambda: [sys.modules.pop(name, None) for name in ("mypackage", "mypackage.ops")]
+        )
         lines = commands()
         self.assertGreater(len(lines), 1)
         for words in lines:

@@ -24,11 +24,15 @@ class FakeReactor(Clock):
 class InterruptsTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.told: list[object] = []
-        self.reactors: Callable[[int, object], None] = lambda number, frame: self.told.append(number)
+        self.reactors: Callable[[int, object], None] = lambda number, frame: self.told.append(
+            number
+        )
         for number in (signal.SIGINT, signal.SIGTERM):
             self.addCleanup(signal.signal, number, signal.signal(number, self.reactors))
         self.reactor = FakeReactor()
-        self.interrupts = Interrupts(self.reactor, end=lambda number: self.told.append(("ends", number)))
+        self.interrupts = Interrupts(
+            self.reactor, end=lambda number: self.told.append(("ends", number))
+        )
         self.patch(signals, "kill_all", lambda: self.told.append("kills scripts"))
         self.parent = MultiService()
         self.interrupts.setServiceParent(self.parent)

@@ -71,13 +71,17 @@ class MakeServiceTests(OptionsCase):
         )
         made: Any = tap.makeService(options)
         handling = made.services[3]
-        self.assertEqual((handling.concurrency, handling.handler_timeout, handling._drain), (4, None, 2.5))
+        self.assertEqual(
+            (handling.concurrency, handling.handler_timeout, handling._drain), (4, None, 2.5)
+        )
         self.assertEqual(handling._deduplicator._path, self.folder / "s")
 
     def test_simulated_agents_do_not_get_the_key_of_the_real_ones(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "real"})
         for port in ([], ["--embedded-port", "7373"]):
-            made: Any = tap.makeService(self.options("--embedded", "1", *port, nodaemon=1, logfile="x"))
+            made: Any = tap.makeService(
+                self.options("--embedded", "1", *port, nodaemon=1, logfile="x")
+            )
             (serf,) = (part for part in made if isinstance(part, Serf))
             self.assertEqual([host.auth_key for host in serf.factory.hosts], [""])
 

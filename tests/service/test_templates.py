@@ -37,7 +37,13 @@ class OptionTests(OptionsCase):
             '[[template]]\nsource = "t.j2"\ndestination = "out"\ncheck = "c %s"\nreload = "r"\nsettle = 2\n'
             'at-most = 20.5\nmode = "0640"\n[[template]]\nsource = "t.j2"\ndestination = "other"\n'
         )
-        options: Any = {"check": "c %s", "reload": "r", "settle": 2, "at_most": 20.5, "mode": "0640"}
+        options: Any = {
+            "check": "c %s",
+            "reload": "r",
+            "settle": 2,
+            "at_most": 20.5,
+            "mode": "0640",
+        }
         self.assertEqual(
             self.chosen("--config", name),
             [
@@ -80,13 +86,18 @@ class OptionTests(OptionsCase):
             both + "at-most = 0.5": "must not be greater than at_most",
             both + "[[template]]\n" + both: "two templates have the destination",
         }.items():
-            self.assertIn(told, self.refusal("--config", self.file(f"[[template]]\n{table}")), table)
+            self.assertIn(
+                told, self.refusal("--config", self.file(f"[[template]]\n{table}")), table
+            )
         self.assertIn(
-            "template must be an array of tables", self.refusal("--config", self.file("template = 1"))
+            "template must be an array of tables",
+            self.refusal("--config", self.file("template = 1")),
         )
 
     def test_a_reload_reads_the_templates_again(self) -> None:
-        options = self.options("--config", self.file('[[template]]\nsource = "t.j2"\ndestination = "out"'))
+        options = self.options(
+            "--config", self.file('[[template]]\nsource = "t.j2"\ndestination = "out"')
+        )
         self.file('[[template]]\nsource = "t.j2"\ndestination = "more"')
         config = options.loader.reload(options.config)
         self.assertEqual([each.destination for each in config.template], [self.path("more")])
@@ -96,7 +107,9 @@ class TemplatesTests(ViewCase):
     def setUp(self) -> None:
         super().setUp()
         self.folder = new_folder(self)
-        (self.folder / "t.j2").write_text("{% for member in select() %}{{ member.name }} {% endfor %}")
+        (self.folder / "t.j2").write_text(
+            "{% for member in select() %}{{ member.name }} {% endfor %}"
+        )
 
     def wanted(self, name: str, **options: Any) -> TemplateConfig:
         return TemplateConfig(str(self.folder / "t.j2"), str(self.folder / name), **options)
@@ -113,7 +126,9 @@ class TemplatesTests(ViewCase):
         self.successResultOf(stopped)
 
     def files(self) -> dict[str, str]:
-        return {path.name: path.read_text() for path in self.folder.iterdir() if path.name != "t.j2"}
+        return {
+            path.name: path.read_text() for path in self.folder.iterdir() if path.name != "t.j2"
+        }
 
     def test_each_file_is_kept_until_the_stop(self) -> None:
         self.started(self.wanted("a"), self.wanted("b"))

@@ -99,7 +99,9 @@ class NewFileTests(SynchronousTestCase):
                     new.replace()
             if function == "replace":
                 new.drop()
-            self.assertEqual((self.path.read_bytes(), os.listdir(self.path.parent)), (b"1", ["file"]))
+            self.assertEqual(
+                (self.path.read_bytes(), os.listdir(self.path.parent)), (b"1", ["file"])
+            )
 
     def test_what_is_no_file_is_not_replaced(self) -> None:
         os.mkfifo(self.path)
@@ -143,13 +145,18 @@ class InPlaceTests(SynchronousTestCase):
     def assert_written(self, old: os.stat_result) -> None:
         new = self.path.stat()
         self.assertEqual(self.path.read_bytes(), b"new")
-        self.assertEqual((new.st_ino, new.st_uid, new.st_mode), (old.st_ino, old.st_uid, old.st_mode))
+        self.assertEqual(
+            (new.st_ino, new.st_uid, new.st_mode), (old.st_ino, old.st_uid, old.st_mode)
+        )
         self.assertEqual(os.listdir(self.folder), ["file"])
 
     def write_in_namespace(self, mounts: str) -> None:
         """Write the file where *mounts*, a command line, has mounted something."""
         unshare = shutil.which("unshare")
-        if unshare is None or subprocess.run([unshare, "-rm", "true"], capture_output=True).returncode:
+        if (
+            unshare is None
+            or subprocess.run([unshare, "-rm", "true"], capture_output=True).returncode
+        ):
             raise SkipTest("no mount namespace can be made here")
         before = self.path.stat()
         script = f'set -e; cd "$1"; {mounts}; cd "$2"; exec "$3" -c "$4" "$1/file"'
@@ -158,7 +165,9 @@ class InPlaceTests(SynchronousTestCase):
         self.assert_written(before)
 
     def test_a_mount_point_in_a_folder_that_is_read_only(self) -> None:
-        self.write_in_namespace("mount --bind . .; mount --bind file file; mount -o remount,bind,ro .")
+        self.write_in_namespace(
+            "mount --bind . .; mount --bind file file; mount -o remount,bind,ro ."
+        )
 
     def test_a_file_in_a_folder_that_the_user_may_not_write(self) -> None:
         before = self.path.stat()
@@ -186,7 +195,9 @@ class InPlaceTests(SynchronousTestCase):
         new = AtomicWriter(self.path, b"new", None)
         with (
             mock.patch("os.replace", side_effect=OSError(errno.EBUSY, "Device or resource busy")),
-            mock.patch("os.posix_fallocate", side_effect=OSError(errno.ENOSPC, "No space left on device")),
+            mock.patch(
+                "os.posix_fallocate", side_effect=OSError(errno.ENOSPC, "No space left on device")
+            ),
         ):
             self.assertRaises(OSError, new.replace)
         new.drop()

@@ -91,7 +91,9 @@ class Browser(ProcessProtocol):
         :param look: arguments of `Page.look`.
         """
         target = (await self.send("Target.createTarget", url="about:blank"))["targetId"]
-        session = (await self.send("Target.attachToTarget", targetId=target, flatten=True))["sessionId"]
+        session = (await self.send("Target.attachToTarget", targetId=target, flatten=True))[
+            "sessionId"
+        ]
         page = self._pages[session] = Page(self, session)
         for domain in ("Page", "Runtime", "Log", "Network"):
             await page.send(f"{domain}.enable")
@@ -197,7 +199,11 @@ class Page:
     async def run(self, script: str) -> Any:
         """Return the value of an expression, or what it promises."""
         answer = await self.send(
-            "Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True, userGesture=True
+            "Runtime.evaluate",
+            expression=script,
+            awaitPromise=True,
+            returnByValue=True,
+            userGesture=True,
         )
         assert "exceptionDetails" not in answer, (script, answer["exceptionDetails"])
         return answer["result"].get("value")
@@ -238,7 +244,11 @@ class Page:
         for key in keys:
             for kind in ("rawKeyDown", "keyUp"):
                 await self.send(
-                    "Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=_KEYS[key]
+                    "Input.dispatchKeyEvent",
+                    type=kind,
+                    key=key,
+                    code=key,
+                    windowsVirtualKeyCode=_KEYS[key],
                 )
 
     async def picture(self, **options: Any) -> bytes:

@@ -110,21 +110,28 @@ class QueryTests(ActionCase):
             agent.handle_query("load", partial(_load, name))
 
     def test_acks_and_answers_come_and_then_the_result(self) -> None:
-        reader = self.post("/query", {"name": "load", "payload": "x", "expect": "all", "timeout": 5})
+        reader = self.post(
+            "/query", {"name": "load", "payload": "x", "expect": "all", "timeout": 5}
+        )
         self.assertEqual(reader.got.headers["content-type"], "text/event-stream; charset=utf-8")
         self.run_for(1.0)
         *records, (kind, result) = reader.events
         kinds = sorted((data["type"], data["node"]) for _, data in records)
-        self.assertEqual(kinds, [(type, node) for type in ("ack", "answer") for node in ("n1", "n2", "n3")])
+        self.assertEqual(
+            kinds, [(type, node) for type in ("ack", "answer") for node in ("n1", "n2", "n3")]
+        )
         self.assertEqual(kind, "result")
         self.assertEqual(result["responses"], {"n1": "n1:x", "n2": "n2:x", "n3": "n3:x"})
         self.assertEqual(
-            (sorted(result["acks"]), result["complete"], result["missing"]), (["n1", "n2", "n3"], True, [])
+            (sorted(result["acks"]), result["complete"], result["missing"]),
+            (["n1", "n2", "n3"], True, []),
         )
         self.assertTrue(reader.transport.disconnecting)
 
     def test_nodes_and_tags_choose_who_is_asked(self) -> None:
-        reader = self.post("/query", {"name": "load", "nodes": ["n2"], "timeout": 0.5, "acks": False})
+        reader = self.post(
+            "/query", {"name": "load", "nodes": ["n2"], "timeout": 0.5, "acks": False}
+        )
         self.run_for(1.0)
         self.assertEqual([data.get("node") for _, data in reader.events], ["n2", None])
 
@@ -145,7 +152,9 @@ class QueryTests(ActionCase):
         self.run_for(1.0)
         self.site.close()
         self.assertTrue(
-            reader.text.endswith('event: error\ndata: {"error": "txserf is stopping"}\n\n\r\n0\r\n\r\n'),
+            reader.text.endswith(
+                'event: error\ndata: {"error": "txserf is stopping"}\n\n\r\n0\r\n\r\n'
+            ),
             reader.text,
         )
         self.assertIn("127.0.0.1 requested query 'load': interrupted", log.texts)
@@ -226,11 +235,17 @@ class AuditTests(ActionCase):
 
     def test_so_does_one_that_is_refused_or_fails(self) -> None:
         self.assertIn("event 'x': ", self.told("/event", {"name": "x", "payload": "p4yload" * 100}))
-        self.assertIn("event 'x': ", self.told("/event", {"name": "x", "payload": "p4yload" * 1000}))
-        self.assertIn("query 'x': ", self.told("/query", {"name": "x", "payload": "p4yload" * 1000}))
+        self.assertIn(
+            "event 'x': ", self.told("/event", {"name": "x", "payload": "p4yload" * 1000})
+        )
+        self.assertIn(
+            "query 'x': ", self.told("/query", {"name": "x", "payload": "p4yload" * 1000})
+        )
 
     def test_a_name_can_not_forge_a_line(self) -> None:
-        self.assertNotIn("\n", self.told("/event", {"name": "x\n127.0.0.1 requested \x1b[2J\udcff"}))
+        self.assertNotIn(
+            "\n", self.told("/event", {"name": "x\n127.0.0.1 requested \x1b[2J\udcff"})
+        )
 
     def test_so_does_one_whose_reader_leaves(self) -> None:
         self.nodes.agents["n1"].pause()
@@ -306,7 +321,9 @@ class GuardTests(ActionCase):
 class OffTests(WebCase):
     def test_without_a_token_file_they_are_off_and_say_how_they_are_turned_on(self) -> None:
         for path in ACTS:
-            got = self.get(path, "POST", "{}", Content_Type="application/json", Authorization="Bearer ")
+            got = self.get(
+                path, "POST", "{}", Content_Type="application/json", Authorization="Bearer "
+            )
             self.assertEqual(got.status, 403)
             self.assertIn("--http-token-file", got.json["error"])
         self.assertFalse(self.get("/state").json["actions"])

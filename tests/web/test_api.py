@@ -25,7 +25,8 @@ class MembersTests(WebCase):
         self.assertEqual([member["name"] for member in got.json], ["n1", "n2", "n3"])
         member = got.json[1]
         self.assertEqual(
-            (member["address"], member["status"], member["tags"]), ("127.0.0.1", "alive", {"role": "web"})
+            (member["address"], member["status"], member["tags"]),
+            ("127.0.0.1", "alive", {"role": "web"}),
         )
         self.assertEqual(member["port"], self.live.view.members["n2"].port)
         self.assertEqual(member["versions"]["protocol"], {"min": 1, "max": 5, "current": 2})
@@ -53,7 +54,9 @@ class MembersTests(WebCase):
             for name in ("tag.role", "name", "status"):
                 got = self.get(f"/members?{name}={pattern}")
                 self.assertEqual(got.status, 400, pattern)
-        self.assertIn("use alive", self.get("/members?status=live").json["error"].replace("none, ", ""))
+        self.assertIn(
+            "use alive", self.get("/members?status=live").json["error"].replace("none, ", "")
+        )
 
     def test_a_pattern_that_was_made_for_long_tags_takes_no_longer_than_others(self) -> None:
         values = [f"{number}{'b' * 470}" for number in range(10)]
@@ -72,10 +75,16 @@ class MembersTests(WebCase):
     def test_who_has_them_already_is_told_so_until_one_changes(self) -> None:
         first = self.get("/members")
         etag = first.headers["etag"]
-        self.assertEqual(first.headers["cache-control"], "no-cache")  # a browser keeps them, and asks
-        with mock.patch("txserf.rpc.model.Member.as_dict", side_effect=AssertionError):  # it costs nothing
+        self.assertEqual(
+            first.headers["cache-control"], "no-cache"
+        )  # a browser keeps them, and asks
+        with mock.patch(
+            "txserf.rpc.model.Member.as_dict", side_effect=AssertionError
+        ):  # it costs nothing
             got = self.get("/members", If_None_Match=etag)
-            self.assertEqual(self.get("/members"), first)  # as after a gap, when all pages read them at once
+            self.assertEqual(
+                self.get("/members"), first
+            )  # as after a gap, when all pages read them at once
         self.assertEqual((got.status, got.body, got.headers["etag"]), (304, "", etag))
         self.set_tags("n2", role="web")
         self.run_for(3.0)
@@ -128,7 +137,14 @@ class TargetTests(WebCase):
         self.assertEqual(len(self.get("/sd?port=1&status=failed").json), 1)
 
     def test_one_of_the_two_ways_to_name_a_port_is_needed(self) -> None:
-        for query in ("", "?port=1&port_tag=x", "?port=0", "?port=65536", "?port=%2B1", "?port=1&port=2"):
+        for query in (
+            "",
+            "?port=1&port_tag=x",
+            "?port=0",
+            "?port=65536",
+            "?port=%2B1",
+            "?port=1&port=2",
+        ):
             self.assertEqual(self.get(f"/sd{query}").status, 400, query)
 
 
@@ -235,7 +251,8 @@ class StateTests(WebCase):
     def test_metrics_are_in_the_format_that_was_asked_for(self) -> None:
         got = self.get("/metrics", Accept="x/\xff")
         self.assertEqual(
-            (got.status, got.headers["content-type"], got.body), (200, "text/x-metrics", "metrics as x/\xff")
+            (got.status, got.headers["content-type"], got.body),
+            (200, "text/x-metrics", "metrics as x/\xff"),
         )
 
     def test_without_metrics_the_extra_is_named(self) -> None:

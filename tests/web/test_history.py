@@ -38,10 +38,14 @@ class HistoryTests(EventCase):
         self.assertTrue(100_000 < failed["time"] < 120_000)
         self.nodes.recover("n3")
         self.run_for(60.0)
-        self.assertEqual((self.last("n3")["type"], self.last("n3")["before"]), ("member-join", "failed"))
+        self.assertEqual(
+            (self.last("n3")["type"], self.last("n3")["before"]), ("member-join", "failed")
+        )
         self.nodes.add("n4")
         self.run_for(5.0)
-        self.assertEqual((self.last("n4")["type"], self.last("n4")["before"]), ("member-join", None))
+        self.assertEqual(
+            (self.last("n4")["type"], self.last("n4")["before"]), ("member-join", None)
+        )
 
     def test_records_are_those_of_the_events_with_the_names_of_members(self) -> None:
         reader = self.follow()
@@ -76,7 +80,8 @@ class HistoryTests(EventCase):
         self.run_for(9.0)
         (record,) = self.history()["records"]
         self.assertEqual(
-            {name: sorted(nodes) for name, nodes in record.pop("answers").items()}, {"0.31": ["n1", "n2"]}
+            {name: sorted(nodes) for name, nodes in record.pop("answers").items()},
+            {"0.31": ["n1", "n2"]},
         )
         self.assertIsInstance(record.pop("time"), int)
         id = record.pop("id")
@@ -90,7 +95,9 @@ class HistoryTests(EventCase):
         }
         self.assertEqual(record, expected)
         self.assertEqual({data["id"] for _, data in reader.events}, {id})
-        self.assertEqual([data["done"] for _, data in reader.events].index(True), len(reader.events) - 1)
+        self.assertEqual(
+            [data["done"] for _, data in reader.events].index(True), len(reader.events) - 1
+        )
         self.serf.query("load", timeout=1.0)  # another one, of which only the event is known
         self.run_for(2.0)
         self.assertEqual(len(self.history()["records"]), 2)
@@ -147,7 +154,8 @@ class EventsTests(EventCase):
 
     def test_a_filter_lets_through_what_it_names(self) -> None:
         readers = {
-            each: self.follow(f"/events?type={each}") for each in ("user:deploy,query", "user&type=query")
+            each: self.follow(f"/events?type={each}")
+            for each in ("user:deploy,query", "user&type=query")
         }
         self.send("deploy")
         self.send("other")
@@ -167,7 +175,9 @@ class EventsTests(EventCase):
             ((kind, data),) = reader.events
             self.assertEqual((kind, data["type"]), ("gap", "gap"))
 
-    def test_a_hundred_readers_are_one_stream_and_one_reading_of_the_members_for_the_agent(self) -> None:
+    def test_a_hundred_readers_are_one_stream_and_one_reading_of_the_members_for_the_agent(
+        self,
+    ) -> None:
         asked = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
         for name, method in asked.items():
             self.patch(self.serf, name, method)
@@ -202,7 +212,9 @@ class EventsTests(EventCase):
         self.run_for(30.1)
         self.assertEqual(reader.got.body, ":\n\n" * 3)
 
-    def test_more_readers_than_there_may_be_are_refused_and_leave_their_place_to_others(self) -> None:
+    def test_more_readers_than_there_may_be_are_refused_and_leave_their_place_to_others(
+        self,
+    ) -> None:
         self.patch(sse, "SUBSCRIBERS_LIMIT", 2)
         readers = [self.follow() for _ in range(2)]
         refused = self.connect_reader()

@@ -114,9 +114,15 @@ class HandlerTests(MetricsCase):
         self.flushLoggedErrors(ValueError)
         works_label = f'handler="{works.__module__}.{works.__qualname__}"'
         fails_label = f'handler="{fails.__module__}.{fails.__qualname__}"'
-        self.assertEqual(self.value(f'txserf_handler_results_total{{{works_label},result="ok"}}'), 1)
-        self.assertEqual(self.value(f'txserf_handler_results_total{{{fails_label},result="failed"}}'), 1)
-        self.assertAlmostEqual(self.value(f"txserf_handler_seconds_sum{{{works_label}}}"), 0.3, delta=0.03)
+        self.assertEqual(
+            self.value(f'txserf_handler_results_total{{{works_label},result="ok"}}'), 1
+        )
+        self.assertEqual(
+            self.value(f'txserf_handler_results_total{{{fails_label},result="failed"}}'), 1
+        )
+        self.assertAlmostEqual(
+            self.value(f"txserf_handler_seconds_sum{{{works_label}}}"), 0.3, delta=0.03
+        )
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.1"}}'), 0)
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.5"}}'), 1)
 
@@ -138,7 +144,11 @@ class HandlerTests(MetricsCase):
     def test_records_that_can_not_be_read_are_counted(self) -> None:
         self.router.any(self.got.append)
         self.observed()
-        self.patch(rpc.Conversation, "event_record", lambda conversation, event: {"Event": "member-promoted"})
+        self.patch(
+            rpc.Conversation,
+            "event_record",
+            lambda conversation, event: {"Event": "member-promoted"},
+        )
         self.send("a", "b")
         self.assertEqual(self.value("txserf_unreadable_total"), 2)
 
@@ -215,8 +225,12 @@ class ExpositionTests(MetricsCase):
             self.assertIn(f"# HELP {row.name} {row.help}\n", self.scrape())
 
     def test_the_dashboard_asks_for_metrics_that_there_are(self) -> None:
-        text = (Path(__file__).parents[2] / "examples" / "prometheus" / "dashboard.json").read_text()
-        named = {name.removesuffix("_bucket") for name in re.findall(r"\b(?:tx)?serf_[a-z_]+", text)}
+        text = (
+            Path(__file__).parents[2] / "examples" / "prometheus" / "dashboard.json"
+        ).read_text()
+        named = {
+            name.removesuffix("_bucket") for name in re.findall(r"\b(?:tx)?serf_[a-z_]+", text)
+        }
         self.assertEqual(named - {row.name for row in ROWS}, set())
         self.assertGreater(len(named), 8)
 

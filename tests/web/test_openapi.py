@@ -52,14 +52,18 @@ class OpenAPITests(WebCase):
         asked = case.as_transport_kwargs(base_url="http://localhost:9100")
         if token is not None:
             asked["headers"]["Authorization"] = f"Bearer {token}"
-        requests: Any = import_module("requests")  # by its name: mypy takes benchmarks/requests.py for it
+        requests: Any = import_module(
+            "requests"
+        )  # by its name: mypy takes benchmarks/requests.py for it
         prepared = requests.Request(
             **{name: value for name, value in asked.items() if name != "timeout"}
         ).prepare()
         url = urlsplit(str(prepared.url))
         body = prepared.body or b""
         headers = {
-            name: value for name, value in prepared.headers.items() if name.lower() != "content-length"
+            name: value
+            for name, value in prepared.headers.items()
+            if name.lower() != "content-length"
         }
         reader = self.connect_reader()
         reader.request(
@@ -104,7 +108,9 @@ class OpenAPITests(WebCase):
             path.decode(): "POST" for path in pages.post_routes
         }
         told = {
-            path: method.upper() for path, item in self.schema.raw_schema["paths"].items() for method in item
+            path: method.upper()
+            for path, item in self.schema.raw_schema["paths"].items()
+            for method in item
         }
         self.assertEqual(told, served)
 

@@ -42,7 +42,9 @@ def show(cluster: EmbeddedCluster, browser: Browser) -> Iterator[Any]:
 
 
 @in_reactor
-async def test_a_failure_changes_headline_title_and_icon(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_a_failure_changes_headline_title_and_icon(
+    show: Any, cluster: EmbeddedCluster
+) -> None:
     page = await show().open()
     await page.until_text("#headline", "All 3 alive")
     assert await page.run(_GLANCE) == ["All 3 alive", "icon-ok.svg", "All 3 alive"]
@@ -92,7 +94,9 @@ async def test_the_time_before_txserf_began_to_watch_is_not_shown(
     began = time.strftime("%H:%M")
     page = await show().open()
     await page.until_text("#past-text", f"Since {began}: up to 1 failed")
-    await page.until("document.querySelector('#timeline .fallen').getAttribute('d').startsWith('M0 ')")
+    await page.until(
+        "document.querySelector('#timeline .fallen').getAttribute('d').startsWith('M0 ')"
+    )
 
 
 @in_reactor
@@ -160,7 +164,9 @@ async def test_a_page_that_is_opened_in_the_morning_tells_of_the_night(
 
 
 @in_reactor
-async def test_a_lost_agent_is_told_from_failed_members(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_a_lost_agent_is_told_from_failed_members(
+    show: Any, cluster: EmbeddedCluster
+) -> None:
     page = await show().open()
     await page.until_text("#headline", "All 3 alive")
     cluster.fail("n1")
@@ -256,7 +262,9 @@ async def test_thousands_of_members_are_few_elements(show: Any, cluster: Embedde
 
 
 @in_reactor
-async def test_rows_stay_where_they_are_under_the_pointer(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_rows_stay_where_they_are_under_the_pointer(
+    show: Any, cluster: EmbeddedCluster
+) -> None:
     page = await show().open()
     await wait_for_status(page, "n2", "alive")
     place = f"{row_of('n2')}.getBoundingClientRect().top"
@@ -281,7 +289,9 @@ async def test_the_keyboard_alone_is_enough(show: Any) -> None:
     await page.press("Enter")
     await page.until_text("#details-name", "n1")
     await page.press("Escape")
-    await page.until("document.querySelector('#details').hidden && document.activeElement.id === 'rows'")
+    await page.until(
+        "document.querySelector('#details').hidden && document.activeElement.id === 'rows'"
+    )
 
 
 @in_reactor
@@ -317,7 +327,9 @@ async def test_a_failed_member_is_forced_to_leave_after_a_wrong_token(
     shown.may_fail()  # the browser notes the answer 401
     await fill_in(page, token=TOKEN.decode())
     await page.until_text("#headline", "All 2 alive")
-    kept = "JSON.stringify([{...localStorage}, {...sessionStorage}, document.cookie, location.href])"
+    kept = (
+        "JSON.stringify([{...localStorage}, {...sessionStorage}, document.cookie, location.href])"
+    )
     assert TOKEN.decode() not in await page.run(kept)
 
 

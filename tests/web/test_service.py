@@ -34,7 +34,16 @@ class EndpointTests(SynchronousTestCase):
         self.assertEqual(reactor.unixServers[0][0], "/run/txserf")
 
     def test_what_is_neither_is_refused_by_name(self) -> None:
-        for text in ("0", "65536", "tcp", "tcp:x", "nonsense:80", "", "127.0.0.1:80", "tcp:80:interfaze=x"):
+        for text in (
+            "0",
+            "65536",
+            "tcp",
+            "tcp:x",
+            "nonsense:80",
+            "",
+            "127.0.0.1:80",
+            "tcp:80:interfaze=x",
+        ):
             told = str(self.assertRaises(ConfigError, parse_endpoint, MemoryReactorClock(), text))
             self.assertIn("--http", told)
             self.assertIn(text, told)
@@ -89,9 +98,18 @@ class SenderTests(WebCase):
         self.assertEqual(status("/members", "same-origin", "cors"), 200)
 
     def test_an_unknown_path_is_404_and_those_that_are_there_get_named(self) -> None:
-        for path in ("/x", "/health/", "//health", "/members%2f", "/page/../members", "/index.html%00"):
+        for path in (
+            "/x",
+            "/health/",
+            "//health",
+            "/members%2f",
+            "/page/../members",
+            "/index.html%00",
+        ):
             got = self.get(path)
-            self.assertEqual((got.status, got.headers["content-type"]), (404, "application/json"), path)
+            self.assertEqual(
+                (got.status, got.headers["content-type"]), (404, "application/json"), path
+            )
             self.assertIn("/health", got.json["error"])
 
     def test_only_the_methods_of_a_path_are_allowed(self) -> None:
@@ -138,7 +156,9 @@ class AnswerTests(WebCase):
     def test_every_answer_forbids_a_browser_all_that_the_page_does_not_need(self) -> None:
         for path in ("/", "/health", "/nowhere", "/events", "/members"):
             headers = self.get(path).headers
-            self.assertIn("default-src 'none'; script-src 'self';", headers["content-security-policy"])
+            self.assertIn(
+                "default-src 'none'; script-src 'self';", headers["content-security-policy"]
+            )
             self.assertIn("frame-ancestors 'none'", headers["content-security-policy"])
             self.assertEqual(headers["x-content-type-options"], "nosniff")
             self.assertEqual(headers["cross-origin-resource-policy"], "same-origin")
@@ -166,7 +186,9 @@ class ConnectionTests(WebCase):
     def test_an_idle_connection_is_closed_and_a_reader_of_events_may_stay(self) -> None:
         idle, reader = self.connect_reader(), self.follow()
         self.run_for(server.IDLE_TIMEOUT + 1.0)
-        self.assertEqual((idle.transport.disconnecting, reader.transport.disconnecting), (True, False))
+        self.assertEqual(
+            (idle.transport.disconnecting, reader.transport.disconnecting), (True, False)
+        )
 
     def test_the_end_of_the_site_ends_answers_and_connections(self) -> None:
         readers = [self.connect_reader(), self.follow()]

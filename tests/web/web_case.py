@@ -82,7 +82,9 @@ class Reader:
         found = []
         for block in self.got.body.split("\n\n"):
             fields = dict(
-                line.split(": ", 1) for line in block.split("\n") if not line.startswith(":") and line
+                line.split(": ", 1)
+                for line in block.split("\n")
+                if not line.startswith(":") and line
             )
             if "data" in fields:
                 found.append((fields.get("event", "message"), json.loads(fields["data"])))
@@ -135,7 +137,13 @@ class WebCase(ViewCase):
         return reader
 
     def get(
-        self, path: str, method: str = "GET", body: str = "", *, address: str = "127.0.0.1", **headers: str
+        self,
+        path: str,
+        method: str = "GET",
+        body: str = "",
+        *,
+        address: str = "127.0.0.1",
+        **headers: str,
     ) -> Got:
         """Send a request, and return its answer, which has to come at once."""
         reader = self.connect_reader(address)

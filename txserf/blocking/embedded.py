@@ -65,7 +65,9 @@ class EmbeddedAgent:
         """Also accept connections on a free TCP port of 127.0.0.1."""
         return ListeningPort(self.proxy.call(embedded.EmbeddedAgent.listen))
 
-    def handle_query(self, name: str, function: Callable[[QueryEvent], bytes | str | None] | None) -> None:
+    def handle_query(
+        self, name: str, function: Callable[[QueryEvent], bytes | str | None] | None
+    ) -> None:
         """Let a function answer all queries with this name, in a worker thread. None removes it."""
         handler = None
         if function is not None:
@@ -124,7 +126,9 @@ class EmbeddedCluster:
         ports = self.proxy.call(lambda target: target.listen(port, interface=interface))
         return [ListeningPort(each) for each in ports]
 
-    def add(self, name: str, tags: Mapping[str, str] | None = None, *, join: bool = True) -> EmbeddedAgent:
+    def add(
+        self, name: str, tags: Mapping[str, str] | None = None, *, join: bool = True
+    ) -> EmbeddedAgent:
         """Start another agent; see `txserf.embedded.EmbeddedCluster.add`."""
         self.proxy.call(lambda target: target.add(name, tags, join=join))
         return EmbeddedAgent(self.proxy, name)

@@ -49,6 +49,10 @@ def check_hosts(hosts: Iterable[Host]) -> None:
     """Raise `InvalidHostURL` for an endpoint of another reactor, which would never connect."""
     for host in hosts:
         if isinstance(host.endpoint, MemoryEndpoint):
-            raise InvalidHostURL(f"{host.label} is on another reactor; use txserf.blocking.EmbeddedCluster")
+            raise InvalidHostURL(
+                f"{host.label} is on another reactor; use txserf.blocking.EmbeddedCluster"
+            )
         if host.endpoint is not None and not isinstance(host.endpoint, Endpoint):
-            raise InvalidHostURL(f"{host.label} is on another reactor; use txserf.blocking.Endpoint")
+            raise InvalidHostURL(
+                f"{host.label} is on another reactor; use txserf.blocking.Endpoint"
+            )

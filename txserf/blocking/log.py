@@ -31,7 +31,9 @@ class LoggingObserver:
     """
 
     def __init__(self) -> None:
-        self._records: queue.SimpleQueue[tuple[logging.LogRecord, threading.Event]] = queue.SimpleQueue()
+        self._records: queue.SimpleQueue[tuple[logging.LogRecord, threading.Event]] = (
+            queue.SimpleQueue()
+        )
         threading.Thread(target=self._write, name="txserf-log", daemon=True).start()
 
     def __call__(self, event: LogEvent) -> None:

@@ -84,7 +84,9 @@ class Serf:
         connect_timeout: float = constant.CONNECT_TIMEOUT,
         heartbeat: float | None = constant.HEARTBEAT,
     ) -> None:
-        create = partial(serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat)
+        create = partial(
+            serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
+        )
         self._hosts = parsed = create(hosts).factory.hosts  # this checks all arguments
         check_hosts(parsed)
         self.proxy = Proxy(lambda reactor: create(parsed, reactor=reactor), serf.Serf.close)
@@ -160,7 +162,12 @@ class Serf:
         return self.proxy.call(start)
 
     def stream(
-        self, type: str = "*", *, buffer: int | None = None, gaps: bool = False, timeout: float | None = None
+        self,
+        type: str = "*",
+        *,
+        buffer: int | None = None,
+        gaps: bool = False,
+        timeout: float | None = None,
     ) -> Stream[Any]:
         """
         Follow events; see `txserf.Serf.stream`.

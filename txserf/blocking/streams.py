@@ -41,7 +41,9 @@ def for_threads(item: Any) -> Any:
     return query.bound(lambda _, payload: thread.call(lambda: item.respond(payload)))
 
 
-def in_worker(workers: WorkerPool, function: Callable[[Any], object]) -> Callable[[Any], Deferred[Any]]:
+def in_worker(
+    workers: WorkerPool, function: Callable[[Any], object]
+) -> Callable[[Any], Deferred[Any]]:
     """Return a callback for the reactor, which passes its item to *function* in a worker."""
     check_plain_functions(function)
     return lambda item: workers.run(function, for_threads(item))

@@ -104,7 +104,11 @@ class ClusterView:
         return self._read(lambda target: dict(target.members))
 
     def select(
-        self, *, status: str | None = "alive", tags: Mapping[str, TagMatch] = {}, **more_tags: TagMatch
+        self,
+        *,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
     ) -> list[Member]:
         """Return the members with this status and these tags; see `txserf.ClusterView.select`."""
 
@@ -124,7 +128,11 @@ class ClusterView:
         return list(selection.members)
 
     def ring(
-        self, *, status: str | None = "alive", tags: Mapping[str, TagMatch] = {}, **more_tags: TagMatch
+        self,
+        *,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
     ) -> Ring[Member]:
         """Return a `Ring` of the members that match; see `txserf.ClusterView.ring`."""
         return self._read(lambda target: target.ring(status=status, tags=tags, **more_tags))
@@ -165,7 +173,9 @@ class ClusterView:
 
         return self.proxy.call(start)
 
-    def on_change(self, function: Callable[[Member | None, Member | None], object]) -> Callable[[], None]:
+    def on_change(
+        self, function: Callable[[Member | None, Member | None], object]
+    ) -> Callable[[], None]:
         """
         Call a function for every change, in a worker thread; see `txserf.ClusterView.on_change`.
 

@@ -31,7 +31,9 @@ def check_plain_functions(*functions: object) -> None:
     check_callables(functions)
     for function in functions:
         if inspect.iscoroutinefunction(function):
-            raise InvalidRequest(f"txserf.blocking cannot await {function!r}; use 'def', not 'async def'")
+            raise InvalidRequest(
+                f"txserf.blocking cannot await {function!r}; use 'def', not 'async def'"
+            )
 
 
 class WorkerPool:

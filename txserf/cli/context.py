@@ -58,7 +58,10 @@ class Invocation:
         self.timeout: float | None = options["timeout"]
         limit = constant.SERF_TIMEOUT if self.timeout is None else self.timeout
         self.serf = Serf(
-            hosts, reactor=reactor, timeout=limit, connect_timeout=min(limit, constant.CONNECT_TIMEOUT)
+            hosts,
+            reactor=reactor,
+            timeout=limit,
+            connect_timeout=min(limit, constant.CONNECT_TIMEOUT),
         )
         self.serf.factory.maxDelay = MAX_RECONNECT_DELAY
         self.look = Console(out)
@@ -70,7 +73,9 @@ class Invocation:
     async def exit_code(self, command: Command) -> int:
         """Connect, run the command, and return its exit code."""
         self.serf.factory.maxRetries = 0  # type: ignore[assignment]  # Twisted's type is None
-        self.serf.when_connected(math.inf).addCallbacks(lambda _: self.keep_connecting(), lambda _: None)
+        self.serf.when_connected(math.inf).addCallbacks(
+            lambda _: self.keep_connecting(), lambda _: None
+        )
         try:
             async with self.serf:
                 await command(self)
@@ -115,7 +120,9 @@ class Invocation:
     def check_agent(self) -> None:
         """Raise `ConnectError` if no agent has answered."""
         if not self.serf.factory.connections:
-            raise ConnectError(f"no agent answered within {self.timeout:g} s: {self.serf.why_disconnected}")
+            raise ConnectError(
+                f"no agent answered within {self.timeout:g} s: {self.serf.why_disconnected}"
+            )
 
     async def member(self, name: str) -> Member:
         """Return the member with this name, or raise `SerfError`."""
@@ -183,7 +190,9 @@ class Invocation:
             self.write(*inventories.hosts(members, self.left_out))
         else:
             records = [member.as_dict() for member in members]
-            self.show_list(records, map(inventories.member_cells, members), inventories.MEMBER_HEADER)
+            self.show_list(
+                records, map(inventories.member_cells, members), inventories.MEMBER_HEADER
+            )
 
 
 def read_payload(given: str | None) -> bytes:

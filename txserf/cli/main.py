@@ -59,7 +59,9 @@ class Program(click.Group):
         width = max(map(len, self.commands))
         for heading, rows in self._sections.items():
             with formatter.section(heading):
-                formatter.write_dl([(f"{row.name:{width}}", row.get_short_help_str(100)) for row in rows])
+                formatter.write_dl(
+                    [(f"{row.name:{width}}", row.get_short_help_str(100)) for row in rows]
+                )
         click.Command.format_options(self, ctx, formatter)
 
 
@@ -119,7 +121,11 @@ def _sentence(error: click.UsageError) -> str:
     elif isinstance(error, click.MissingParameter):
         text = text.partition(". ")[0]  # click repeats the choices after that
     elif context and parameter:
-        name = max(parameter.opts, key=len) if isinstance(parameter, click.Option) else context.info_name
+        name = (
+            max(parameter.opts, key=len)
+            if isinstance(parameter, click.Option)
+            else context.info_name
+        )
         return f"{name}: {error.message.rstrip('.')}"
     text = f"{text[0].lower()}{text[1:]}"
     if not context or text.endswith("?)"):

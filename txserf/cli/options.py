@@ -31,7 +31,9 @@ class IncompleteResult(click.ClickException):
     exit_code = 3
 
 
-def _number(kind: type[Any], what: str, least: int, most: float = sys.float_info.max) -> Callable[[Any], Any]:
+def _number(
+    kind: type[Any], what: str, least: int, most: float = sys.float_info.max
+) -> Callable[[Any], Any]:
     """Return a function that reads a number. Its errors say *what* is needed."""
 
     def read(text: Any) -> Any:
@@ -102,9 +104,7 @@ def common_options(outputs: Sequence[str]) -> list[Parameter]:
     agents += "commas. The default is $SERF_RPC_ADDR or 127.0.0.1:7373."
     key = "Read the agents' key from this file instead of $SERF_RPC_AUTH."
     form = f"Print the result as {', '.join(OUTPUTS[:-1])} or {OUTPUTS[-1]}."
-    limit = (
-        "Give up after this many seconds. The default is 10, but commands that follow or wait have no limit."
-    )
+    limit = "Give up after this many seconds. The default is 10, but commands that follow or wait have no limit."
     return [
         _Common(["-a", "--agent"], metavar="HOSTS", help=agents),
         cluster_option(_Common),
@@ -120,7 +120,9 @@ def end_with_examples(lines: Sequence[str]) -> str:
     return "\n".join(["\b", "Examples:", *(f"  txserf {line}" for line in lines)])
 
 
-def command(*examples: str, outputs: Sequence[str] = PLAIN) -> Callable[[Callable[..., Any]], click.Command]:
+def command(
+    *examples: str, outputs: Sequence[str] = PLAIN
+) -> Callable[[Callable[..., Any]], click.Command]:
     """
     Make a coroutine function a command that connects to an agent, and has the common options.
 

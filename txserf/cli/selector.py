@@ -110,11 +110,17 @@ class Selection:
 
     def nobody(self, members: Sequence[Member]) -> str:
         """Say that none of these members match, and which values exist."""
-        there = [f"status is: {_values(str(member.status) for member in members)}"] if self._status else []
+        there = (
+            [f"status is: {_values(str(member.status) for member in members)}"]
+            if self._status
+            else []
+        )
         for tag in self._required | self._excluded:
             values = _values(member.tags[tag] for member in members if tag in member.tags)
             known = {each for member in members for each in member.tags}
-            there.append(f"{tag} is: {values}" if values else f"no tag {tag!r}{did_you_mean(tag, known)}")
+            there.append(
+                f"{tag} is: {values}" if values else f"no tag {tag!r}{did_you_mean(tag, known)}"
+            )
         if self.name is not None:
             there.append(f"names are: {_values(member.name for member in members)}")
         return f"no member matches {printable(self._words)} ({'; '.join(there)})"

@@ -23,13 +23,20 @@ _REDRAW_EVERY = 0.25
 _CLEAR = "\x1b[2J"
 
 # The style of each kind of change.
-_KINDS = {"member": "member", "added": "member-join", "changed": "member-update", "removed": "member-reap"}
+_KINDS = {
+    "member": "member",
+    "added": "member-join",
+    "changed": "member-update",
+    "removed": "member-reap",
+}
 
 
 async def watch_members(run: Invocation, selection: Selection) -> None:
     """Show the members that match, and follow them until ``--timeout``."""
     if run.output not in PLAIN:
-        raise click.UsageError(f"--watch does not work with -o {run.output}; use table, text, json or jsonl")
+        raise click.UsageError(
+            f"--watch does not work with -o {run.output}; use table, text, json or jsonl"
+        )
     view = ClusterView(run.serf)
     redraws = run.output == "table" and run.look.can_redraw
     work = _redraw(run, view, selection) if redraws else _write_changes(run, view, selection)
@@ -89,13 +96,19 @@ async def _redraw(run: Invocation, view: ClusterView, selection: Selection) -> N
 
 def _frame(run: Invocation, view: ClusterView, selection: Selection) -> list[str]:
     # Failed members come first, because the others may not fit on the screen.
-    members = sorted(selection.of(view.members.values()), key=lambda member: member.status != "failed")
+    members = sorted(
+        selection.of(view.members.values()), key=lambda member: member.status != "failed"
+    )
     why = run.serf.why_disconnected
     lines = run.look.columns(map(inventories.member_cells, members), inventories.MEMBER_HEADER)
     counts = Counter(str(member.status) for member in members)
-    summary = ", ".join(f"{count} {status}" for status, count in sorted(counts.items())) or "no members"
+    summary = (
+        ", ".join(f"{count} {status}" for status, count in sorted(counts.items())) or "no members"
+    )
     return [
-        run.look.styled(summary, "hint") if why is None else run.look.styled(f"{summary}; {why}", "error"),
+        run.look.styled(summary, "hint")
+        if why is None
+        else run.look.styled(f"{summary}; {why}", "error"),
         "",
         *lines,
     ]

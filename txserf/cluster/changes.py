@@ -46,7 +46,9 @@ class Changes(Feed[Change]):
     :param stopped: called with this object by `stop`.
     """
 
-    def __init__(self, most: int | None, members: Sized, stopped: Callable[[Changes], None]) -> None:
+    def __init__(
+        self, most: int | None, members: Sized, stopped: Callable[[Changes], None]
+    ) -> None:
         super().__init__(constant.STREAM_BUFFER if most is None else most)
         self._grows = most is None
         self._members = members
@@ -92,7 +94,9 @@ class ChangeCaller:
         """Call the function with this change, after the changes before it."""
         self._waiting.append(change)
         self._call_next()
-        if len(self._waiting) > (constant.STREAM_BUFFER if self._merge_above is None else self._merge_above):
+        if len(self._waiting) > (
+            constant.STREAM_BUFFER if self._merge_above is None else self._merge_above
+        ):
             self._merge()
 
     def close(self) -> None:

@@ -42,7 +42,9 @@ def endpoint_from_string(
     :raises InvalidRequest: if a part of the text is invalid. An invalid *agent* raises `InvalidHostURL`.
     """
     if more:
-        raise InvalidRequest(f"serf: write each part as NAME=VALUE, such as role=web, not {more[0]!r}")
+        raise InvalidRequest(
+            f"serf: write each part as NAME=VALUE, such as role=web, not {more[0]!r}"
+        )
     number: Any = port and (port_number(port) or port)  # the endpoint refuses any other text
     view = _shared_view(reactor, agent)
     return ServiceEndpoint(view, port=number, port_tag=portTag, policy=policy, tags=tags)

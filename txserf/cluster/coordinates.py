@@ -31,7 +31,9 @@ class Coordinates:
 
     def __init__(self, serf: Serf) -> None:
         self._serf = serf
-        self._cache: dict[str, tuple[float, Coordinate | None]] = {}  # by name, with the time of the request
+        self._cache: dict[
+            str, tuple[float, Coordinate | None]
+        ] = {}  # by name, with the time of the request
         self._lock = DeferredLock()
 
     async def nearest(

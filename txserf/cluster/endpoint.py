@@ -78,7 +78,9 @@ class ServiceEndpoint:
         **more_tags: TagMatch,
     ) -> None:
         if not isinstance(view, ClusterView):
-            raise InvalidRequest(f"ServiceEndpoint: view must be a txserf.ClusterView, not {type(view)}")
+            raise InvalidRequest(
+                f"ServiceEndpoint: view must be a txserf.ClusterView, not {type(view)}"
+            )
         if (port is None) == (port_tag is None):
             raise InvalidRequest("ServiceEndpoint: give either port or port_tag")
         if port is not None and (type(port) is not int or not 0 < port <= HIGHEST_PORT):
@@ -116,7 +118,9 @@ class ServiceEndpoint:
         """
 
         def dial(name: str, host: Host) -> Deferred[IProtocol]:
-            return host.dialled_by(self._view.serf.clock, constant.CONNECT_TIMEOUT).connect(protocolFactory)
+            return host.dialled_by(self._view.serf.clock, constant.CONNECT_TIMEOUT).connect(
+                protocolFactory
+            )
 
         return self.try_members(dial)
 
@@ -137,7 +141,9 @@ class ServiceEndpoint:
         tried: set[str] = set()
         failures: list[tuple[str, BaseException]] = []
         # Select again after every attempt, because one may take seconds, in which members fail and join.
-        while left := [each for each in self._view.select(tags=self._tags) if each.name not in tried]:
+        while left := [
+            each for each in self._view.select(tags=self._tags) if each.name not in tried
+        ]:
             member = self._choose(self._healthy(left) or left, near)
             tried.add(member.name)
             label = member.name
@@ -151,7 +157,11 @@ class ServiceEndpoint:
         if failures:
             text = f"cannot connect to any member with {self._wanted()}: {failures_text(failures)}"
             raise ConnectError(text, failures=tuple(failures))
-        stale = "; this may be out of date, because the agent is unreachable" if self._view.stale else ""
+        stale = (
+            "; this may be out of date, because the agent is unreachable"
+            if self._view.stale
+            else ""
+        )
         raise NoMember(f"no member is alive and has {self._wanted()}{stale}")
 
     def _healthy(self, members: list[Member]) -> list[Member]:
@@ -181,7 +191,9 @@ class ServiceEndpoint:
         try:
             found = await self._view.nearest(tags=self._tags)
         except SerfError as reason:
-            _log.warn("choosing a member at random, not the nearest: {reason}", reason=reason_text(reason))
+            _log.warn(
+                "choosing a member at random, not the nearest: {reason}", reason=reason_text(reason)
+            )
             return []
         return [member.name for member, _ in found]
 
@@ -219,5 +231,8 @@ class ServiceEndpoint:
 
     def _wanted(self) -> str:
         """Return the tags that a member must have, as text."""
-        shown = [f"{tag}={value!r}" if isinstance(value, str) else tag for tag, value in self._tags.items()]
+        shown = [
+            f"{tag}={value!r}" if isinstance(value, str) else tag
+            for tag, value in self._tags.items()
+        ]
         return encodable(", ".join(shown)) or "any tags"

@@ -9,7 +9,12 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint, ISystemHandle
+from twisted.internet.interfaces import (
+    IProtocol,
+    IProtocolFactory,
+    IStreamClientEndpoint,
+    ISystemHandle,
+)
 from twisted.web.client import URI, Agent, HTTPConnectionPool
 from twisted.web.error import SchemeNotSupported
 from twisted.web.http_headers import Headers
@@ -94,7 +99,9 @@ class ServiceAgent:
         """
         url = URI.fromBytes(uri)
         if url.scheme != b"http":
-            return fail(SchemeNotSupported(f"ServiceAgent supports http only, not {url.scheme.decode()!r}"))
+            return fail(
+                SchemeNotSupported(f"ServiceAgent supports http only, not {url.scheme.decode()!r}")
+            )
         key = url.host.decode("ascii"), url.port
         if key not in self._endpoints:
             self._endpoints[key] = self._new_endpoint(*key)

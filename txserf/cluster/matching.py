@@ -49,9 +49,13 @@ class Match:
             if not isinstance(tag, str):
                 raise InvalidRequest(f"{what}: a tag must be str, not {tag!r}")
             if not isinstance(wanted, str) and not callable(wanted):
-                raise InvalidRequest(f"{what}: tag {tag!r} must be str or a predicate, not {wanted!r}")
+                raise InvalidRequest(
+                    f"{what}: tag {tag!r} must be str or a predicate, not {wanted!r}"
+                )
             if iscoroutinefunction(wanted):  # it returns a coroutine, which is always true
-                raise InvalidRequest(f"{what}: tag {tag!r} needs a normal function, not a coroutine function")
+                raise InvalidRequest(
+                    f"{what}: tag {tag!r} needs a normal function, not a coroutine function"
+                )
             self.criteria[tag] = (
                 _criterion(f"{what}: tag {tag!r}", wanted) if isinstance(wanted, str) else wanted
             )

@@ -46,7 +46,9 @@ class Ring(Generic[M]):
         for member in members:
             name = member.name if isinstance(member, Member) else member
             if not isinstance(name, str):
-                raise InvalidRequest(f"ring: each member must be a Member or str, not {type(name).__name__}")
+                raise InvalidRequest(
+                    f"ring: each member must be a Member or str, not {type(name).__name__}"
+                )
             if name in by_name:
                 raise InvalidRequest(f"ring: two members have the name {name!r}")
             by_name[name] = member
@@ -112,4 +114,6 @@ def _bytes_of(key: object) -> bytes:
     try:
         return codec.as_bytes(key)
     except UnicodeEncodeError:
-        raise InvalidRequest("ring: the key contains a character that cannot be encoded as UTF-8") from None
+        raise InvalidRequest(
+            "ring: the key contains a character that cannot be encoded as UTF-8"
+        ) from None

@@ -87,11 +87,15 @@ class Table:
         """Return the members that match, sorted by name."""
         by_name = self.by_name
         accepted: dict[str | None, Collection[str | None]] = {}
-        fewest: Sequence[Collection[str]] = [by_name]  # the names that fulfill the narrowest criterion
+        fewest: Sequence[Collection[str]] = [
+            by_name
+        ]  # the names that fulfill the narrowest criterion
         least = len(by_name)
         for key, wanted in match.criteria.items():
             index = self._index(key)
-            values = {wanted} if isinstance(wanted, str) else {value for value in index if wanted(value)}
+            values = (
+                {wanted} if isinstance(wanted, str) else {value for value in index if wanted(value)}
+            )
             accepted[key] = values
             found = [index[value] for value in values if value in index]
             size = sum(map(len, found))

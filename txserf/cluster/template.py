@@ -128,7 +128,9 @@ class Template(Service):
         self._mode = mode
         self._compiled = _compile(self._source)
         self._end_changes: Callable[[], None] = lambda: None
-        self._changed_at: float | None = None  # the time of the first change that is not rendered yet
+        self._changed_at: float | None = (
+            None  # the time of the first change that is not rendered yet
+        )
         self._timer: Any = None  # the delayed call that renders
         self._ready: Deferred[Any] = succeed(None)
         self._work: Deferred[None] = succeed(None)  # the latest update, until the end of its reload
@@ -260,7 +262,9 @@ class Template(Service):
         self._on_hold = False
         self.doubts_until = 0.0
         self._changed_at = None
-        self._work = Deferred.fromCoroutine(self._update()).addCallbacks(self._succeeded, self._failed)
+        self._work = Deferred.fromCoroutine(self._update()).addCallbacks(
+            self._succeeded, self._failed
+        )
 
     def _succeeded(self, result: None) -> None:
         self.error = None

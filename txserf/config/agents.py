@@ -10,7 +10,10 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from twisted.internet.endpoints import clientFromString
-from twisted.internet.interfaces import IStreamClientEndpoint, IStreamClientEndpointStringParserWithReactor
+from twisted.internet.interfaces import (
+    IStreamClientEndpoint,
+    IStreamClientEndpointStringParserWithReactor,
+)
 from twisted.plugin import getPlugins
 
 from txserf.config.settings import AccessDenied, ConfigError

@@ -57,13 +57,17 @@ def import_router(app: str, directory: str) -> Router:
         try:
             found = getattr(found, part)
         except AttributeError:
-            raise ConfigError(f"--app {app}: the module {name} does not define {attribute}") from None
+            raise ConfigError(
+                f"--app {app}: the module {name} does not define {attribute}"
+            ) from None
         except KeyboardInterrupt:
             raise
         except BaseException as error:  # a property or the module's __getattr__ can raise anything
             raise ConfigError(f"--app {app}: cannot read {part}: {_reason(error)}") from None
     if not isinstance(found, Router):
-        raise ConfigError(f"--app {app}: {attribute} is not a txserf.Router, but a {type(found).__name__}")
+        raise ConfigError(
+            f"--app {app}: {attribute} is not a txserf.Router, but a {type(found).__name__}"
+        )
     return found
 
 

@@ -73,7 +73,9 @@ class ConfigLoader:
     """
 
     @hides_arguments
-    def __init__(self, arguments: Mapping[str, Any], rundir: str = ".", umask: int | None = None) -> None:
+    def __init__(
+        self, arguments: Mapping[str, Any], rundir: str = ".", umask: int | None = None
+    ) -> None:
         self._directory = os.getcwd()
         self._rundir = os.path.abspath(rundir)
         self._umask = umask
@@ -199,7 +201,9 @@ def _read_token(config: Config) -> bytes | None:
         return None
     token = as_bytes(read_key(Path(path), "http-token-file"))
     if token != token.strip():
-        raise ConfigError(f"--http-token-file {path}: the token begins or ends with a blank; remove it")
+        raise ConfigError(
+            f"--http-token-file {path}: the token begins or ends with a blank; remove it"
+        )
     return token
 
 

@@ -43,7 +43,9 @@ def agents_and_key(options: Mapping[str, Any]) -> tuple[str | None, str | None]:
 
 def _path() -> Path:
     return Path(
-        os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "txserf", "clusters.toml"
+        os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"),
+        "txserf",
+        "clusters.toml",
     )
 
 

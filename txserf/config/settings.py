@@ -61,7 +61,9 @@ _AGENTS = OptionType("NUMBER", "a whole number from 1 to 1000", _whole(1000))
 _PORT = OptionType("PORT", f"a whole number from 1 to {LAST_PORT}", _whole(LAST_PORT))
 _ADDRESS = OptionType("ENDPOINT", "text or a port", str | _whole(LAST_PORT))
 _SECONDS = OptionType("SECONDS", "a number of seconds", Annotated[float, Meta(ge=0, le=_LONGEST)])
-_INTERVAL = OptionType("SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_LONGEST)])
+_INTERVAL = OptionType(
+    "SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_LONGEST)]
+)
 _FORMAT = OptionType("FORMAT", "text or json", Literal["text", "json"])
 
 
@@ -201,7 +203,9 @@ SETTINGS = (
         "On exit, spend at most this time on events that have already arrived.",
         default=constant.DRAIN_TIMEOUT,
     ),
-    Setting("state", FILE, "Save handled events in this file, so that a restart does not repeat them."),
+    Setting(
+        "state", FILE, "Save handled events in this file, so that a restart does not repeat them."
+    ),
     Setting(
         "log-format",
         _FORMAT,

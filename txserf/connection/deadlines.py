@@ -47,7 +47,9 @@ class Deadlines:
     def __init__(self, time: Callable[[], IReactorTime]) -> None:
         self._time = time
         self._seconds = self._first_seconds
-        self._new: dict[Due, None] = {}  # not sorted yet, because the timer fires before any of them is due
+        self._new: dict[
+            Due, None
+        ] = {}  # not sorted yet, because the timer fires before any of them is due
         self._sorted: dict[Due, _Entry] = {}  # the entries in the heap
         self._heap: list[_Entry] = []
         self._count = itertools.count().__next__

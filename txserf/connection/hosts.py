@@ -45,21 +45,31 @@ class Host:
 
     address: str = constant.DEFAULT_HOST
     port: int = constant.DEFAULT_PORT
-    auth_key: str | None = attrs.field(default=None, repr=lambda key: "None" if key is None else "'***'")
+    auth_key: str | None = attrs.field(
+        default=None, repr=lambda key: "None" if key is None else "'***'"
+    )
     endpoint: IStreamClientEndpoint | None = attrs.field(default=None, kw_only=True, repr=safe_repr)
 
     def __attrs_post_init__(self) -> None:
         # These messages hide everything that may be a key in the wrong place.
         if self.endpoint is not None and not IStreamClientEndpoint.providedBy(self.endpoint):
-            raise InvalidHostURL(f"{_shown(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint")
+            raise InvalidHostURL(
+                f"{_shown(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
+            )
         if not isinstance(self.address, str) or not _is_address(self.address):
-            raise InvalidHostURL(f"{_shown(self.address)} is not an address; use a host name or IP address")
+            raise InvalidHostURL(
+                f"{_shown(self.address)} is not an address; use a host name or IP address"
+            )
         if type(self.port) is not int or not 1 <= self.port <= 65535:
-            raise InvalidHostURL(f"the port of {self.address} is not valid; use a number from 1 to 65535")
+            raise InvalidHostURL(
+                f"the port of {self.address} is not valid; use a number from 1 to 65535"
+            )
         try:
             str.encode("" if self.auth_key is None else self.auth_key, "utf-8", "surrogateescape")
         except (TypeError, UnicodeEncodeError):
-            raise InvalidHostURL(f"the AuthKey of {self.label} is not text; use a valid str") from None
+            raise InvalidHostURL(
+                f"the AuthKey of {self.label} is not text; use a valid str"
+            ) from None
 
     @property
     def label(self) -> str:
@@ -73,7 +83,11 @@ class Host:
         if self.endpoint is not None:
             return self.endpoint
         # Imported here, because it also loads everything for TLS.
-        from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint
+        from twisted.internet.endpoints import (
+            HostnameEndpoint,
+            TCP4ClientEndpoint,
+            TCP6ClientEndpoint,
+        )
 
         try:
             version = ipaddress.ip_address(self.address).version
@@ -180,7 +194,9 @@ def parse_hosts(hosts: Hosts = None, environ: Mapping[str, str] | None = None) -
     if not found:
         raise InvalidHostURL("the host list is empty; omit it to use the agent on this machine")
     key = environ.get("SERF_RPC_AUTH") or None
-    return tuple(attrs.evolve(host, auth_key=key) if host.auth_key is None else host for host in found)
+    return tuple(
+        attrs.evolve(host, auth_key=key) if host.auth_key is None else host for host in found
+    )
 
 
 def _read(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
@@ -189,12 +205,16 @@ def _read(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
     elif isinstance(hosts, str):
         yield from _read_text(hosts)
     elif IStreamClientEndpoint.providedBy(hosts):
-        yield Host(endpoint=hosts, auth_key=getattr(hosts, "auth_key", None))  # embedded agents have one
+        yield Host(
+            endpoint=hosts, auth_key=getattr(hosts, "auth_key", None)
+        )  # embedded agents have one
     elif isinstance(hosts, Iterable):
         for item in hosts:
             yield from _read(item)
     else:
-        raise InvalidHostURL(f"{_shown(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint")
+        raise InvalidHostURL(
+            f"{_shown(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint"
+        )
 
 
 def _read_text(text: str) -> Iterator[Host]:

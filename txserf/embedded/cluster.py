@@ -87,7 +87,9 @@ class EmbeddedCluster:
         """Return an endpoint for each agent. Pass the list to `Serf` as its hosts."""
         return [agent.endpoint() for agent in self._agents.values()]
 
-    def listen(self, port: int = 0, *, interface: str = "127.0.0.1") -> Deferred[list[IListeningPort]]:
+    def listen(
+        self, port: int = 0, *, interface: str = "127.0.0.1"
+    ) -> Deferred[list[IListeningPort]]:
         """
         Also accept connections on real TCP ports.
 
@@ -107,7 +109,9 @@ class EmbeddedCluster:
 
         return Deferred.fromCoroutine(listen_all())
 
-    def add(self, name: str, tags: Mapping[str, str] | None = None, *, join: bool = True) -> EmbeddedAgent:
+    def add(
+        self, name: str, tags: Mapping[str, str] | None = None, *, join: bool = True
+    ) -> EmbeddedAgent:
         """
         Start another agent.
 

@@ -62,7 +62,9 @@ class MemberCoalescer:
     :param reported: the kind of the last report about each node.
     """
 
-    def __init__(self, scheduler: Scheduler, emit: Callable[[MemberEvent], None], reported: dict[str, str]) -> None:
+    def __init__(
+        self, scheduler: Scheduler, emit: Callable[[MemberEvent], None], reported: dict[str, str]
+    ) -> None:
         self._holder = _Holder(scheduler, self._flush)
         self._emit = emit
         self._reported = reported

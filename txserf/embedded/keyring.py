@@ -119,7 +119,9 @@ class KeyCommands:
             return KeyAnswer(_NOTHING_TO_LIST if command == _LIST else _NOT_ENCRYPTED)
         if command == _LIST:
             return KeyAnswer(keys=tuple(ring.keys))
-        change = {"install-key": ring.install, "use-key": ring.use, "remove-key": ring.remove}[command]
+        change = {"install-key": ring.install, "use-key": ring.use, "remove-key": ring.remove}[
+            command
+        ]
         try:
             change(question.payload)
         except KeyFailure as failure:

@@ -48,7 +48,9 @@ class SimulatedHost:
     :ivar stopped_at: the time at which the process ended.
     """
 
-    def __init__(self, name: str, address: ipaddress.IPv4Address, port: int, rng: random.Random) -> None:
+    def __init__(
+        self, name: str, address: ipaddress.IPv4Address, port: int, rng: random.Random
+    ) -> None:
         self.name = name
         self.address = address
         self.port = port

@@ -41,7 +41,10 @@ def _decode(value: Any, kind: Any) -> Any:
         return (get_origin(kind) or kind)()
     try:
         return msgspec.convert(value, kind)
-    except (msgspec.ValidationError, UnicodeEncodeError) as error:  # the latter for bytes instead of a number
+    except (
+        msgspec.ValidationError,
+        UnicodeEncodeError,
+    ) as error:  # the latter for bytes instead of a number
         raise Closed(str(error)) from None
 
 

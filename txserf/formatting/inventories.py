@@ -20,7 +20,9 @@ _HOST_NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,251}[A-Za-z0-9_])?")
 # Shells complete names without quoting them, so no character may have a meaning there.
 _WORD = re.compile("(?!-)[A-Za-z0-9_.,:@%+/\x80-\U0010ffff-]+")
 # These names mean this machine or a group. Ansible would apply the variables of such a host to the whole group.
-_RESERVED = re.compile(r".*localhost.*|ip6-loopback|127\..*|all|ungrouped|(?:status|tag)_.*", re.IGNORECASE)
+_RESERVED = re.compile(
+    r".*localhost.*|ip6-loopback|127\..*|all|ungrouped|(?:status|tag)_.*", re.IGNORECASE
+)
 _NO_GROUP = re.compile(r"[^A-Za-z0-9_]")
 
 

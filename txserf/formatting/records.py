@@ -102,7 +102,11 @@ def _cells(record: Record) -> tuple[str, str, list[Cell]]:
     match record:
         case Member():
             status = str(record.status)
-            return "member", record.name, [where(record) or "-", (status, status), tags_text(record)]
+            return (
+                "member",
+                record.name,
+                [where(record) or "-", (status, status), tags_text(record)],
+            )
         case UserEvent() | QueryEvent():
             return record.type, record.name, [_payload(record), (f"LTime {record.ltime}", "hint")]
         case MemberEvent(members=(member,)):
@@ -156,7 +160,11 @@ def _fields(record: Record | Ack) -> dict[str, Any]:
         case Ack():
             return {"type": "ack", "node": codec.readable(record.node)}
         case Answer():
-            return {"type": "answer", "node": codec.readable(record.node), "payload": _payload(record)}
+            return {
+                "type": "answer",
+                "node": codec.readable(record.node),
+                "payload": _payload(record),
+            }
         case LogLine():
             return {
                 "type": "log",

@@ -150,7 +150,9 @@ class Router:
     def any(self) -> Callable[[AnyHandler], AnyHandler]: ...
     @overload
     def any(self, function: AnyHandler) -> AnyHandler: ...
-    def any(self, function: AnyHandler | None = None) -> AnyHandler | Callable[[AnyHandler], AnyHandler]:
+    def any(
+        self, function: AnyHandler | None = None
+    ) -> AnyHandler | Callable[[AnyHandler], AnyHandler]:
         """
         Decorate a function that handles all events and queries.
 
@@ -189,7 +191,9 @@ class Router:
     def scripts(self) -> list[str]:
         """The shell commands of all scripts."""
         handlers = [route.handler for route in self._routes]
-        return list(dict.fromkeys(each.command for each in handlers if isinstance(each, ScriptHandler)))
+        return list(
+            dict.fromkeys(each.command for each in handlers if isinstance(each, ScriptHandler))
+        )
 
     def routes(self) -> Routes:
         """Return the current handlers, for ``RouterService.replace()``."""
@@ -230,7 +234,9 @@ class Router:
         :raises InvalidRequest: for an invalid argument, or if the handlers need *any_node*.
         """
         if not isinstance(serf, Serf):
-            raise InvalidRequest("bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)")
+            raise InvalidRequest(
+                "bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)"
+            )
         if resync != "auto":
             resync = limit(resync, "resync")
         service = RouterService(
@@ -275,5 +281,7 @@ def _function(
         raise InvalidRequest(f"{what}: a handler must be callable, not {function!r}")
     handler = FunctionHandler(function, answers, match)
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise InvalidRequest(f"{what}: {handler.label} is a generator function; use 'await', not 'yield'")
+        raise InvalidRequest(
+            f"{what}: {handler.label} is a generator function; use 'await', not 'yield'"
+        )
     return handler

@@ -33,7 +33,9 @@ def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
     :raises InvalidRequest: for an unknown event type or a missing script. The message does not repeat *spec*.
     """
     if not isinstance(spec, str):
-        raise InvalidRequest(f"it must be text such as 'user:deploy=./deploy.sh', not {type(spec).__name__}")
+        raise InvalidRequest(
+            f"it must be text such as 'user:deploy=./deploy.sh', not {type(spec).__name__}"
+        )
     first, equals, rest = spec.partition("=")
     filters, command = (first, rest) if equals else ("", first)
     if not command.strip():
@@ -73,7 +75,9 @@ class LocalNode:
     agent: Host | None = attrs.field(default=None, eq=False)
 
     @classmethod
-    def from_stats(cls, stats: Mapping[str, Mapping[str, str]], agent: Host | None = None) -> LocalNode:
+    def from_stats(
+        cls, stats: Mapping[str, Mapping[str, str]], agent: Host | None = None
+    ) -> LocalNode:
         """Create it from the reply to ``stats``."""
         return cls(stats.get("agent", {}).get("name", ""), stats.get("tags", {}), agent)
 
@@ -81,7 +85,9 @@ class LocalNode:
 def _variable(tag: str) -> str:
     # Like Go, convert each letter separately. One whose upper case has two letters, such as ß, becomes an underscore.
     letters = (letter.upper() for letter in tag)
-    return "".join(c if len(c) == 1 and ((c.isascii() and c.isalnum()) or c == "_") else "_" for c in letters)
+    return "".join(
+        c if len(c) == 1 and ((c.isascii() and c.isalnum()) or c == "_") else "_" for c in letters
+    )
 
 
 def variables(event: Event, myself: LocalNode, *, rpc_auth: bool = False) -> dict[bytes, bytes]:

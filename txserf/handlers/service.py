@@ -75,12 +75,16 @@ class EventQueue:
         """Drop all events, because the time for stopping is over."""
         if self._events:
             self.dropped += len(self._events)
-            _log.error("time ran out while stopping; events dropped: {count}", count=len(self._events))
+            _log.error(
+                "time ran out while stopping; events dropped: {count}", count=len(self._events)
+            )
             self._events.clear()
 
     def _drop(self, event: Event) -> None:
         self.dropped += 1
-        if not self._overflows:  # logged once until an event is taken out, or a flood could fill the log
+        if (
+            not self._overflows
+        ):  # logged once until an event is taken out, or a flood could fill the log
             self._overflows = True
             _log.error(
                 "handlers are too slow: {count} events wait, dropping the oldest ones, beginning with {event}",
@@ -138,7 +142,9 @@ class RouterService(Service):
         self._works: set[HandlerTask] = set()
         self._waiting: set[Deferred[Any]] = set()  # what events wait for before a handler starts
         self._resyncing: Deferred[None] = succeed(None)
-        self._all_handled: Deferred[None] = succeed(None)  # fires during a stop, after the last event
+        self._all_handled: Deferred[None] = succeed(
+            None
+        )  # fires during a stop, after the last event
         self._stopped: Deferred[None] = succeed(None)
         self._deduplicator = Deduplicator(serf, state)
         self._members = MemberTracker(self._enqueue)
@@ -195,7 +201,9 @@ class RouterService(Service):
             `RpcError` if the agent refuses the stream, and with `Disconnected` if the service is not running.
         """
         if self._stream is None:
-            return fail(Disconnected("the service of the router is not running; call startService() first"))
+            return fail(
+                Disconnected("the service of the router is not running; call startService() first")
+            )
         return self._stream.when_active(timeout)
 
     # -- start and stop
@@ -212,7 +220,9 @@ class RouterService(Service):
             self._deduplicator.open()
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         if not self._all_handled.called:
-            self._all_handled.callback(None)  # this ends the previous stop, and its events are still handled
+            self._all_handled.callback(
+                None
+            )  # this ends the previous stop, and its events are still handled
         self.clock = self.serf.clock
         if not self.serf.running:
             self._started_serf = True
@@ -294,7 +304,9 @@ class RouterService(Service):
         stream = None
         while stream is self._stream:
             # The stream contains all events, so that `replace` needs no new one.
-            self._stream = stream = self.serf.stream("*", gaps=True).add_callback(self._event_received)
+            self._stream = stream = self.serf.stream("*", gaps=True).add_callback(
+                self._event_received
+            )
             self._agent_changed()
             await stream.finished
             self._resyncing.cancel()

@@ -116,7 +116,9 @@ class HandlerTask:
         self._handling = Deferred.fromCoroutine(self._handle())
         self._handling.addBoth(self._ended)
         if not self._over.called:
-            timer = None if timeout is None else clock.callLater(timeout, self.cancel, Outcome.TIMEOUT)
+            timer = (
+                None if timeout is None else clock.callLater(timeout, self.cancel, Outcome.TIMEOUT)
+            )
             await self._over
             if timer is not None and timer.active():
                 timer.cancel()
@@ -141,17 +143,23 @@ class HandlerTask:
             return
         if not isinstance(event, QueryEvent):
             if never_ran(value):
-                raise HandlerFailed("returned a generator, which did not run; use 'await', not 'yield'")
+                raise HandlerFailed(
+                    "returned a generator, which did not run; use 'await', not 'yield'"
+                )
         elif isinstance(value, RESPONSES):
             try:
                 await event.respond(value)
             except SerfError as error:
                 raise ResponseFailed(f"not answered: {reason_text(error)}") from None
         else:
-            raise HandlerFailed(f"returned {type(value).__name__}; an answer must be bytes, str or None")
+            raise HandlerFailed(
+                f"returned {type(value).__name__}; an answer must be bytes, str or None"
+            )
 
     def _ended(self, result: object) -> None:
-        if not self._over.called:  # otherwise, the handler was cancelled, but has continued until now
+        if (
+            not self._over.called
+        ):  # otherwise, the handler was cancelled, but has continued until now
             self._failure = result if isinstance(result, Failure) else None
             self._over.callback(None)
 
@@ -200,7 +208,9 @@ def _check_blocking(handler: Handler, duration: float) -> None:
 
 
 @coroutine
-def _checked(steps: Coroutine[Any, Any, Any], handler: Handler, clock: Any) -> Generator[Any, Any, Any]:
+def _checked(
+    steps: Coroutine[Any, Any, Any], handler: Handler, clock: Any
+) -> Generator[Any, Any, Any]:
     """Run a handler's coroutine, and check how long it blocks between two awaits."""
     step: Callable[[Any], Any] = steps.send
     given: Any = None

@@ -27,7 +27,9 @@ _UINT64 = 2**64 - 1
 
 #: A second in nanoseconds, the unit of Serf's timeouts.
 SECOND = 1_000_000_000
-_LEAST_TIMEOUT = 1_000_000  # of a query, in nanoseconds; no query can be answered within a millisecond
+_LEAST_TIMEOUT = (
+    1_000_000  # of a query, in nanoseconds; no query can be answered within a millisecond
+)
 
 
 @attrs.frozen
@@ -83,7 +85,9 @@ def _event_payload(value: Any) -> bytes:
     payload = _payload(value)
     limit = constant.PAYLOAD_SIZE_LIMIT
     if limit is not None and len(payload) > limit:
-        raise ValueError(f"has {len(payload)} bytes, but the limit is {limit} (constant.PAYLOAD_SIZE_LIMIT)")
+        raise ValueError(
+            f"has {len(payload)} bytes, but the limit is {limit} (constant.PAYLOAD_SIZE_LIMIT)"
+        )
     return payload
 
 
@@ -143,7 +147,9 @@ def _text_map(value: Any) -> dict[str, str]:
         raise TypeError(f"must be a dict of str to str, not {_type(value)}")
     for key, item in value.items():
         if not isinstance(key, str) or not isinstance(item, str):
-            raise TypeError(f"must be a dict of str to str, but contains {_type(key)} to {_type(item)}")
+            raise TypeError(
+                f"must be a dict of str to str, but contains {_type(key)} to {_type(item)}"
+            )
     return {_plain(key): _plain(item) for key, item in value.items()}
 
 
@@ -153,7 +159,9 @@ def _payload_on_wire(payload: bytes) -> bytes | None:
 
 
 # Finds the parentheses of a Go pattern. Those in a quotation, an escape or a character class are part of that match.
-_PATTERN_PART = re.compile(r"(?s)\\Q.*?(?:\\E|\Z)|\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]?|[()]")
+_PATTERN_PART = re.compile(
+    r"(?s)\\Q.*?(?:\\E|\Z)|\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]?|[()]"
+)
 
 
 def whole(pattern: str) -> str:
@@ -183,7 +191,9 @@ TEXT = Kind("str", _text)
 FILLED_TEXT = Kind("str, not empty", _filled_text)
 PATTERN = Kind("str", _text, typed=_whole_text)
 PAYLOAD = Kind("bytes or str", _payload, _payload_on_wire)
-EVENT_PAYLOAD = Kind("bytes or str, up to constant.PAYLOAD_SIZE_LIMIT", _event_payload, _payload_on_wire)
+EVENT_PAYLOAD = Kind(
+    "bytes or str, up to constant.PAYLOAD_SIZE_LIMIT", _event_payload, _payload_on_wire
+)
 FLAG = Kind("bool", _flag)
 VERSION = Kind("1", _version)
 UINT8 = Kind("int, 0 to 255", _integer(255))

@@ -164,7 +164,9 @@ class Command:
         if not self.args:
             return b""
         sent = {
-            arg.name: values[arg.name] if arg.kind.on_wire is None else arg.kind.on_wire(values[arg.name])
+            arg.name: values[arg.name]
+            if arg.kind.on_wire is None
+            else arg.kind.on_wire(values[arg.name])
             for arg in self.args
             if arg.sent
         }
@@ -224,7 +226,9 @@ def _joined_some(body: Mapping[str, Any]) -> bool:
 
 # Patterns that Go's RE2 certainly accepts: literal text, escaped punctuation, anchors, ``.``, ``.*`` and ``|``.
 _PLAIN = r"(?:[A-Za-z0-9_.:/@=, |^$-]|\.\*|\\[ -/:-@\[-`{-~])*"
-_CERTAIN = re.compile(rf"{_PLAIN}|\^\(\?:{_PLAIN}\)\$")  # unchanged, or inside the group of `arguments.whole`
+_CERTAIN = re.compile(
+    rf"{_PLAIN}|\^\(\?:{_PLAIN}\)\$"
+)  # unchanged, or inside the group of `arguments.whole`
 
 
 def _may_not_compile(values: Mapping[str, Any]) -> bool:
@@ -232,7 +236,9 @@ def _may_not_compile(values: Mapping[str, Any]) -> bool:
     return not all(map(_CERTAIN.fullmatch, patterns))
 
 
-_KEY_REPLY = "Messages: {node: text}, Keys: {key: number of nodes} or nil, NumNodes, NumErr, NumResp: int"
+_KEY_REPLY = (
+    "Messages: {node: text}, Keys: {key: number of nodes} or nil, NumNodes, NumErr, NumResp: int"
+)
 
 
 def _key_command(name: str, summary: str) -> Command:

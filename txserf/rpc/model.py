@@ -110,7 +110,9 @@ class Member(_Value, frozen=True, kw_only=True):
     ) -> Member:
         """Return a member for a test, as in ``Member.new("n1", tags={"role": "web"})``."""
         packed = ipaddress.ip_address(address).packed if address else b""
-        return cls(name=name, port=port, status=MemberStatus(status), _addr=packed, _tags=dict(tags))
+        return cls(
+            name=name, port=port, status=MemberStatus(status), _addr=packed, _tags=dict(tags)
+        )
 
     @property
     def address(self) -> IPAddress | None:
@@ -153,7 +155,9 @@ class Member(_Value, frozen=True, kw_only=True):
             "address": None if self.address is None else str(self.address),
             "port": self.port,
             "status": str(self.status),
-            "tags": {codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()},
+            "tags": {
+                codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()
+            },
             "versions": {
                 kind: dict(zip(("min", "max", "current"), each, strict=True))
                 for kind, each in versions.items()
@@ -254,12 +258,16 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
         """
         responder = self.__dict__.get("responder")
         if responder is None:
-            raise AssertionError("this QueryEvent was not received from an agent, so it cannot be answered")
+            raise AssertionError(
+                "this QueryEvent was not received from an agent, so it cannot be answered"
+            )
         return responder(self.id, payload)  # type: ignore[no-any-return]  # as `bound` declares it
 
     def bound(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
         """Make `respond` call *responder(id, payload)*, and return this query."""
-        self.__dict__["responder"] = responder  # not a field, so it does not count when queries are compared
+        self.__dict__["responder"] = (
+            responder  # not a field, so it does not count when queries are compared
+        )
         return self
 
 
@@ -294,7 +302,9 @@ def read_members(packed: bytes) -> list[Member]:
 
 # On the wire every kind of `MemberEvent` has its own ``Event``, so msgspec needs a class for each.
 _KINDS = {
-    msgspec.defstruct(f"_{kind}", [], bases=(_Members,), tag_field="Event", tag=f"member-{kind}"): kind
+    msgspec.defstruct(
+        f"_{kind}", [], bases=(_Members,), tag_field="Event", tag=f"member-{kind}"
+    ): kind
     for kind in MEMBER_KINDS
 }
 _any_event: Any = reduce(or_, (UserEvent, QueryEvent, *_KINDS))
@@ -456,7 +466,9 @@ class Coordinate(_Value, frozen=True):
         The formula is that of ``DistanceTo`` in Serf's ``coordinate/coordinate.go``.
         """
         if len(self.vec) != len(other.vec):
-            raise ValueError(f"the coordinates have {len(self.vec)} and {len(other.vec)} dimensions")
+            raise ValueError(
+                f"the coordinates have {len(self.vec)} and {len(other.vec)} dimensions"
+            )
         # The pairs are added first, so that the distance is exactly the same in both directions.
         distance = math.dist(self.vec, other.vec) + (self.height + other.height)
         adjusted = distance + (self.adjustment + other.adjustment)
@@ -496,4 +508,7 @@ def read_joined(packed: bytes) -> int:
 def coordinate_to_wire(coordinate: Coordinate | None) -> dict[str, Any]:
     """Return a reply for `read_coordinate`, for the embedded agent."""
     known = coordinate or Coordinate(error=0.0, height=0.0)
-    return {"Coord": {**known.to_wire(), "Vec": list(known.vec) or None}, "Ok": coordinate is not None}
+    return {
+        "Coord": {**known.to_wire(), "Vec": list(known.vec) or None},
+        "Ok": coordinate is not None,
+    }

@@ -119,7 +119,9 @@ class Demo(Service):
         return self._cluster.close()
 
     def _listening(self, ports: list[Any]) -> None:
-        _log.info("embedded agents listen on 127.0.0.1:{port} and after it", port=ports[0].getHost().port)
+        _log.info(
+            "embedded agents listen on 127.0.0.1:{port} and after it", port=ports[0].getHost().port
+        )
 
     def _not_listening(self, failure: Failure) -> None:
         _log.error("the embedded agents cannot listen: {reason}", reason=failure.getErrorMessage())
@@ -131,7 +133,9 @@ class Demo(Service):
         first, *others = self._cluster.agents.values()
         # Every second web and api server gets the new version. The first agent is the one that txserf is connected to.
         some = [
-            agent for agent in others if agent.tags["role"] in ("web", "api") and agent.name[-1] in "02468"
+            agent
+            for agent in others
+            if agent.tags["role"] in ("web", "api") and agent.name[-1] in "02468"
         ]
         async with self._connected(first) as serf:
             while True:

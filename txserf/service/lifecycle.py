@@ -91,7 +91,9 @@ class MainService(SequentialMultiService):
     :param check: called after ``twistd`` has changed the user. It may raise `ConfigError`.
     """
 
-    def __init__(self, observer: Callable[[], ILogObserver] | None, check: Callable[[], None]) -> None:
+    def __init__(
+        self, observer: Callable[[], ILogObserver] | None, check: Callable[[], None]
+    ) -> None:
         super().__init__()
         self._observer = observer
         self._check = check

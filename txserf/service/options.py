@@ -88,7 +88,9 @@ class Options:
         :raises ConfigError: for a mistake.
         """
         self._check_twistd()
-        self.loader = ConfigLoader(arguments, self.twistd.get("rundir", "."), self.twistd.get("umask"))
+        self.loader = ConfigLoader(
+            arguments, self.twistd.get("rundir", "."), self.twistd.get("umask")
+        )
         self.config: Config = self.loader.load()
         self._check_log()
         self.http: Any = self._endpoint()

@@ -96,7 +96,9 @@ class Output:
                 self._unwritten -= len(text)
                 self._changed.notify_all()
             if left_out:
-                _log.warn("{count} lines were left out, because nobody read the output", count=left_out)
+                _log.warn(
+                    "{count} lines were left out, because nobody read the output", count=left_out
+                )
 
     def _written(self, text: str) -> OSError | None:
         """Write *text*, and return the error if that fails."""

@@ -85,7 +85,11 @@ class Interrupts(Service):
 
     def _signalled(self, number: int, frame: Any) -> None:
         now = self._reactor.seconds()
-        if self._received is not None and number == self._received[0] and now < self._received[1] + _TWICE:
+        if (
+            self._received is not None
+            and number == self._received[0]
+            and now < self._received[1] + _TWICE
+        ):
             return
         stopping = self._received is not None or self.parent is None or not self.parent.running
         self._received = number, now
@@ -93,8 +97,13 @@ class Interrupts(Service):
             self._before[number](number, frame)
             return
         for each in self._before:
-            signal.signal(each, signal.SIG_DFL)  # a third signal kills the process without any cleanup
-        _log.warn("received {signal} while stopping; exiting immediately", signal=signal.Signals(number).name)
+            signal.signal(
+                each, signal.SIG_DFL
+            )  # a third signal kills the process without any cleanup
+        _log.warn(
+            "received {signal} while stopping; exiting immediately",
+            signal=signal.Signals(number).name,
+        )
         try:
             kill_all()
         finally:
@@ -106,4 +115,6 @@ def killed_by(number: int) -> NoReturn:
     output.finish()
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
-    os._exit(128 + number)  # needed in containers, because process 1 ignores signals without a handler
+    os._exit(
+        128 + number
+    )  # needed in containers, because process 1 ignores signals without a handler

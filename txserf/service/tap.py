@@ -226,7 +226,9 @@ def _demo(
 
     port = config.embedded_port
 
-    def first_lines() -> Sequence[str]:  # called when the page is served, whose address is then known
+    def first_lines() -> Sequence[
+        str
+    ]:  # called when the page is served, whose address is then known
         page = None if web is None else web.address
         return greeting(len(cluster.agents), port, page)
 

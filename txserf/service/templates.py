@@ -66,7 +66,9 @@ def from_text(text: str) -> dict[str, Any]:
 
 
 @hides_arguments
-def read(tables: Sequence[Mapping[str, Any]], folder: str, umask: int | None) -> list[TemplateConfig]:
+def read(
+    tables: Sequence[Mapping[str, Any]], folder: str, umask: int | None
+) -> list[TemplateConfig]:
     """
     Check the tables and templates, and return the arguments of each `Template`.
 
@@ -82,7 +84,9 @@ def read(tables: Sequence[Mapping[str, Any]], folder: str, umask: int | None) ->
     destinations = [os.path.realpath(each.destination) for each in wanted]
     for destination in destinations:
         if destinations.count(destination) > 1:
-            raise ConfigError(f"two templates have the destination {destination}; change one of them")
+            raise ConfigError(
+                f"two templates have the destination {destination}; change one of them"
+            )
     if wanted:
         # These objects are never started. They only check the arguments.
         view = ClusterView(Serf("127.0.0.1"))
@@ -143,7 +147,9 @@ class Templates(Service):
         _log.failure("cannot start the templates", failure)
 
     def _restart(self) -> Deferred[None]:
-        done: Deferred[None] = self._lock.run(lambda: Deferred.fromCoroutine(self._stop_and_start()))
+        done: Deferred[None] = self._lock.run(
+            lambda: Deferred.fromCoroutine(self._stop_and_start())
+        )
         return done
 
     async def _stop_and_start(self) -> None:

@@ -55,7 +55,9 @@ class AtomicWriter:
                         raise
                     self.drop()
                     self._in_place = True
-                    fd, self.path = tempfile.mkstemp(prefix="txserf.")  # a copy that the caller can check
+                    fd, self.path = tempfile.mkstemp(
+                        prefix="txserf."
+                    )  # a copy that the caller can check
                     with os.fdopen(fd, "wb") as file:
                         file.write(content)
             except BaseException:

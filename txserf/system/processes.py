@@ -91,7 +91,9 @@ def run(
     """
     process = _Running(reactor, given, may_leave_programs)
     try:
-        process.start([*_own_group(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command], environment)
+        process.start(
+            [*_own_group(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command], environment
+        )
     except OSError as error:
         raise ScriptFailed(f"not started: {error}") from None
     return process.result
@@ -198,7 +200,9 @@ class _Running(ProcessProtocol):
         has_exited = self.transport.pid is None
         self.kill()
         if has_exited:
-            message = "its output is still open; start background processes with '>/dev/null 2>&1 &'"
+            message = (
+                "its output is still open; start background processes with '>/dev/null 2>&1 &'"
+            )
             result.errback(CancelledError(message))
 
     def kill(self) -> None:
@@ -206,7 +210,11 @@ class _Running(ProcessProtocol):
         _at_work.discard(self)
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self._pid, signal.SIGKILL)
-        if self.transport.pid is not None:  # otherwise, the number may already belong to another process
+        if (
+            self.transport.pid is not None
+        ):  # otherwise, the number may already belong to another process
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.kill(self._pid, signal.SIGKILL)  # immediately after the start, there is no group yet
+                os.kill(
+                    self._pid, signal.SIGKILL
+                )  # immediately after the start, there is no group yet
         self.transport.loseConnection()  # a process outside the group may still keep the output open

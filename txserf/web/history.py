@@ -27,7 +27,9 @@ from txserf.formatting.records import iso_date, record_fields
 from txserf.rpc import codec
 from txserf.rpc.model import Ack, Answer, Event, Gap, Member, MemberEvent, MemberStatus, QueryEvent
 
-_KEPT = 300  # records of each type, so that many restarts do not displace the deploy that caused them
+_KEPT = (
+    300  # records of each type, so that many restarts do not displace the deploy that caused them
+)
 _STEP = 5000  # ms; there is one sample for each step with changes
 _DAY = 24 * 3_600_000 // _STEP
 
@@ -62,7 +64,9 @@ class History:
         self._last_id = 0
         self._records: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=_KEPT))
         self._samples: deque[tuple[int, int, int]] = deque(maxlen=_DAY)
-        self._echoes: list[tuple[str, bytes]] = []  # our own queries, which the agent also reports as events
+        self._echoes: list[
+            tuple[str, bytes]
+        ] = []  # our own queries, which the agent also reports as events
 
     # -- records
 
@@ -97,7 +101,9 @@ class History:
         self._publish(record)
 
     @contextmanager
-    def asking(self, name: str, payload: bytes) -> Iterator[Callable[[Ack | Answer | list[str]], None]]:
+    def asking(
+        self, name: str, payload: bytes
+    ) -> Iterator[Callable[[Ack | Answer | list[str]], None]]:
         """
         Record a query of txserf itself. Send it inside the ``with`` block.
 
@@ -112,7 +118,9 @@ class History:
 
         def tell(done: bool) -> None:
             answered = sum(map(len, answers.values()))
-            record.update(asked=answered + len(silent), answers=answers, missing=list(silent), done=done)
+            record.update(
+                asked=answered + len(silent), answers=answers, missing=list(silent), done=done
+            )
             self._publish({**record, "time": iso_date(now)})
 
         def take(item: Ack | Answer | list[str]) -> None:
@@ -123,7 +131,9 @@ class History:
             else:
                 silent.update(dict.fromkeys([item.node] if isinstance(item, Ack) else item))
             received += 1
-            if received > 1.1 * reported:  # because 2,000 answers with a record for each would need 80 MB
+            if (
+                received > 1.1 * reported
+            ):  # because 2,000 answers with a record for each would need 80 MB
                 reported = received
                 tell(done=False)
 
@@ -155,7 +165,11 @@ class History:
             self.by_status[str(new.status)] += 1
             if is_news:
                 before = None if old is None else str(old.status)
-                kind = "member-update" if before == new.status else _CHANGES.get(new.status, "member-join")
+                kind = (
+                    "member-update"
+                    if before == new.status
+                    else _CHANGES.get(new.status, "member-join")
+                )
                 self.last[new.name] = {"type": kind, "time": now, "before": before}
         if is_news:
             self._sample(now)

@@ -63,7 +63,9 @@ UNREADABLE = Row(
 )
 QUEUED = Row("txserf_queued", "gauge", "Events that are waiting for their handlers.")
 WORKING = Row("txserf_working", "gauge", "Events whose handlers are running.")
-SECONDS = Row("txserf_handler_seconds", "histogram", "Duration of handlers in seconds.", ("handler",))
+SECONDS = Row(
+    "txserf_handler_seconds", "histogram", "Duration of handlers in seconds.", ("handler",)
+)
 RESULTS = Row(
     "txserf_handler_results_total",
     "counter",
@@ -72,7 +74,9 @@ RESULTS = Row(
 )
 AGENT_UP = Row("serf_agent_up", "gauge", "Whether the agent is connected and sends events.")
 MEMBERS = Row("serf_members", "gauge", "Members by status, as the agent sees them.", ("status",))
-SERF_EVENTS = Row("serf_events_total", "counter", "Events that the agent reported, by type.", ("type",))
+SERF_EVENTS = Row(
+    "serf_events_total", "counter", "Events that the agent reported, by type.", ("type",)
+)
 
 ROWS = (
     AGENT_UP, MEMBERS, SERF_EVENTS,
@@ -147,7 +151,9 @@ class Metrics(Observer, Collector):
             yield _gauge(AGENT_UP, self.live.unready is None)
             if self.live.is_read:
                 yield self._members(self.live)
-            events = CounterMetricFamily(SERF_EVENTS.name, SERF_EVENTS.help, labels=SERF_EVENTS.labels)
+            events = CounterMetricFamily(
+                SERF_EVENTS.name, SERF_EVENTS.help, labels=SERF_EVENTS.labels
+            )
             for type, count in self.live.counts.items():
                 events.add_metric([type], count)
             yield events

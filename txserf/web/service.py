@@ -46,7 +46,10 @@ class WebService(Service):
     """
 
     def __init__(
-        self, endpoint: IStreamServerEndpoint, site: LimitedSite, failed: Callable[[BaseException], object]
+        self,
+        endpoint: IStreamServerEndpoint,
+        site: LimitedSite,
+        failed: Callable[[BaseException], object],
     ) -> None:
         self._endpoint = endpoint
         self._site = site

@@ -127,14 +127,18 @@ async def keys(run: Invocation, action: str, key: str | None) -> None:
         if key is None:
             reply = await serf.list_keys()
         else:
-            change = {"install": serf.install_key, "use": serf.use_key, "remove": serf.remove_key}[action]
+            change = {"install": serf.install_key, "use": serf.use_key, "remove": serf.remove_key}[
+                action
+            ]
             reply = await change(sys.stdin.readline().strip() if key == "-" else key)
     except KeyringError as error:
         messages = [] if error.reply is None else _messages(error.reply)
         raise SerfError("; ".join([f"{error.command}: {error.message}", *messages])) from None
     if action != "list":
         record = {"nodes": reply.nodes, "responses": reply.responses, "messages": reply.messages}
-        run.show(record, f"{action}: done on {reply.responses} of {reply.nodes} nodes", *_messages(reply))
+        run.show(
+            record, f"{action}: done on {reply.responses} of {reply.nodes} nodes", *_messages(reply)
+        )
     elif run.is_json:
         run.show({"keys": reply.keys, "nodes": reply.nodes})
     else:

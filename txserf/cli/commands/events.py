@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 @command("event deploy v2", "event deploy - <release.json")
 @click.argument("name")
 @click.argument("payload", required=False)
-@click.option("--coalesce", is_flag=True, help="Deliver only the last of several events with this name.")
+@click.option(
+    "--coalesce", is_flag=True, help="Deliver only the last of several events with this name."
+)
 async def event(run: Invocation, name: str, payload: str | None, coalesce: bool) -> None:
     """
     Send a user event to all members. To reach only some of them, or to see who has received it, use txserf query.
@@ -47,7 +49,9 @@ async def event(run: Invocation, name: str, payload: str | None, coalesce: bool)
 @click.argument("name")
 @select
 @click.option(
-    "--payload", metavar="PAYLOAD", help="Send this text. If it is -, it is read from standard input."
+    "--payload",
+    metavar="PAYLOAD",
+    help="Send this text. If it is -, it is read from standard input.",
 )
 @click.option(
     "--expect",

@@ -30,13 +30,23 @@ if TYPE_CHECKING:
 @select
 @click.option("--watch", is_flag=True, help="Keep running, and show every change.")
 @click.option(
-    "--port", metavar="PORT", type=PORT, help="With -o prometheus, use this port, not the gossip port."
+    "--port",
+    metavar="PORT",
+    type=PORT,
+    help="With -o prometheus, use this port, not the gossip port.",
 )
-@click.option("--port-tag", metavar="TAG", help="With -o prometheus, use the port that this tag contains.")
 @click.option(
-    "--list", "listed", is_flag=True, help="Do nothing. Ansible passes this option to inventory programs."
+    "--port-tag", metavar="TAG", help="With -o prometheus, use the port that this tag contains."
 )
-@click.option("--host", metavar="NAME", help="With -o ansible, print only the variables of this host.")
+@click.option(
+    "--list",
+    "listed",
+    is_flag=True,
+    help="Do nothing. Ansible passes this option to inventory programs.",
+)
+@click.option(
+    "--host", metavar="NAME", help="With -o ansible, print only the variables of this host."
+)
 async def members(
     run: Invocation,
     select: tuple[str, ...],
@@ -129,7 +139,9 @@ async def wait(run: Invocation, number: int, select: tuple[str, ...]) -> None:
         missing = [f"{each.name} ({each.status})" for each in others if each not in found]
         message = f"wait: found {len(found)} of {number} members"
         message += f" ({', '.join(each.name for each in found)})" if found else ""
-        raise IncompleteResult(f"{message}; missing: {', '.join(missing)}" if missing else message) from None
+        raise IncompleteResult(
+            f"{message}; missing: {', '.join(missing)}" if missing else message
+        ) from None
     else:
         run.show_members(selection.of(view.members.values()))
     finally:
@@ -147,10 +159,17 @@ async def wait(run: Invocation, number: int, select: tuple[str, ...]) -> None:
 )
 @click.option("-n", "--count", metavar="N", type=ABOVE_0, help="Show at most N members.")
 @click.option(
-    "--within", metavar="SECONDS", type=SECONDS, help="Show only members with a round trip up to this."
+    "--within",
+    metavar="SECONDS",
+    type=SECONDS,
+    help="Show only members with a round trip up to this.",
 )
 async def nearest(
-    run: Invocation, select: tuple[str, ...], origin: str | None, count: int | None, within: float | None
+    run: Invocation,
+    select: tuple[str, ...],
+    origin: str | None,
+    count: int | None,
+    within: float | None,
 ) -> None:
     """Show the living members with the shortest round trip."""
     from txserf.cli.selector import Selection
@@ -164,7 +183,10 @@ async def nearest(
         return
     run.show_list(
         [{**member.as_dict(), "seconds": seconds} for member, seconds in near],
-        [[*inventories.member_cells(member)[:2], _milliseconds(seconds)] for member, seconds in near],
+        [
+            [*inventories.member_cells(member)[:2], _milliseconds(seconds)]
+            for member, seconds in near
+        ],
         (*inventories.MEMBER_HEADER[:2], "RTT"),
     )
 

@@ -29,7 +29,9 @@ COMPLETE = "_TXSERF_COMPLETE"
 )
 @click.option("--reload", metavar="COMMAND", help="Run this command after the file has changed.")
 @click.option("--mode", metavar="MODE", help="Set the permissions of the file, such as 0640.")
-@click.option("--watch", is_flag=True, help="Keep running, and update the file whenever a member changes.")
+@click.option(
+    "--watch", is_flag=True, help="Keep running, and update the file whenever a member changes."
+)
 async def template(
     run: Invocation,
     source: str,
@@ -89,7 +91,9 @@ class _Service(click.Command):
 
 @click.command(
     cls=_Service,
-    epilog=end_with_examples(["run --app mypackage.ops:router", "run --handler 'user:deploy=./deploy.sh'"]),
+    epilog=end_with_examples(
+        ["run --app mypackage.ops:router", "run --handler 'user:deploy=./deploy.sh'"]
+    ),
 )
 def run(**values: Any) -> int:
     """Run scripts and Python functions when events arrive. Without any, show the members and all events."""
