@@ -62,12 +62,12 @@ class Changes(Feed[Change]):
         self._stopped(self)
         self._end(None, discard=True)
 
-    _stop_asked = stop
+    _stop_receiving = stop
 
     def put(self, change: Change) -> None:
         """Deliver a change."""
         if self._grows:
-            self._let_wait(max(self._limit or 0, 2 * len(self._members)))
+            self._resize_buffer(max(self._limit or 0, 2 * len(self._members)))
         self._deliver(change)
 
 
