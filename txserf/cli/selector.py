@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from txserf.cluster.matching import Match
+from txserf.cluster.matching import MemberMatcher
 from txserf.formatting.console import printable
 from txserf.formatting.members import name_order
 from txserf.rpc.arguments import did_you_mean
@@ -64,7 +64,7 @@ class Selection:
         self._status = "|".join(statuses) or None
         self._required = {tag: "|".join(patterns) for tag, patterns in required.items()}
         self._excluded = {tag: _compile("|".join(patterns)) for tag, patterns in excluded.items()}
-        self._match = Match("SELECT", self._status, self._required)
+        self._match = MemberMatcher("SELECT", self._status, self._required)
         self._words = " ".join(words)
 
     def has(self, member: Member) -> bool:

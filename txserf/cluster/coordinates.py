@@ -22,7 +22,7 @@ _NONE_KEPT = 2.0
 _AT_ONCE = 256
 
 
-class Coordinates:
+class CoordinateCache:
     """
     The coordinates of members, requested when they are needed, and then cached.
 
@@ -46,7 +46,7 @@ class Coordinates:
         :param within: the greatest distance, in seconds. None: no limit.
         """
         origin = (await self._serf.stats())["agent"]["name"] if node is None else node
-        known = await self.of([origin, *(member.name for member in members)])
+        known = await self.fetch([origin, *(member.name for member in members)])
         start = known[origin]
         if start is None:
             message = f"the agent has no coordinate of {origin!r}"
@@ -61,7 +61,7 @@ class Coordinates:
                     found.append((member, seconds))
         return sorted(found, key=lambda pair: (pair[1], pair[0].name))
 
-    async def of(self, names: Iterable[str]) -> dict[str, Coordinate | None]:
+    async def fetch(self, names: Iterable[str]) -> dict[str, Coordinate | None]:
         """Return the coordinates by name, or None for a member without one."""
         wanted = dict.fromkeys(names)
         await self._lock.acquire()  # so that callers at the same time use each other's answers

@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClie
 from zope.interface import implementer
 
 from txserf import constant
-from txserf.cluster.matching import Match, TagMatch
+from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import Host, port_number
 from txserf.errors import (
@@ -93,7 +93,7 @@ class ServiceEndpoint:
             raise InvalidRequest(
                 f"ServiceEndpoint: policy must be one of {', '.join(POLICIES)}, not {policy!r}"
             )
-        Match("ServiceEndpoint", "alive", tags, more_tags)  # only to check the tags
+        MemberMatcher("ServiceEndpoint", "alive", tags, more_tags)  # only to check the tags
         self._view = view
         self._port = port
         self._port_tag = port_tag

@@ -17,7 +17,7 @@ TagMatch = str | Callable[[str | None], object]
 _SPECIAL = re.compile(r"[\\.*+?(){}|\[\]^$]")
 
 
-class Match:
+class MemberMatcher:
     """
     The status and tags that a member must have.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from txserf.cluster.matching import Match, value_of
+from txserf.cluster.matching import MemberMatcher, value_of
 from txserf.rpc.model import Member
 
 # How many indexes are kept. An index needs about 30 bytes for each member that has the tag, and delays each change by
@@ -83,7 +83,7 @@ class Table:
             self._order = sorted(self.by_name)
         return self._order
 
-    def select(self, match: Match) -> list[Member]:
+    def select(self, match: MemberMatcher) -> list[Member]:
         """Return the members that match, sorted by name."""
         by_name = self.by_name
         accepted: dict[str | None, Collection[str | None]] = {}

@@ -90,7 +90,7 @@ class Template(Service):
         owner and the group are those of the old file.
     :raises InvalidRequest: for an invalid argument or template, and if Jinja2 is not installed.
     :ivar view: the view that contains the members.
-    :ivar doubts_until: until this time, the old file stays if the agent has not joined a cluster.
+    :ivar join_deadline: until this time, the old file stays if the agent has not joined a cluster.
     :ivar error: why the last update has failed, or None.
     """
 
@@ -141,7 +141,7 @@ class Template(Service):
         self._reloading = False
         self._on_hold = False  # whether the log says that the old file stays
         self._left_out: set[str] = set()  # members that were left out, and named in the log
-        self.doubts_until = 0.0
+        self.join_deadline = 0.0
 
     def __repr__(self) -> str:
         return f"<Template {self._source} to {self._destination}>"
@@ -157,7 +157,7 @@ class Template(Service):
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         _started[self] = None
         self._needs_reload = True  # the last process may have ended after it wrote the file
-        self.doubts_until = math.inf  # the time begins when the agent answers
+        self.join_deadline = math.inf  # the time begins when the agent answers
         self._end_changes = self.view.on_change(lambda old, new: self._changed())
         self._ready = self.view.when_ready(math.inf)
         self._ready.addBoth(lambda _: self._schedule(0))
@@ -233,10 +233,10 @@ class Template(Service):
             return
         now = self.view.serf.clock.seconds()
         # After a restart of the machine, the agent needs some time to join its cluster.
-        self.doubts_until = min(self.doubts_until, now + _RETRY)
+        self.join_deadline = min(self.join_deadline, now + _RETRY)
         if len(self.view.members) > 1:
-            self.doubts_until = 0.0
-        in_doubt = now < self.doubts_until or self.view.isolation.in_doubt
+            self.join_deadline = 0.0
+        in_doubt = now < self.join_deadline or self.view.isolation.in_doubt
         if in_doubt and any(template._destination.exists() for template in self._reload_group()):
             if not self._on_hold:
                 message = "{file}: the old file stays, because the agent reaches no other member"
@@ -260,7 +260,7 @@ class Template(Service):
     def _start_update(self) -> None:
         self._unschedule()
         self._on_hold = False
-        self.doubts_until = 0.0
+        self.join_deadline = 0.0
         self._changed_at = None
         self._work = Deferred.fromCoroutine(self._update()).addCallbacks(
             self._succeeded, self._failed

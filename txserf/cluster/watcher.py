@@ -27,11 +27,11 @@ _log = Logger(namespace="txserf.cluster")
 
 _MEMBER_EVENTS = ",".join(f"member-{kind}" for kind in MEMBER_KINDS)
 
-#: The default seconds between two readings. See `scaled`.
-RESYNC = 5.0
+#: The default seconds between two readings. See `scale_interval`.
+DEFAULT_RESYNC = 5.0
 
 #: The default seconds in which a restarted agent may not know all members yet.
-GRACE = 60.0
+DEFAULT_GRACE = 60.0
 
 # Seconds for every 100 members in which events are collected after a reading. A reading takes about
 # 0.6 ms for as many, so a flood of events cannot cost more than a few percent of a core.
@@ -42,7 +42,7 @@ _MIN_BACKOFF = 1.0
 _MAX_BACKOFF = 60.0
 
 
-def scaled(interval: float, cluster_size: int) -> float:
+def scale_interval(interval: float, cluster_size: int) -> float:
     """Return an interval between readings, which grows in proportion above 1,000 members."""
     return interval * max(1, cluster_size / 1000)
 
@@ -227,7 +227,7 @@ class MemberWatcher:
 
     def _next_delay(self) -> float:
         """Return the seconds until the next reading, if no event arrives."""
-        default = scaled(RESYNC, len(self._members))
+        default = scale_interval(DEFAULT_RESYNC, len(self._members))
         delays = [math.inf]
         if self._resync == "auto":
             delays.append(default)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
-from txserf.cluster.watcher import GRACE
+from txserf.cluster.watcher import DEFAULT_GRACE
 from txserf.handlers.routes import Audience
 from txserf.rpc.model import Member, MemberEvent, MemberStatus
 
@@ -86,7 +86,7 @@ class MemberTracker:
         for member in members:
             if kind := _kind_of_change(self._known.get(member.name), member):
                 changes.append((kind, member))
-        if now >= self._listed_since + GRACE:
+        if now >= self._listed_since + DEFAULT_GRACE:
             changes += self._missing_from(members)
 
         # The agent's own event comes up to three seconds late, so a change waits for one more list.

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Literal, TypeVar, overload
 
 from txserf import constant
-from txserf.cluster.matching import Match, TagMatch
+from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.connection.hosts import may_switch_nodes
 from txserf.errors import Disconnected, InvalidRequest
 from txserf.handlers.routes import Audience, FunctionHandler, Route, Routes, ScriptHandler
@@ -127,7 +127,7 @@ class Router:
         :raises InvalidRequest: for an invalid kind or tag, for *existing* without ``join``,
             and otherwise as for `user_event`.
         """
-        match = None if tags is None else Match("member_event", None, tags)
+        match = None if tags is None else MemberMatcher("member_event", None, tags)
         for kind in kinds:
             if kind not in MEMBER_KINDS:
                 raise InvalidRequest(
@@ -275,7 +275,7 @@ class Router:
 
 
 def _function(
-    what: str, function: Callable[..., object], *, answers: bool, match: Match | None = None
+    what: str, function: Callable[..., object], *, answers: bool, match: MemberMatcher | None = None
 ) -> FunctionHandler:
     if not callable(function):
         raise InvalidRequest(f"{what}: a handler must be callable, not {function!r}")

@@ -15,7 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf.cluster.isolation import IsolationDetector
-from txserf.cluster.watcher import RESYNC, scaled
+from txserf.cluster.watcher import DEFAULT_RESYNC, scale_interval
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.local_node import LocalNodeCache
@@ -369,8 +369,8 @@ class RouterService(Service):
     def _next_delay(self, members: list[Member], isolation: IsolationDetector) -> float:
         """Return the seconds until the next reading. *members* is empty if none were read."""
         if self._members.has_pending:
-            return scaled(_EVENT_DELAY, len(members))
-        default = scaled(RESYNC, len(members))
+            return scale_interval(_EVENT_DELAY, len(members))
+        default = scale_interval(DEFAULT_RESYNC, len(members))
         if self._resync == "auto":
             return default
         if not members or isolation.needs_polling or self._deduplicator.needs_polling:

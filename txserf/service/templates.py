@@ -155,7 +155,7 @@ class Templates(Service):
     async def _stop_and_start(self) -> None:
         """Stop all templates. If the service is running, start the current ones."""
         stopping = [template.stopService() for template in self._at_work]
-        doubts = [template.doubts_until for template in self._at_work]
+        doubts = [template.join_deadline for template in self._at_work]
         self._at_work.clear()
         for stopped in stopping:
             await stopped
@@ -163,7 +163,7 @@ class Templates(Service):
             for template in self._next:
                 template.startService()
                 if doubts:  # only the start of the service has to wait until the agent has joined its cluster
-                    template.doubts_until = min(doubts)
+                    template.join_deadline = min(doubts)
                 self._at_work.append(template)
         if not self._at_work and self._view.running:
             await self._view.stopService()

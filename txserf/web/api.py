@@ -208,7 +208,7 @@ class APIResource(Resource):
         parameters = parse_parameters(request, *SELECTORS)
         members = select_members(self._live, {"status": ["alive"], **parameters})
         async with self._coordinate_requests:
-            coordinates = await self._live.coordinates.of(member.name for member in members)
+            coordinates = await self._live.coordinates.fetch(member.name for member in members)
         return [
             {"name": name, **msgspec.structs.asdict(coordinate)}
             for name, coordinate in coordinates.items()

@@ -10,7 +10,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from txserf.cluster.coordinates import Coordinates
+from txserf.cluster.coordinates import CoordinateCache
 from txserf.cluster.view import ClusterView
 from txserf.rpc.model import EVENT_TYPES, Event, Gap, Member
 from txserf.serf.serf import Serf
@@ -39,7 +39,7 @@ class ClusterMonitor(Service):
         self.serf = serf
         self.view = ClusterView(serf, resync=resync, on_event=self._take)
         self.is_read = False
-        self.coordinates = Coordinates(serf)
+        self.coordinates = CoordinateCache(serf)
         self.history = History(lambda: time_of_day(serf.clock))
         self.node: str | None = None
         self.version = 0

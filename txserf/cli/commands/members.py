@@ -173,11 +173,11 @@ async def nearest(
 ) -> None:
     """Show the living members with the shortest round trip."""
     from txserf.cli.selector import Selection
-    from txserf.cluster.coordinates import Coordinates
+    from txserf.cluster.coordinates import CoordinateCache
     from txserf.formatting import inventories
 
     members = [each for each in await Selection(select, "alive").ask(run) if each.name != origin]
-    near = (await Coordinates(run.serf).nearest(origin, members, within))[:count]
+    near = (await CoordinateCache(run.serf).nearest(origin, members, within))[:count]
     if run.output == "names":
         run.show_members([member for member, _ in near])
         return
