@@ -9,11 +9,11 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
-from tests.faults.damage import Course, Fault, Kind, Way
-from tests.faults.ledger import Ledger, Listener, packed
-from tests.faults.programs import GAP
-from tests.faults.promises import check_delivered
-from tests.faults.witness import SLACK, Witness
+from tests.faults.checker import SLACK, Witness
+from tests.faults.faults import Course, Fault, Kind, Way
+from tests.faults.invariants import check_delivered
+from tests.faults.recorders import Ledger, Listener, packed
+from tests.faults.workloads import GAP
 
 
 class Receiver:

@@ -11,8 +11,8 @@ from twisted.internet.interfaces import IStreamServerEndpoint
 from twisted.internet.protocol import Factory
 
 from tests.agents import Agent
-from tests.faults.damage import Way
-from tests.faults.relay import FaultProxy, Plans, no_faults
+from tests.faults.faults import Way
+from tests.faults.proxy import FaultProxy, Plans, no_faults
 from tests.in_reactor import LIMIT as LIMIT
 from tests.in_reactor import UNUSED as UNUSED
 from tests.in_reactor import in_reactor as in_reactor

@@ -11,12 +11,12 @@ from twisted.internet.endpoints import TCP4ServerEndpoint
 from twisted.internet.interfaces import IListeningPort, IStreamClientEndpoint
 from twisted.internet.task import Clock
 
-from txserf.embedded import joining
+from txserf.embedded import member_commands
 from txserf.embedded.agent import EmbeddedAgent
 from txserf.embedded.keyring import Keyring
+from txserf.embedded.limits import TAGS_LIMIT, too_large
 from txserf.embedded.membership import MembershipState
 from txserf.embedded.network import Network, SimulatedHost
-from txserf.embedded.sizes import TAGS_LIMIT, too_large
 from txserf.errors import hides_arguments
 
 _FIRST_PORT = 7946
@@ -208,7 +208,7 @@ class EmbeddedCluster:
             process.end(abort=False)
             scheduler.unobserved()
 
-        self._leaving.append(Deferred.fromCoroutine(joining.leave(process)).addBoth(left))
+        self._leaving.append(Deferred.fromCoroutine(member_commands.leave(process)).addBoth(left))
         return self._leaving[-1]
 
     def partition(self, *sides: Iterable[str]) -> None:

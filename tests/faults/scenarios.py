@@ -12,13 +12,13 @@ from twisted.internet import error
 from twisted.python.failure import Failure
 
 from tests.agents import Agent
-from tests.faults.damage import Fault, Kind, Way, random_fault
-from tests.faults.ledger import Ledger
-from tests.faults.programs import KEY_MARK, PROGRAMS
-from tests.faults.promises import play
-from tests.faults.relay import Plan, no_faults
-from tests.faults.witness import Witness
-from tests.faults.worlds import MemoryWorld, RealWorld, World, run_in_memory
+from tests.faults.checker import Witness
+from tests.faults.environments import MemoryWorld, RealWorld, World, run_in_memory
+from tests.faults.faults import Fault, Kind, Way, random_fault
+from tests.faults.invariants import play
+from tests.faults.proxy import Plan, no_faults
+from tests.faults.recorders import Ledger
+from tests.faults.workloads import KEY_MARK, PROGRAMS
 
 #: The key of each agent's RPC.
 AUTH_KEY = "s3cret of a test"

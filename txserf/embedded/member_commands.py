@@ -10,6 +10,7 @@ import ipaddress
 import re
 from collections.abc import Iterable, Mapping
 
+from txserf.embedded.limits import TAGS_LIMIT, too_large
 from txserf.embedded.process import (
     BROADCAST_TIMEOUT,
     LEAVE_PROPAGATE_DELAY,
@@ -17,7 +18,6 @@ from txserf.embedded.process import (
     AgentState,
 )
 from txserf.embedded.queries import GOSSIP_INTERVAL, Refused
-from txserf.embedded.sizes import TAGS_LIMIT, too_large
 
 #: Seconds for which a join waits if an address does not answer.
 TCP_TIMEOUT = 1.0

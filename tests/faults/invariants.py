@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tests.faults.ledger import Listener
-from tests.faults.programs import BACK, CONNECT, GAP, Program
-from tests.faults.witness import Witness
-from tests.faults.worlds import World
+from tests.faults.checker import Witness
+from tests.faults.environments import World
+from tests.faults.recorders import Listener
+from tests.faults.workloads import BACK, CONNECT, GAP, Program
 
 #: Seconds until an agent sends an event to a stream that nothing goes wrong with.
 ECHO = 10.0

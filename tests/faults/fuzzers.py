@@ -10,7 +10,9 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.fakes import DONE, MEMBER, MEMBERS, answer, user_event
-from tests.faults.anything import (
+from tests.faults.checker import Witness
+from tests.faults.environments import MemoryWorld
+from tests.faults.fuzz_data import (
     AGENT_LIMIT,
     STRANGER_LIMIT,
     any_value,
@@ -18,12 +20,10 @@ from tests.faults.anything import (
     broken_bytes,
     changed,
 )
-from tests.faults.ledger import packed, unpacker
-from tests.faults.programs import BACK, CONNECT, PROGRAMS
-from tests.faults.relay import in_memory, no_faults
-from tests.faults.runs import AUTH_KEY, SECRETS, Report, random_steps, report
-from tests.faults.witness import Witness
-from tests.faults.worlds import MemoryWorld
+from tests.faults.proxy import in_memory, no_faults
+from tests.faults.recorders import packed, unpacker
+from tests.faults.scenarios import AUTH_KEY, SECRETS, Report, random_steps, report
+from tests.faults.workloads import BACK, CONNECT, PROGRAMS
 
 # -- an agent that says anything
 

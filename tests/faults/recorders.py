@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.faults.damage import Way
+from tests.faults.faults import Way
 
 #: The argument, by a command that changes something, that a program gives another value each time.
 NAMED = {

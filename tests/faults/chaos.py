@@ -25,10 +25,10 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.agents import Agent, free_ports
-from tests.faults.damage import Way
-from tests.faults.relay import FaultProxy, Plans, no_faults
-from tests.faults.runs import Report
-from tests.faults.worlds import wait_until
+from tests.faults.environments import wait_until
+from tests.faults.faults import Way
+from tests.faults.proxy import FaultProxy, Plans, no_faults
+from tests.faults.scenarios import Report
 from txserf.rpc import codec
 
 ROOT = Path(__file__).parents[2]

@@ -9,7 +9,7 @@ from typing import Any
 
 import attrs
 
-from tests.faults.runs import Report
+from tests.faults.scenarios import Report
 
 #: Bytes that a run may have more at one moment than at its start: with a stranger, who gets some 100 KB before the
 #: handshake and little more behind it, and with an agent of open connections. A run that meets nobody takes 0.4 MiB.

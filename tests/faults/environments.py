@@ -13,8 +13,8 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.agents import Agent
-from tests.faults.ledger import Ledger
-from tests.faults.relay import FaultProxy, Plan, Plans
+from tests.faults.proxy import FaultProxy, Plan, Plans
+from tests.faults.recorders import Ledger
 from txserf.embedded import EmbeddedCluster
 
 T = TypeVar("T")

@@ -14,8 +14,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 import txserf
-from tests.faults.witness import Mistake, Watched, Witness
-from tests.faults.worlds import World
+from tests.faults.checker import Mistake, Watched, Witness
+from tests.faults.environments import World
 from txserf import Gap, QueryEvent
 
 #: Seconds that a call may take, and that a connection has for its greeting; and between two heartbeats.

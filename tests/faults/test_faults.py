@@ -16,14 +16,21 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import Clock, deferLater
 
 from tests.agents import Agent, cluster
-from tests.faults.damage import Kind
-from tests.faults.numbers import numbered_run
-from tests.faults.peers import FUZZERS
-from tests.faults.programs import PROGRAMS
-from tests.faults.runs import AUTH_KEY, Report, cut_run, places, random_memory_run, random_real_run
-from tests.faults.witness import Witness
-from tests.faults.worlds import in_reactor as left_in
-from tests.faults.worlds import wait_until
+from tests.faults.chaos import numbered_run
+from tests.faults.checker import Witness
+from tests.faults.environments import in_reactor as left_in
+from tests.faults.environments import wait_until
+from tests.faults.faults import Kind
+from tests.faults.fuzzers import FUZZERS
+from tests.faults.scenarios import (
+    AUTH_KEY,
+    Report,
+    cut_run,
+    places,
+    random_memory_run,
+    random_real_run,
+)
+from tests.faults.workloads import PROGRAMS
 from tests.in_reactor import in_reactor, reactor
 
 #: How many times as many runs as usual.

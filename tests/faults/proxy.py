@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IAddress, IReactorTime, IStreamClientEnd
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.faults.damage import Course, Fault, Kind, Way
+from tests.faults.faults import Course, Fault, Kind, Way
 from txserf.embedded.memory import MemoryEndpoint
 
 #: Chooses the faults of a connection by its number, from 0 on.
