@@ -26,8 +26,8 @@ from twisted.python.failure import Failure
 import txserf
 from tests.agents import Agent, free_ports
 from tests.faults.environments import wait_until
-from tests.faults.faults import Way
-from tests.faults.proxy import FaultProxy, Plans, no_faults
+from tests.faults.faults import Direction
+from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.faults.scenarios import Report
 from txserf.rpc import codec
 
@@ -122,19 +122,19 @@ class Run:
         self._ports: list[Any] = []
         self._delivered: dict[int, float] = {}  # when each number reached the service
         self._ends: list[float] = []  # when we have ended the service or its connection
-        self._agents: dict[Agent, tuple[Gossip, Plans]] = {}
+        self._agents: dict[Agent, tuple[Gossip, FaultInjector]] = {}
         hosts = []
         for name in ("n1", "n2", "n3"):
-            gossip, plans = Gossip(self._listen), Plans(reactor, no_faults, self)
+            gossip, injector = Gossip(self._listen), FaultInjector(reactor, no_faults, self)
             port = self._listen(gossip, free_ports(1)[0])  # for UDP now, and soon for TCP
             agent = Agent(name, folder, advertise=f"127.0.0.1:{port}", replay_on_join=True)
             agent.start(join=[*self._agents])
-            self._agents[agent] = gossip, plans
+            self._agents[agent] = gossip, injector
             (host, rpc), (_, bind) = (address.split(":") for address in (agent.rpc, agent.bind))
             gossip.agent = host, int(bind)
             self._listen(ProxyFactory(host, int(bind)), port)
             hosts.append(
-                f"{host}:{self._listen(FaultProxy(plans, TCP4ClientEndpoint(reactor, host, int(rpc))))}"
+                f"{host}:{self._listen(FaultProxy(injector, TCP4ClientEndpoint(reactor, host, int(rpc))))}"
             )
         self._hosts = ",".join(hosts)
         self._senders = [
@@ -148,13 +148,13 @@ class Run:
         number: int = self._ports[-1].getHost().port
         return number
 
-    def reader(self, way: Way) -> Callable[[bytes], object]:
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
         """Note the numbers that an agent sends to the service."""
         objects = codec.Unpacker()
 
         def read(data: bytes) -> None:
             for each in objects.feed(data):
-                if way is Way.DOWN and each.get("Event") == "user":
+                if direction is Direction.DOWN and each.get("Event") == "user":
                     number = int(each["Payload"])
                     self.counts[
                         "delivered again" if number in self._delivered else "delivered"
@@ -219,16 +219,16 @@ class Run:
     async def _break(self, end: float) -> None:
         """Kill the agent that the service uses, or cut the connection."""
         while await self._waits(4.0, end):
-            for agent, (_, plans) in self._agents.items():
-                if plans.relays and random.random() < 0.7:
+            for agent, (_, injector) in self._agents.items():
+                if injector.relays and random.random() < 0.7:
                     self.counts["killed"] += 1
                     agent.kill()
                     await deferLater(self._reactor, random.uniform(0, 2))
                     agent.start(join=[other for other in self._agents if other is not agent])
-                elif plans.relays:
+                elif injector.relays:
                     self.counts["cut"] += 1
                     self._ends.append(self._reactor.seconds())
-                    for relay in list(plans.relays):
+                    for relay in list(injector.relays):
                         relay.end(reset=False)
 
     async def _delay(self, agent: Agent, end: float) -> None:

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.agents import Agent
-from tests.faults.proxy import FaultProxy, Plan, Plans
+from tests.faults.proxy import FaultInjector, FaultProxy, Plan
 from tests.faults.recorders import Ledger
 from txserf.embedded import EmbeddedCluster
 
@@ -39,8 +39,8 @@ class World:
     ) -> None:
         self.clock, self.agent, self.auth_key = clock, agent, auth_key
         self.ledger = Ledger()
-        self.plans = Plans(clock, plan, self.ledger)
-        self.proxy = FaultProxy(self.plans, agent)
+        self.injector = FaultInjector(clock, plan, self.ledger)
+        self.proxy = FaultProxy(self.injector, agent)
 
     def wait(self, seconds: float) -> Deferred[None]:
         """Let time pass."""
@@ -73,7 +73,7 @@ class MemoryWorld(World):
         for agent in self.cluster.agents.values():
             agent.handle_query("ask", lambda query: b"here")
         ways = [self.proxy.endpoint(name) for name in ("first way", "second way")]
-        self.hosts = [txserf.Host(endpoint=way, auth_key=auth_key) for way in ways]
+        self.hosts = [txserf.Host(endpoint=direction, auth_key=auth_key) for direction in ways]
 
 
 def run_in_memory(world: MemoryWorld, play: Coroutine[Any, Any, T]) -> T:
@@ -112,7 +112,7 @@ class RealWorld(World):
         for port in self._ports:
             await port.stopListening()
         # The connections of clients have ended with the clients; an agent may take a moment longer.
-        await self.until(lambda: not self.plans.relays, 5.0)
+        await self.until(lambda: not self.injector.relays, 5.0)
 
 
 def in_reactor(reactor: Any) -> set[Any]:

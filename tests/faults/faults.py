@@ -12,15 +12,15 @@ import attrs
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 
-class Way(enum.Enum):
+class Direction(enum.Enum):
     """A direction."""
 
     UP = "up"  # from the client to the agent
     DOWN = "down"
 
     @property
-    def other(self) -> Way:
-        return Way.DOWN if self is Way.UP else Way.UP
+    def other(self) -> Direction:
+        return Direction.DOWN if self is Direction.UP else Direction.UP
 
 
 class Kind(enum.Enum):
@@ -48,17 +48,17 @@ class Fault:
     """
 
     kind: Kind
-    way: Way
+    direction: Direction
     after: int
     amount: int = 1
 
     def __str__(self) -> str:
-        return f"{self.kind.value} {self.way.value} after {self.after} ({self.amount})"
+        return f"{self.kind.value} {self.direction.value} after {self.after} ({self.amount})"
 
 
 def random_fault(rng: random.Random, kind: Kind, most: int) -> Fault:
     """Make a fault that comes within the first *most* bytes of its way."""
-    return Fault(kind, rng.choice(list(Way)), rng.randrange(most), rng.randrange(1, 300))
+    return Fault(kind, rng.choice(list(Direction)), rng.randrange(most), rng.randrange(1, 300))
 
 
 class End(Protocol):
@@ -73,7 +73,7 @@ class End(Protocol):
     def abortConnection(self) -> object: ...
 
 
-class Course:
+class Pipe:
     """
     One direction of one connection.
 

@@ -61,7 +61,7 @@ async def play(
         await program.take(steps)
         await world.until(lambda: not witness.under_way, program.query_limit)
         witness.check_fired(all_of_them=False)
-        world.plans.heal()
+        world.injector.heal()
         await comes_back(world, witness, program, listener, first)
     except BaseException:  # a run that is cancelled or wrong leaves nothing to the next one either
         listener.close()

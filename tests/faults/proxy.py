@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IAddress, IReactorTime, IStreamClientEnd
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.faults.faults import Course, Fault, Kind, Way
+from tests.faults.faults import Direction, Fault, Kind, Pipe
 from txserf.embedded.memory import MemoryEndpoint
 
 #: Chooses the faults of a connection by its number, from 0 on.
@@ -27,11 +27,11 @@ def no_faults(number: int) -> Sequence[Fault]:
 class Reader(Interface):
     """Reads what passes."""
 
-    def reader(self, way: Way) -> Callable[[bytes], object]:
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
         """Return what reads one direction of a new connection."""
 
 
-class Plans:
+class FaultInjector:
     """
     The faults of the connections to come, over all hosts.
 
@@ -56,7 +56,7 @@ class Plans:
         """Let nothing pass any more on the open connections, as if the agent had stopped in the middle of its work."""
         for relay in self.relays:
             for course in relay._courses.values():
-                course.strike(Fault(Kind.SILENCE, Way.UP, 0))
+                course.strike(Fault(Kind.SILENCE, Direction.UP, 0))
 
     def heal(self) -> None:
         """Let the connections to come have no faults. End those that are slow."""
@@ -67,10 +67,10 @@ class Plans:
 
 
 class _Side(Protocol):
-    """One of the two connections of a `Relay`; *way* is the direction of the bytes that come by it."""
+    """One of the two connections of a `Relay`; *direction* is the direction of the bytes that come by it."""
 
-    def __init__(self, relay: Relay, way: Way) -> None:
-        self._relay, self._way = relay, way
+    def __init__(self, relay: Relay, direction: Direction) -> None:
+        self._relay, self._way = relay, direction
 
     def connectionMade(self) -> None:
         self._relay.opened(self._way, self.transport)
@@ -85,55 +85,59 @@ class _Side(Protocol):
 class Relay:
     """One connection, from a client to an agent. The client is not read before the agent has accepted."""
 
-    def __init__(self, plans: Plans, agent: IStreamClientEndpoint) -> None:
-        self._plans, self._agent = plans, agent
-        self._ends: dict[Way, Any] = {}  # the open transports, by the direction of what they send
-        self._courses: dict[Way, Course] = {}
-        self._readers = {way: plans.ledger.reader(way) for way in Way}
+    def __init__(self, injector: FaultInjector, agent: IStreamClientEndpoint) -> None:
+        self._plans, self._agent = injector, agent
+        self._ends: dict[
+            Direction, Any
+        ] = {}  # the open transports, by the direction of what they send
+        self._courses: dict[Direction, Pipe] = {}
+        self._readers = {direction: injector.ledger.reader(direction) for direction in Direction}
 
     @property
     def slow(self) -> bool:
         return any(course.slow for course in self._courses.values())
 
-    def opened(self, way: Way, transport: Any) -> None:
+    def opened(self, direction: Direction, transport: Any) -> None:
         """Take one of the connections: first that of the client, then that to the agent."""
         if not self._ends:
             self._plans.relays.append(self)
-        self._ends[way] = transport
-        if way is Way.UP:
+        self._ends[direction] = transport
+        if direction is Direction.UP:
             transport.pauseProducing()
-            factory = Factory.forProtocol(lambda: _Side(self, Way.DOWN))
+            factory = Factory.forProtocol(lambda: _Side(self, Direction.DOWN))
             factory.noisy = False  # what is logged would keep the factory, and all that hangs on it
             self._agent.connect(factory).addErrback(self._refused)
-        elif Way.UP in self._ends:
+        elif Direction.UP in self._ends:
             self._join()
         else:  # the client was quicker to go
             transport.abortConnection()
 
     def _refused(self, failure: Failure) -> None:
         failure.trap(error.ConnectError)
-        if Way.UP in self._ends:
-            self._ends[Way.UP].abortConnection()
+        if Direction.UP in self._ends:
+            self._ends[Direction.UP].abortConnection()
 
     def _join(self) -> None:
         faults = self._plans.next()
-        for way in Way:
-            own = [fault for fault in faults if fault.way is way]
-            self._courses[way] = Course(self._plans.clock, own, self._ends[way.other], self.end)
-        self._ends[Way.UP].resumeProducing()
+        for direction in Direction:
+            own = [fault for fault in faults if fault.direction is direction]
+            self._courses[direction] = Pipe(
+                self._plans.clock, own, self._ends[direction.other], self.end
+            )
+        self._ends[Direction.UP].resumeProducing()
         for course in list(self._courses.values()):
             course.start()
 
-    def received(self, way: Way, data: bytes) -> None:
-        self._readers[way](data)
-        self._courses[way].take(data)
+    def received(self, direction: Direction, data: bytes) -> None:
+        self._readers[direction](data)
+        self._courses[direction].take(data)
 
-    def ended(self, way: Way) -> None:
+    def ended(self, direction: Direction) -> None:
         """The end that sends this way is gone: pass that on, behind what is still under way."""
-        del self._ends[way]
+        del self._ends[direction]
         if self._courses:
-            self._courses[way.other].stop()
-            self._courses[way].finish()
+            self._courses[direction.other].stop()
+            self._courses[direction].finish()
         if not self._ends:
             for course in self._courses.values():
                 course.stop()
@@ -141,7 +145,7 @@ class Relay:
 
     def strike(self, fault: Fault) -> None:
         """Let a fault happen now."""
-        self._courses[fault.way].strike(fault)
+        self._courses[fault.direction].strike(fault)
 
     def end(self, reset: bool) -> None:
         """End the connection, at both ends."""
@@ -166,13 +170,13 @@ class FaultProxy(Factory):
 
     noisy = False
 
-    def __init__(self, plans: Plans, agent: IStreamClientEndpoint) -> None:
-        self.plans = plans
+    def __init__(self, injector: FaultInjector, agent: IStreamClientEndpoint) -> None:
+        self.injector = injector
         self.agent = agent
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        return _Side(Relay(self.plans, self.agent), Way.UP)
+        return _Side(Relay(self.injector, self.agent), Direction.UP)
 
     def endpoint(self, name: str) -> IStreamClientEndpoint:
         """Return an endpoint that reaches this proxy in memory; logs and errors call it by *name*."""
-        return in_memory(self.plans.clock, lambda: self.buildProtocol(None), name)
+        return in_memory(self.injector.clock, lambda: self.buildProtocol(None), name)

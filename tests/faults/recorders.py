@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.faults.faults import Way
+from tests.faults.faults import Direction
 
 #: The argument, by a command that changes something, that a program gives another value each time.
 NAMED = {
@@ -51,7 +51,7 @@ class Ledger:
     def __init__(self) -> None:
         self.changes: Counter[tuple[str, str]] = Counter()
 
-    def reader(self, way: Way) -> Callable[[bytes], object]:
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
         """Return what reads one direction of a connection."""
         objects, command = unpacker(), ""
 
@@ -64,7 +64,7 @@ class Ledger:
                 elif command in NAMED:
                     self.changes[command, repr(value[NAMED[command]])] += 1
 
-        return read if way is Way.UP else len
+        return read if direction is Direction.UP else len
 
     @property
     def sent_twice(self) -> list[tuple[str, str]]:

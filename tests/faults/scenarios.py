@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from tests.agents import Agent
 from tests.faults.checker import Witness
 from tests.faults.environments import MemoryWorld, RealWorld, World, run_in_memory
-from tests.faults.faults import Fault, Kind, Way, random_fault
+from tests.faults.faults import Direction, Fault, Kind, random_fault
 from tests.faults.invariants import play
 from tests.faults.proxy import Plan, no_faults
 from tests.faults.recorders import Ledger
@@ -152,15 +152,15 @@ class _Meter(Ledger):
 
     def __init__(self) -> None:
         super().__init__()
-        self.passed: list[dict[Way, int]] = []
+        self.passed: list[dict[Direction, int]] = []
 
-    def reader(self, way: Way) -> Callable[[bytes], object]:
-        if way is Way.UP:  # the first of two
-            self.passed.append(dict.fromkeys(Way, 0))
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
+        if direction is Direction.UP:  # the first of two
+            self.passed.append(dict.fromkeys(Direction, 0))
         passed = self.passed[-1]
 
         def read(data: bytes) -> None:
-            passed[way] += len(data)
+            passed[direction] += len(data)
 
         return read
 
@@ -169,7 +169,7 @@ def cut_run(face: str, number: int, fault: Fault | None, ledger: Ledger | None =
     """Run a session with all operations except cancelling, in order, with one fault on one of its connections."""
     world = MemoryWorld(planned({} if fault is None else {number: [fault]}), 1, AUTH_KEY)
     if ledger is not None:
-        world.ledger = world.plans.ledger = ledger
+        world.ledger = world.injector.ledger = ledger
     witness = Witness(world.clock, SECRETS)
     session = [name for name in operations(face) if name != "cancel"]
     whole = played(world, witness, face, Kind.CUT, session, 1, "e")
@@ -182,10 +182,10 @@ def places(face: str, kinds: Sequence[Kind]) -> Iterator[tuple[int, Fault]]:
     told = cut_run(face, 0, None, meter)
     assert not told.violations, told
     for number, passed in enumerate(meter.passed):
-        for way, length in passed.items():
+        for direction, length in passed.items():
             for after in range(length + 1):
                 for kind in kinds:
-                    yield number, Fault(kind, way, after)
+                    yield number, Fault(kind, direction, after)
 
 
 # -- on a real agent
@@ -209,8 +209,8 @@ async def random_real_run(
     finally:
         await world.close()
         witness.leave()
-    if world.plans.relays:
-        witness.accuse(f"connections are left: {world.plans.relays}")
+    if world.injector.relays:
+        witness.accuse(f"connections are left: {world.injector.relays}")
     violations = () if witness.agent_failed else tuple(witness.violations)
     what = described(f"{face} on a real agent", seed, faults)
     return Report(what, len(witness.watched), violations, witness.agent_failed)

@@ -104,9 +104,7 @@ async def test_a_random_program_on_a_real_agent(
 
 @pytest.mark.real
 @in_reactor
-async def test_txserf_run_handles_no_event_twice_and_leaves_none_out_though_everything_fails() -> (
-    None
-):
+async def test_the_service_handles_each_event_once() -> None:
     report = await numbered_run(reactor, 3.0 * TIMES)
     assert report.operations > 0
     assert report.violations == ()

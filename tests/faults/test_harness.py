@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
 from tests.faults.checker import SLACK, Witness
-from tests.faults.faults import Course, Fault, Kind, Way
+from tests.faults.faults import Direction, Fault, Kind, Pipe
 from tests.faults.invariants import check_delivered
 from tests.faults.recorders import Ledger, Listener, packed
 from tests.faults.workloads import GAP
@@ -41,8 +41,8 @@ class CourseTests(SynchronousTestCase):
         self.clock, self.receiver = Clock(), Receiver()
         self.ended: list[bool] = []
 
-    def course(self, *faults: Fault) -> Course:
-        course = Course(self.clock, list(faults), self.receiver, self.ended.append)
+    def course(self, *faults: Fault) -> Pipe:
+        course = Pipe(self.clock, list(faults), self.receiver, self.ended.append)
         course.start()
         return course
 
@@ -55,7 +55,7 @@ class CourseTests(SynchronousTestCase):
             (Kind.SILENCE, 1, b"0123", [], []),
         ):
             self.setUp()
-            course = self.course(Fault(kind, Way.UP, 4, amount))
+            course = self.course(Fault(kind, Direction.UP, 4, amount))
             course.take(b"012")
             course.take(b"3456789")
             self.assertEqual(
@@ -98,7 +98,7 @@ class LedgerTests(SynchronousTestCase):
     def test_a_change_that_is_sent_twice_is_found_on_any_connections(self) -> None:
         ledger = Ledger()
         event = packed({"Command": "event", "Seq": 1}, {"Name": "x", "Payload": b""})
-        first, second = ledger.reader(Way.UP), ledger.reader(Way.UP)
+        first, second = ledger.reader(Direction.UP), ledger.reader(Direction.UP)
         first(event[:20])
         first(event[20:] + packed({"Command": "members", "Seq": 2}) * 2)
         self.assertEqual(ledger.sent_twice, [])

@@ -81,7 +81,7 @@ class Program:
             if step.startswith("wait "):
                 await self.world.wait(int(step[5:]) / 1000)
             elif step == "freeze":
-                self.world.plans.freeze()
+                self.world.injector.freeze()
             else:
                 self.witness.call(step, self.operations[step])
 

@@ -11,8 +11,8 @@ from twisted.internet.interfaces import IStreamServerEndpoint
 from twisted.internet.protocol import Factory
 
 from tests.agents import Agent
-from tests.faults.faults import Way
-from tests.faults.proxy import FaultProxy, Plans, no_faults
+from tests.faults.faults import Direction
+from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.in_reactor import LIMIT as LIMIT
 from tests.in_reactor import UNUSED as UNUSED
 from tests.in_reactor import in_reactor as in_reactor
@@ -103,25 +103,25 @@ class Proxy(FaultProxy, Watched):
         Watched.__init__(self)
         host, _, port = agent.rpc.partition(":")
         super().__init__(
-            Plans(reactor, no_faults, self), TCP4ClientEndpoint(reactor, host, int(port))
+            FaultInjector(reactor, no_faults, self), TCP4ClientEndpoint(reactor, host, int(port))
         )
 
-    def reader(self, way: Way) -> Callable[[bytes], object]:
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
         """Return what reads one direction of a new connection."""
         objects = codec.Unpacker()
 
         def read(data: bytes) -> None:
-            self.passed(way, objects.feed(data))
+            self.passed(direction, objects.feed(data))
             self.changed()
 
         return read
 
-    def passed(self, way: Way, objects: Any) -> None:
+    def passed(self, direction: Direction, objects: Any) -> None:
         """Look at what was passed on."""
 
     def cut(self) -> None:
         """Close all connections."""
-        for relay in list(self.plans.relays):
+        for relay in list(self.injector.relays):
             relay.end(reset=False)
 
 

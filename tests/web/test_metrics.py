@@ -145,9 +145,9 @@ class HandlerTests(MetricsCase):
         self.router.any(self.got.append)
         self.observed()
         self.patch(
-            rpc.Conversation,
+            rpc.RPCSession,
             "event_record",
-            lambda conversation, event: {"Event": "member-promoted"},
+            lambda session, event: {"Event": "member-promoted"},
         )
         self.send("a", "b")
         self.assertEqual(self.value("txserf_unreadable_total"), 2)
