@@ -6,23 +6,41 @@ import asyncio
 import sys
 import time
 from threading import Lock
-from typing import Any
+from types import ModuleType
+from typing import TypeAlias, Union, cast
 
-from twisted.internet.interfaces import IReactorCore, IReactorTime
+from twisted.internet.base import ReactorBase
+from twisted.internet.interfaces import (
+    IReactorCore,
+    IReactorFromThreads,
+    IReactorProcess,
+    IReactorTCP,
+    IReactorTime,
+)
+from twisted.internet.task import Clock
+
+#: A reactor or clock that a user passes in. Type checkers need a plugin to know what implements an
+#: interface, and they see the global reactor of older Twisted releases as a module.
+ReactorLike: TypeAlias = Union[IReactorTime, ReactorBase, Clock, ModuleType]  # noqa: UP007
+
+
+class IReactor(IReactorTime, IReactorCore, IReactorFromThreads, IReactorProcess, IReactorTCP):
+    """All reactor interfaces that txserf uses, combined for type annotations."""
+
 
 # Weak keys would not help, because every reactor refers to its loop.
-_loop_reactors: dict[asyncio.AbstractEventLoop, Any] = {}
+_loop_reactors: dict[asyncio.AbstractEventLoop, IReactor] = {}
 _loop_reactors_lock = Lock()
 
 
-def reactor_or_global(reactor: Any = None) -> Any:
+def reactor_or_global(reactor: object = None) -> IReactor:
     """
     Return *reactor*, else that of the running event loop, else the global one.
 
     Call this late, because it may install the global reactor.
     """
     if reactor is not None:
-        return reactor
+        return cast(IReactor, reactor)
     loop = _running_loop()
     if loop is not None:
         # Any other reactor may run inside a loop, as with react() in Jupyter.
@@ -32,10 +50,10 @@ def reactor_or_global(reactor: Any = None) -> Any:
             return reactor_for_loop(loop)
     from twisted.internet import reactor as global_reactor
 
-    return global_reactor
+    return cast(IReactor, global_reactor)
 
 
-def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> Any:
+def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> IReactor:
     """Return the reactor that runs on *loop*, and create it if there is none."""
     if loop not in _loop_reactors:
         from txserf.system.asyncio_reactor import choose_reactor  # late, because it loads OpenSSL
@@ -44,7 +62,7 @@ def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> Any:
             for other in list(_loop_reactors):
                 if other.is_closed():
                     del _loop_reactors[other]
-            _loop_reactors[loop] = choose_reactor(loop)
+            _loop_reactors[loop] = cast(IReactor, choose_reactor(loop))
     return _loop_reactors[loop]
 
 
@@ -60,23 +78,27 @@ def time_source(reactor: object | None) -> IReactorTime:
     return IReactorTime(reactor_or_global(reactor))
 
 
-def use_steady_clock(reactor: Any) -> None:
+def use_steady_clock(reactor: IReactorTime) -> None:
     """
     Give a reactor a clock that starts at the date, but is never set back like the system clock.
 
     Only a process that txserf owns may do this.
     """
     offset = reactor.seconds() - time.monotonic()
-    reactor.seconds = lambda: offset + time.monotonic()
+    reactor.seconds = lambda: offset + time.monotonic()  # type: ignore[method-assign]
 
 
-def time_of_day(clock: Any, at: float | None = None) -> float:
+def time_of_day(clock: IReactorTime, at: float | None = None) -> float:
     """
     Return a date, in seconds since 1970, for everything that txserf shows or sends.
 
     :param clock: a reactor, whose steady clock does not follow corrections of the system clock.
     :param at: a time of this clock; None for now.
     """
-    now: float = clock.seconds()
-    then = now if at is None else at
-    return time.time() - now + then if IReactorCore.providedBy(clock) else then
+    now = clock.seconds()
+    if at is None:
+        at = now
+
+    if IReactorCore.providedBy(clock):
+        return time.time() - now + at
+    return at
