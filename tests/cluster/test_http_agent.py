@@ -29,7 +29,7 @@ class RequestTests(EndpointCase):
         self.add("w2", role="web", http="8002")
 
     def agent(self, **options: Any) -> ServiceAgent:
-        return ServiceAgent(self.ready(), **options)
+        return ServiceAgent(self.ready_view(), **options)
 
     def get(self, agent: ServiceAgent, url: bytes = b"http://web/") -> Deferred[IResponse]:
         response = agent.request(b"GET", url)
@@ -86,7 +86,7 @@ class RequestTests(EndpointCase):
     def test_connections_to_a_failed_member_are_aborted_but_not_to_one_that_left(self) -> None:
         transports = []
         for status in (None, "alive"):
-            agent = ServiceAgent(self.ready(status=status), port_tag="http")
+            agent = ServiceAgent(self.ready_view(status=status), port_tag="http")
             transports += [self.hang(agent), self.hang(agent)]
         self.nodes.fail("w1")
         self.nodes.leave("w2")

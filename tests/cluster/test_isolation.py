@@ -20,7 +20,7 @@ class DetectionTests(ViewCase):
         self.serf = self.new_serf("n1")
         self.query = mock.Mock(wraps=self.serf.query)
         self.patch(self.serf, "query", self.query)
-        view = self.ready()
+        view = self.ready_view()
         isolated: list[bool] = []
         view.on_change(lambda old, new: isolated.append(view.isolated))
         return isolated
@@ -53,7 +53,7 @@ class DetectionTests(ViewCase):
     def test_failures_stay_in_doubt_if_the_next_agent_knows_nobody(self) -> None:
         self.nodes.add("restarted", join=False)
         self.serf = self.new_serf("n1", "restarted")
-        view = self.ready()
+        view = self.ready_view()
         self.nodes.partition(["n1"])
         self.run_for(10.0)
         self.nodes.fail("n1")
@@ -80,20 +80,20 @@ class FailoverTests(ViewCase):
     def test_an_isolated_agent_is_left_and_the_gap_includes_the_isolation(self) -> None:
         self.nodes.failure_detection = 5.0
         items: list[Any] = []
-        view = self.ready(on_event=items.append)
-        replay = self.replay_of(view)
+        view = self.ready_view(on_event=items.append)
+        recorder = self.record_changes(view)
         self.run_for(100.0)
         cut_at = self.clock.seconds()
         self.nodes.partition(["n1"])
         self.run_for(30.0)
-        self.assertEqual(replay.take(), [("n1", "alive", "failed")])
+        self.assertEqual(recorder.pop_changes(), [("n1", "alive", "failed")])
         (gap,) = [item for item in items if isinstance(item, Gap)]
         self.assertTrue(cut_at - 15 <= gap.lost_at <= cut_at + 0.5, gap)
 
     def test_a_view_does_not_cost_another_stream_the_events_of_an_isolation(self) -> None:
         events: list[Any] = []
         self.serf.stream("user").add_callback(events.append)
-        self.ready()
+        self.ready_view()
         self.nodes.partition(["n1"])
         self.new_serf("n3").event("deploy")
         self.run_for(30.0)
@@ -106,7 +106,7 @@ class FailoverTests(ViewCase):
         self.nodes.add("n4", join=False)
         self.nodes.add("n5", join=False)
         self.serf = self.new_serf("n4", "n5", "n2")
-        self.assertEqual(list(self.ready().members), ["n1", "n2", "n3"])
+        self.assertEqual(list(self.ready_view().members), ["n1", "n2", "n3"])
         self.assertEqual(self.serf.factory.connections, 2)
 
     def test_a_router_leaves_a_lonely_agent_before_it_reports_the_members(self) -> None:
@@ -126,7 +126,7 @@ class FailoverTests(ViewCase):
         self.nodes.add("n4", join=False)
         self.nodes.fail("n2")
         self.serf = self.new_serf("n4", "n2")
-        view = self.ready(resync=None, grace=0)
+        view = self.ready_view(resync=None, grace=0)
         self.run_for(60.0)
         self.assertEqual(self.serf.factory.connections, 1)
         self.nodes.recover("n2")
@@ -137,7 +137,7 @@ class FailoverTests(ViewCase):
         self.nodes.add("n4", join=False)
         self.nodes.agents["n2"].pause()
         self.serf = self.new_serf("n4", "n2", "n3")
-        view = self.view()
+        view = self.new_view()
         view.startService()
         self.run_for(1.0)
         view.stopService()

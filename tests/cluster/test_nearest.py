@@ -36,7 +36,7 @@ class NearestTests(ViewCase):
         return [member.name for member, _ in self.found(view, *args, **options)]
 
     def test_members_come_by_their_distance_which_is_that_of_rtt(self) -> None:
-        view = self.view()  # which it starts
+        view = self.new_view()  # which it starts
         found = self.found(view, "n1", role="web")
         self.assertEqual([member.name for member, _ in found], ["near", "middle", "far"])
         for member, seconds in found:
@@ -45,21 +45,21 @@ class NearestTests(ViewCase):
             self.assertEqual(self.successResultOf(rtt), seconds)
 
     def test_from_no_node_it_is_the_agents_own_also_after_the_next_agent_took_over(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         self.assertEqual(self.found(view), self.found(view, "n1"))
         self.nodes.fail("n1")
         self.run_for(4.0)
         self.assertEqual(self.found(view), self.found(view, "n2"))
 
     def test_count_and_within_limit_it(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         self.assertEqual(self.names(view, role="web", count=2), ["near", "middle"])
         (_, _), (_, middle), (_, _) = self.found(view, role="web")
         self.assertEqual(self.names(view, role="web", within=middle), ["near", "middle"])
         self.assertEqual(self.names(view, role="nothing"), [])
 
     def test_coordinates_are_asked_for_once_and_kept_for_a_while(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         both = [view.nearest(role="web"), view.nearest(role="web")]
         self.run_for(0.5)
         for each in both:
@@ -72,7 +72,7 @@ class NearestTests(ViewCase):
         self.assertEqual(len(self.asked), 8)
 
     def test_a_node_without_a_coordinate_is_an_error(self) -> None:
-        failing = self.ready().nearest("nobody")
+        failing = self.ready_view().nearest("nobody")
         self.run_for(0.5)
         failure = self.failureResultOf(failing, RpcError)
         self.assertEqual(
@@ -81,7 +81,7 @@ class NearestTests(ViewCase):
 
     def test_a_member_that_has_just_joined_is_asked_for_again_soon(self) -> None:
         self.nodes.add("new", {"role": "web"})
-        view = self.ready()
+        view = self.ready_view()
         self.assertNotIn("new", self.names(view, role="web"))
         self.run_for(2.5)
         self.assertIn("new", self.names(view, role="web"))
@@ -89,7 +89,7 @@ class NearestTests(ViewCase):
         self.assertEqual(self.asked.count("far"), 1)
 
     def test_its_cancel_and_the_stop_of_the_view_leave_the_next_call_as_it_is(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         cancelled, next_one = view.nearest(), view.nearest()
         cancelled.cancel()
         self.failureResultOf(cancelled, CancelledError)
@@ -100,7 +100,7 @@ class NearestTests(ViewCase):
         self.failureResultOf(view.nearest(), Disconnected)
 
     def test_a_bad_argument_is_refused_at_the_call(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         wrongs: list[dict[str, Any]] = [
             {"node": ""},
             {"node": 3},

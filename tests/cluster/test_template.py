@@ -66,7 +66,9 @@ class TemplateCase(ViewCase):
     def template(self, **options: Any) -> Template:
         """Start a template, and let its first rendering happen."""
         options.setdefault("reload", "reload")
-        made = Template(options.pop("view", None) or self.view(), self.source, self.file, **options)
+        made = Template(
+            options.pop("view", None) or self.new_view(), self.source, self.file, **options
+        )
         self.addCleanup(made.stopService)
         made.startService()
         self.run_for(0.5)
@@ -88,7 +90,7 @@ class OnceTests(TemplateCase):
     """`Template.write_once`."""
 
     def once(self, **options: Any) -> Template:
-        return Template(self.ready(), self.source, self.file, **options)
+        return Template(self.ready_view(), self.source, self.file, **options)
 
     def writing(self, made: Template) -> Deferred[None]:
         """Let it write, for the moment that the agent needs."""
@@ -174,7 +176,7 @@ class RenderTests(TemplateCase):
             "{{ members.n2.address }} {{ members | list }} {{ select(role='web') }} {{ agent.name }}"
         )
         self.template()
-        address = self.agent_says()["n2"].address
+        address = self.read_members()["n2"].address
         self.assertEqual(self.file.read_text(), f"{address} ['n1', 'n2', 'n3'] [] n1")
 
     def test_a_tag_with_the_name_of_a_method_is_got_and_all_tags_are_gone_through(self) -> None:
@@ -281,7 +283,7 @@ class TimeTests(TemplateCase):
         for number in range(20):
             self.nodes.add(f"w{number:02}")
         self.run_for(LATE)
-        view = self.ready()
+        view = self.ready_view()
         self.template(
             view=view, settle=4.0
         )  # the agent tells of changes each three seconds while there are more
@@ -302,7 +304,7 @@ class TimeTests(TemplateCase):
         self.source.write_text("{{ members.n3.tags.number }}")
         self.set_tags("n3", number="x")
         self.run_for(LATE)
-        self.template(view=self.ready(), settle=9.0, at_most=12.0)
+        self.template(view=self.ready_view(), settle=9.0, at_most=12.0)
         self.commands.clear()
         for number in range(20):
             self.set_tags("n3", number=str(number))
@@ -329,7 +331,7 @@ class TimeTests(TemplateCase):
         waiting[1].callback(b"")
 
     def test_while_the_view_is_stale_nothing_is_written(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         made = self.template(view=view)
         self.ran()
         self.nodes.fail("n3")
@@ -351,7 +353,7 @@ class TimeTests(TemplateCase):
     def test_a_view_that_turns_stale_during_the_check_keeps_the_file(self) -> None:
         checking: Deferred[bytes] = Deferred()
         self.answer = lambda command: checking
-        view = self.ready()
+        view = self.ready_view()
         self.template(view=view, check="check %s")
         for name in ("n1", "n2"):
             self.nodes.fail(name)
@@ -365,7 +367,7 @@ class TimeTests(TemplateCase):
         self.successResultOf(made.stopService())
         self.nodes.fail("n3")
         self.run_for(3 * LATE)
-        early = Template(self.view(), self.source, self.file)
+        early = Template(self.new_view(), self.source, self.file)
         early.startService()
         early.stopService()  # before its view is ready
         self.run_for(1.0)
@@ -513,7 +515,7 @@ class CommandTests(TemplateCase):
 class SeveralFilesTests(TemplateCase):
     def start(self, **files: dict[str, Any]) -> None:
         """Start a template of the same view for each file name, with its options."""
-        view = self.ready()
+        view = self.ready_view()
         for name, options in files.items():
             template = Template(view, self.source, self.folder / name, **options)
             self.addCleanup(template.stopService)
@@ -567,7 +569,9 @@ class RefusalTests(TemplateCase):
             ("{{ x | nosuch }}", 1),
         ):
             self.source.write_text(text)
-            error = self.assertRaises(InvalidRequest, Template, self.view(), self.source, self.file)
+            error = self.assertRaises(
+                InvalidRequest, Template, self.new_view(), self.source, self.file
+            )
             self.assertIn(f"{self.source}, line {line}: ", str(error))
 
     def test_a_template_that_can_not_be_read_is_refused(self) -> None:
@@ -581,7 +585,7 @@ class RefusalTests(TemplateCase):
             (fifo, "it is a FIFO"),
             (binary, "codec can't decode"),
         ):
-            error = self.assertRaises(InvalidRequest, Template, self.view(), source, self.file)
+            error = self.assertRaises(InvalidRequest, Template, self.new_view(), source, self.file)
             self.assertIn(f"cannot read {source}: ", str(error))
             self.assertIn(reason, str(error))
 
@@ -602,7 +606,7 @@ class RefusalTests(TemplateCase):
             ({"view": None}, "view"),
         ):
             arguments = {
-                "view": self.view(),
+                "view": self.new_view(),
                 "source": self.source,
                 "destination": self.file,
                 **options,
@@ -611,7 +615,9 @@ class RefusalTests(TemplateCase):
 
     def test_without_jinja2_the_error_names_the_extra(self) -> None:
         with mock.patch.dict(sys.modules, {"jinja2": None}):
-            error = self.assertRaises(InvalidRequest, Template, self.view(), self.source, self.file)
+            error = self.assertRaises(
+                InvalidRequest, Template, self.new_view(), self.source, self.file
+            )
         self.assertIn("pip install jinja2", str(error))
 
 

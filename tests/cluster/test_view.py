@@ -8,7 +8,7 @@ from twisted.application.service import MultiService
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import capturedLogs
 
-from tests.cluster.view_case import Replay, ViewCase
+from tests.cluster.view_case import ChangeRecorder, ViewCase
 from tests.fakes import MEMBER
 from tests.serf.serf_case import SerfCase
 from txserf import Router, constant
@@ -30,7 +30,7 @@ LATE = 4.0  # seconds in which an embedded agent reports what has happened
 
 class SnapshotTests(ViewCase):
     def test_it_has_all_members_by_name_after_the_first_snapshot(self) -> None:
-        view = self.view()
+        view = self.new_view()
         self.assertTrue(view.stale)
         ready = view.when_ready()  # which starts it
         self.assertNoResult(ready)
@@ -38,17 +38,17 @@ class SnapshotTests(ViewCase):
         self.assertIs(self.successResultOf(ready), view)
         self.assertFalse(view.stale)
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])
-        self.assertEqual(view.members, self.agent_says())
+        self.assertEqual(view.members, self.read_members())
         self.assertEqual(repr(view), "<ClusterView: 3 members, live>")
 
     def test_a_view_that_nobody_started_says_how_to_start_it(self) -> None:
-        view = self.view()
+        view = self.new_view()
         for use in (view.select, view.ring, lambda: view.members):
             self.assertIn("when_ready()", str(self.assertRaises(Disconnected, use)))
 
     def test_a_quick_restart_without_an_event_is_found_and_nothing_is_logged(self) -> None:
         events: list[object] = []
-        view = self.ready(on_event=events.append)
+        view = self.ready_view(on_event=events.append)
         self.run_for(30.0)
         with capturedLogs() as logged:
             self.nodes.restart("n3", {"version": "2"})
@@ -62,38 +62,38 @@ class SnapshotTests(ViewCase):
         def record(event: object) -> None:
             seen.append(view.members["n3"].status)
 
-        view = self.ready(resync=None, on_event=record)
+        view = self.ready_view(resync=None, on_event=record)
         self.nodes.fail("n3")
         self.run_for(LATE)
         self.assertEqual(seen, ["failed"])
 
     def test_a_join_a_leave_a_failure_and_new_tags_are_followed(self) -> None:
-        view = self.ready()
-        replay = self.replay_of(view)
+        view = self.ready_view()
+        recorder = self.record_changes(view)
         self.nodes.add("n4", {"role": "web"})
         self.run_for(LATE)
-        self.assertEqual(replay.take(), [("n4", None, "alive")])
+        self.assertEqual(recorder.pop_changes(), [("n4", None, "alive")])
         self.assertEqual([member.name for member in view.select(role="web")], ["n4"])
         self.set_tags("n4", role="db")
         self.run_for(LATE)
-        self.assertEqual(replay.take(), [("n4", "alive", "alive")])
+        self.assertEqual(recorder.pop_changes(), [("n4", "alive", "alive")])
         self.assertEqual(view.select(role="web"), [])
         self.nodes.fail("n3")
         self.nodes.leave("n4")
         self.run_for(LATE)
         self.assertEqual(
-            sorted(replay.take()), [("n3", "alive", "failed"), ("n4", "alive", "left")]
+            sorted(recorder.pop_changes()), [("n3", "alive", "failed"), ("n4", "alive", "left")]
         )
         self.assertEqual([member.name for member in view.select()], ["n1", "n2"])
         self.assertEqual([member.name for member in view.select(status="left")], ["n4"])
         self.assertEqual(
             [member.name for member in view.select(status=None)], ["n1", "n2", "n3", "n4"]
         )
-        self.assertEqual(replay.members, view.members)
+        self.assertEqual(recorder.members, view.members)
 
     def test_a_ring_has_the_members_that_match_and_does_not_change_with_the_view(self) -> None:
         self.nodes.add("w1", {"role": "web"})
-        view = self.ready()
+        view = self.ready_view()
         self.run_for(LATE)
         ring = view.ring(role="web")
         self.nodes.fail("w1")
@@ -108,16 +108,18 @@ class SnapshotTests(ViewCase):
         self.nodes.add("n4", {"role": "web"})
         self.nodes.add("n5", {"role": "db"})
         self.run_for(LATE)
-        view = self.ready(status="alive", tags={"role": "web"})
-        replay = self.replay_of(view)
+        view = self.ready_view(status="alive", tags={"role": "web"})
+        recorder = self.record_changes(view)
         self.assertEqual(list(view.members), ["n4"])
         self.set_tags("n5", role="web")
         self.set_tags("n4", role="db")
         self.run_for(LATE)
-        self.assertEqual(sorted(replay.take()), [("n4", "alive", None), ("n5", None, "alive")])
+        self.assertEqual(
+            sorted(recorder.pop_changes()), [("n4", "alive", None), ("n5", None, "alive")]
+        )
         self.nodes.fail("n5")
         self.run_for(LATE)
-        self.assertEqual(replay.take(), [("n5", "alive", None)])
+        self.assertEqual(recorder.pop_changes(), [("n5", "alive", None)])
         self.assertEqual(dict(view.members), {})
 
     def test_a_member_on_which_a_predicate_fails_is_left_out_and_the_view_goes_on(self) -> None:
@@ -127,7 +129,7 @@ class SnapshotTests(ViewCase):
         def is_new(value: str | None) -> bool:
             return value is not None and int(value) > 1
 
-        view = self.ready(tags={"version": is_new})
+        view = self.ready_view(tags={"version": is_new})
         self.set_tags("n4", version="x")
         self.set_tags("n5", version="3")
         self.run_for(LATE)
@@ -141,7 +143,7 @@ class SnapshotTests(ViewCase):
         async def never(members: list[Member]) -> bool:
             return False
 
-        view = self.ready()
+        view = self.ready_view()
         for wrong in (
             lambda: ClusterView("127.0.0.1"),  # type: ignore[arg-type]
             lambda: ClusterView(self.serf, resync=0),
@@ -164,7 +166,7 @@ class LossTests(ViewCase):
         """Return a view whose new agent knows only itself, as one that was restarted a moment ago."""
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n1", "n4")
-        view = self.ready(**options)
+        view = self.ready_view(**options)
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])
         self.nodes.agents["n1"].pause()
         self.nodes.agents["n1"].drop_connections()
@@ -172,19 +174,19 @@ class LossTests(ViewCase):
         self.serf.factory.hosts = self.serf.factory.hosts[1:]
         self.nodes.agents["n1"].resume()
         self.assertFalse(view.stale)
-        self.assertEqual(list(self.agent_says()), ["n4"])
+        self.assertEqual(list(self.read_members()), ["n4"])
         return view
 
     def test_members_that_a_restarted_agent_has_forgotten_stay_until_it_has_rejoined(self) -> None:
         view = self.alone()
-        replay = self.replay_of(view)
+        recorder = self.record_changes(view)
         self.assertEqual(self.statuses_of(view), dict.fromkeys(("n1", "n2", "n3", "n4"), "alive"))
         self.run_for(3.0)
         joined = self.serf.join([self.nodes.agents["n2"].bind])
         self.run_for(100.0)
         self.successResultOf(joined)
-        self.assertEqual(replay.take(), [])
-        self.assertEqual(view.members, self.agent_says())
+        self.assertEqual(recorder.pop_changes(), [])
+        self.assertEqual(view.members, self.read_members())
 
     def test_members_that_it_does_not_find_again_are_gone_after_the_grace(self) -> None:
         view = self.alone(grace=30.0, resync=None)
@@ -199,7 +201,7 @@ class LossTests(ViewCase):
     def test_an_agent_that_reaches_one_member_or_knows_only_one_is_not_isolated(self) -> None:
         self.nodes = self.cluster(1)
         self.serf = self.new_serf("n1")
-        view = self.ready()
+        view = self.ready_view()
         self.nodes.add("n2")
         self.run_for(5.0)
         self.nodes.fail("n2")
@@ -213,7 +215,7 @@ class LossTests(ViewCase):
         self.assertEqual((len(view.select(status="failed")), view.isolated), (2, False))
 
     def test_if_no_agent_reaches_another_member_the_view_stays_with_one(self) -> None:
-        view = self.ready(tags={"role": "web"})
+        view = self.ready_view(tags={"role": "web"})
         self.nodes.partition(["n1"], ["n2"])
         self.run_for(60.0)
         connections = self.serf.factory.connections
@@ -224,26 +226,26 @@ class LossTests(ViewCase):
     def test_a_reading_every_few_seconds_mends_what_no_event_told_and_counts_it(self) -> None:
         self.nodes = self.cluster(2)
         self.serf = self.new_serf("n1")
-        view, unmended = self.ready(resync=30.0), self.ready(resync=None)
-        replay = self.replay_of(view)
+        view, unmended = self.ready_view(resync=30.0), self.ready_view(resync=None)
+        recorder = self.record_changes(view)
         # It is alive: that it leaves shows in the list of this agent only, and no event tells of it.
         done = self.serf.force_leave("n2")
         self.run_for(LATE)
         self.successResultOf(done)
         self.assertEqual(self.statuses_of(view)["n2"], "alive")
         self.run_for(30.0)
-        self.assertEqual(replay.take(), [("n2", "alive", "leaving")])
+        self.assertEqual(recorder.pop_changes(), [("n2", "alive", "leaving")])
         self.assertEqual((view.repairs, unmended.repairs), (1, 0))
         self.assertEqual(view.select(status="leaving"), [view.members["n2"]])
         self.assertEqual(self.statuses_of(unmended)["n2"], "alive")  # until the next loss
         self.nodes.agents["n1"].drop_connections()
         self.run_for(60.0)
-        self.assertEqual(unmended.members, self.agent_says())
+        self.assertEqual(unmended.members, self.read_members())
 
     def test_a_refused_key_fails_those_who_wait_and_is_tried_again(self) -> None:
         self.nodes = self.cluster(1, auth_key="secret")
         serf = Serf([self.nodes.agents["n1"].endpoint()], reactor=self.clock)
-        self.addCleanup(self.end, serf)
+        self.addCleanup(self.close_and_check_timers, serf)
         view = ClusterView(serf)
         self.views.append(view)
         ready, waiting = view.when_ready(), view.wait_for(1)
@@ -265,7 +267,7 @@ class LossTests(ViewCase):
     def test_after_a_refused_key_it_still_starts_again_with_its_serf(self) -> None:
         self.nodes = self.cluster(1, auth_key="secret")
         serf = Serf([self.nodes.agents["n1"].endpoint()], reactor=self.clock)
-        self.addCleanup(self.end, serf)
+        self.addCleanup(self.close_and_check_timers, serf)
         view = ClusterView(serf)
         self.views.append(view)
         view.startService()
@@ -284,8 +286,8 @@ class SilentAgentTests(SerfCase):
     def setUp(self) -> None:
         super().setUp()
         self.view = ClusterView(self.serf, grace=0)
-        self.replay = Replay()
-        self.view.on_change(self.replay)
+        self.recorder = ChangeRecorder()
+        self.view.on_change(self.recorder)
         self.view.startService()
 
     def tearDown(self) -> None:
@@ -321,7 +323,7 @@ class SilentAgentTests(SerfCase):
         self.tell(seq, "leave", self.member("n1", "left", version="1"))
         self.answer(self.member("n1", version="2"))
         self.clock.advance(0)
-        self.assertEqual(self.replay.take(), [("n1", None, "alive")])
+        self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
 
     def test_a_large_cluster_is_read_less_often(self) -> None:
         self.opened()
@@ -338,15 +340,15 @@ class SilentAgentTests(SerfCase):
         self.answer(self.member("n1"))
         self.assertNoResult(ready)
         self.assertNoResult(waiting)
-        self.assertEqual(self.replay.take(), [])
+        self.assertEqual(self.recorder.pop_changes(), [])
         self.clock.advance(0)
         self.assertIs(self.successResultOf(ready), self.view)
         self.assertEqual([m.name for m in self.successResultOf(waiting)], ["n1"])
         self.tell(seq, "failed", self.member("n1", "failed"))
         self.answer(self.member("n1", "failed"))
-        self.assertEqual(self.replay.told[1:], [])
+        self.assertEqual(self.recorder.changes[1:], [])
         self.clock.advance(0)
-        self.assertEqual(len(self.replay.told), 2)
+        self.assertEqual(len(self.recorder.changes), 2)
 
     def test_a_loss_during_the_snapshot_has_it_taken_again_by_the_new_connection(self) -> None:
         self.opened()
@@ -362,14 +364,14 @@ class SilentAgentTests(SerfCase):
         self.answer(self.member("n1"), self.member("n2"))
         self.clock.advance(0)
         self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
-        self.assertEqual(len(self.replay.take()), 2)
+        self.assertEqual(len(self.recorder.pop_changes()), 2)
         self.assertFalse(self.view.stale)
 
     def test_after_a_loss_the_difference_is_told_in_the_order_of_names(self) -> None:
         self.opened()
         self.answer(self.member("n3"), self.member("n1"), self.member("n5"))
         self.clock.advance(0)
-        self.replay.take()
+        self.recorder.pop_changes()
         self.reconnect()
         self.assertTrue(self.view.stale)
         self.opened()
@@ -378,7 +380,7 @@ class SilentAgentTests(SerfCase):
         )
         self.clock.advance(0)
         self.assertEqual(
-            self.replay.take(),
+            self.recorder.pop_changes(),
             [
                 ("n2", None, "alive"),
                 ("n3", "alive", "left"),
@@ -443,7 +445,7 @@ class SilentAgentTests(SerfCase):
         self.assertNoResult(stopped)
         self.agent.reply(self.asked_one("stop").seq)
         self.successResultOf(stopped)
-        self.assertEqual(self.replay.take(), [])
+        self.assertEqual(self.recorder.pop_changes(), [])
 
     def test_who_stops_waiting_for_the_stop_finds_no_error_in_the_log(self) -> None:
         self.opened()
@@ -457,11 +459,11 @@ class SilentAgentTests(SerfCase):
         self.answer(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
-        self.assertEqual(self.replay.take(), [])
+        self.assertEqual(self.recorder.pop_changes(), [])
         self.agent.reply(self.asked_one("stop").seq)
         self.view.startService()
         self.clock.advance(0)
-        self.assertEqual(self.replay.take(), [("n1", None, "alive")])
+        self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
 
     def test_the_serf_closed_under_it_ends_it_without_a_timer_and_a_start_of_both_goes_on(
         self,
@@ -508,16 +510,16 @@ class SilentAgentTests(SerfCase):
 class LazySerfTests(ViewCase):
     def test_its_start_starts_the_serf_and_its_stop_leaves_it(self) -> None:
         self.assertFalse(self.serf.running)
-        view = self.ready()
+        view = self.ready_view()
         self.assertTrue(self.serf.running)
         view.stopService()
         self.run_for(0.2)
         self.assertTrue(self.serf.running)
-        self.agent_says()
+        self.read_members()
 
     def test_it_follows_the_cluster_until_the_handlers_of_its_application_are_done(self) -> None:
         router = Router()
-        view = self.view()
+        view = self.new_view()
         found: list[Member] = []
 
         @router.user_event("deploy")
@@ -551,7 +553,7 @@ class LazySerfTests(ViewCase):
                 child.setServiceParent(parent)
             for _ in range(2):
                 parent.startService()
-                self.made_ready(view)
+                self.wait_until_ready(view)
                 self.assertEqual(len(view.members), 3)
                 stopped = parent.stopService()
                 self.run_for(0.5)
@@ -560,22 +562,22 @@ class LazySerfTests(ViewCase):
 
 class TellingTests(ViewCase):
     def test_a_function_that_raises_is_logged_and_the_others_still_hear(self) -> None:
-        view = self.ready()
-        replay = Replay()
-        replay.members.update(view.members)
+        view = self.ready_view()
+        recorder = ChangeRecorder()
+        recorder.members.update(view.members)
 
         def broken(old: Member | None, new: Member | None) -> None:
             raise RuntimeError("broken function")
 
         view.on_change(broken)
-        view.on_change(replay)
+        view.on_change(recorder)
         self.nodes.fail("n3")
         self.run_for(LATE)
-        self.assertEqual(replay.take(), [("n3", "alive", "failed")])
+        self.assertEqual(recorder.pop_changes(), [("n3", "alive", "failed")])
         self.assertEqual(len(self.flushLoggedErrors(RuntimeError)), 1)
 
     def test_what_on_change_returns_ends_it(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         told: list[str] = []
         end = view.on_change(lambda old, new: told.append("first"))
         view.on_change(lambda old, new: told.append("second"))
@@ -590,7 +592,7 @@ class TellingTests(ViewCase):
         def raises(change: Change) -> None:
             raise StopReceiveData
 
-        view = self.view()
+        view = self.new_view()
         changes = view.changes()  # which starts it
         stopped = view.changes()
         raising = view.changes().add_callback(raises)
@@ -612,7 +614,7 @@ class TellingTests(ViewCase):
         self.assertEqual([change.old for change in told], [None] * 3)
 
     def test_a_slow_reader_loses_the_oldest_changes_and_they_are_counted(self) -> None:
-        view = self.view()
+        view = self.new_view()
         few, all_of_them = view.changes(buffer=1), view.changes()
         self.patch(constant, "STREAM_BUFFER", 1)
         grown = view.changes()  # room for all members, twice
@@ -627,7 +629,7 @@ class TellingTests(ViewCase):
 
 class WaitTests(ViewCase):
     def test_it_fires_once_enough_members_match(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         waiting = view.wait_for(2, role="web")
         self.nodes.add("w1", {"role": "web"})
         self.run_for(LATE)
@@ -638,7 +640,7 @@ class WaitTests(ViewCase):
         self.assertEqual(len(self.successResultOf(view.wait_for(3))), 5)
 
     def test_a_predicate_of_the_list_may_say_what_is_enough(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         waiting = view.wait_for(lambda members: len(members) < 3)
         self.assertNoResult(waiting)
         self.nodes.fail("n3")
@@ -646,7 +648,7 @@ class WaitTests(ViewCase):
         self.assertEqual([member.name for member in self.successResultOf(waiting)], ["n1", "n2"])
 
     def test_a_predicate_that_raises_fails_its_own_deferred_only(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
 
         def broken(members: list[Member]) -> bool:
             if len(members) < 3:
@@ -660,7 +662,7 @@ class WaitTests(ViewCase):
         self.successResultOf(other)
 
     def test_past_its_time_it_fails_and_says_how_many_there_were(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         waiting = view.wait_for(5, timeout=2.0)
         self.run_for(1.9)
         self.assertNoResult(waiting)
@@ -669,14 +671,14 @@ class WaitTests(ViewCase):
         self.assertEqual(str(failure.value), "wait_for: 3 of 5 members matched within 2.0 s")
 
     def test_its_cancel_leaves_nothing(self) -> None:
-        view = self.ready()
+        view = self.ready_view()
         before = len(self.clock.getDelayedCalls())
         waiting, ready = view.wait_for(9, timeout=5.0), view.when_ready()
         waiting.cancel()
         self.failureResultOf(waiting, CancelledError)
         self.assertEqual(len(self.clock.getDelayedCalls()), before)
         self.successResultOf(ready)
-        fresh = self.view()
+        fresh = self.new_view()
         asked = fresh.when_ready()
         other = fresh.when_ready()
         asked.cancel()

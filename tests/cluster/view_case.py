@@ -14,16 +14,16 @@ from txserf.serf.serf import Serf
 T = TypeVar("T")
 
 
-class Replay:
+class ChangeRecorder:
     """
     A function of `on_change` that replays the changes.
 
-    :ivar told: the changes, in order.
+    :ivar changes: the changes, in order.
     :ivar members: what they lead to.
     """
 
     def __init__(self) -> None:
-        self.told: list[Change] = []
+        self.changes: list[Change] = []
         self.members: dict[str, Member] = {}
 
     def __call__(self, old: Member | None, new: Member | None) -> None:
@@ -32,22 +32,22 @@ class Replay:
         assert self.members.get(change.name) == old, (
             f"{change} behind {self.members.get(change.name)}"
         )
-        self.told.append(change)
+        self.changes.append(change)
         if new is None:
             del self.members[change.name]
         else:
             self.members[change.name] = new
 
-    def take(self) -> list[tuple[str, str | None, str | None]]:
+    def pop_changes(self) -> list[tuple[str, str | None, str | None]]:
         """Return names with the old and the new status of the changes since the last call."""
-        told, self.told = self.told, []
+        changes, self.changes = self.changes, []
         return [
             (
                 change.name,
                 None if change.old is None else str(change.old.status),
                 None if change.new is None else str(change.new.status),
             )
-            for change in told
+            for change in changes
         ]
 
 
@@ -68,10 +68,10 @@ class ViewCase(ClusterTestCase):
         hosts = [self.nodes.agents[name].endpoint() for name in names]
         serf = Serf(hosts, reactor=self.clock, timeout=10.0)
         serf.factory.jitter = 0  # else it would wait after a loss
-        self.addCleanup(self.end, serf)
+        self.addCleanup(self.close_and_check_timers, serf)
         return serf
 
-    def end(self, serf: Serf) -> None:
+    def close_and_check_timers(self, serf: Serf) -> None:
         stopped = [view.stopService() for view in self.views]
         closed = serf.close()
         self.run_for(0.5)
@@ -81,36 +81,36 @@ class ViewCase(ClusterTestCase):
         ours = [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)]
         self.assertEqual(ours, [], "timers are left")
 
-    def view(self, **options: Any) -> ClusterView:
+    def new_view(self, **options: Any) -> ClusterView:
         """Return a new view that is not started."""
         view = ClusterView(self.serf, **options)
         self.views.append(view)
         return view
 
-    def ready(self, **options: Any) -> ClusterView:
+    def ready_view(self, **options: Any) -> ClusterView:
         """Return a view after its first snapshot."""
-        view = self.view(**options)
+        view = self.new_view(**options)
         view.startService()
-        return self.made_ready(view)
+        return self.wait_until_ready(view)
 
-    def made_ready(self, view: ClusterView) -> ClusterView:
+    def wait_until_ready(self, view: ClusterView) -> ClusterView:
         ready = view.when_ready()
         self.run_for(0.2)
         self.assertIs(self.successResultOf(ready), view)
         self.assertNotIn(math.inf, [call.getTime() for call in self.clock.getDelayedCalls()])
         return view
 
-    def replay_of(self, view: ClusterView) -> Replay:
+    def record_changes(self, view: ClusterView) -> ChangeRecorder:
         """Replay the changes of a view from now on."""
-        replay = Replay()
-        replay.members.update(view.members)
-        view.on_change(replay)
-        return replay
+        recorder = ChangeRecorder()
+        recorder.members.update(view.members)
+        view.on_change(recorder)
+        return recorder
 
     def statuses_of(self, view: ClusterView) -> dict[str, str]:
         return {name: str(member.status) for name, member in view.members.items()}
 
-    def agent_says(self, serf: Serf | None = None) -> dict[str, Member]:
+    def read_members(self, serf: Serf | None = None) -> dict[str, Member]:
         """Return the members as the agent has them now."""
         asked = (serf or self.serf).members()
         self.run_for(0.1)

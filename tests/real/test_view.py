@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.task import deferLater
 
 from tests.agents import Agent, cluster
-from tests.cluster.view_case import Replay
+from tests.cluster.view_case import ChangeRecorder
 from tests.real.helpers import in_reactor, reactor
 from txserf import ClusterView, Serf
 
@@ -26,7 +26,7 @@ async def test_after_kills_starts_and_new_tags_it_is_what_a_fresh_connection_say
     first, second, third = twelve_agents[:3]
     killed = [first, *twelve_agents[-3:]]
     serf = Serf(f"{first.rpc},{second.rpc},{third.rpc}")
-    view, replay = ClusterView(serf, resync=3.0), Replay()
+    view, replay = ClusterView(serf, resync=3.0), ChangeRecorder()
     view.on_change(replay)
     await view.when_ready()
     assert list(view.members) == sorted(agent.name for agent in twelve_agents)

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from tests.cluster.view_case import Replay
+from tests.cluster.view_case import ChangeRecorder
 from txserf.cluster.view import ClusterView
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import SerfError
@@ -38,13 +38,13 @@ class ViewMachine(RuleBasedStateMachine):
         self.serf = self.new_serf(*AGENTS)
         self.of_nodes = {name: self.new_serf(name) for name in NODES}
         self.view = ClusterView(self.serf, resync=RESYNC, grace=GRACE)
-        self.replay = Replay()
-        self.view.on_change(self.replay)
+        self.recorder = ChangeRecorder()
+        self.view.on_change(self.recorder)
         self.part = ClusterView(
             self.serf, status="alive", tags={"role": has_a_role}, resync=None, grace=GRACE
         )
-        self.part_replay = Replay()
-        self.part.on_change(self.part_replay)
+        self.part_recorder = ChangeRecorder()
+        self.part.on_change(self.part_recorder)
         for view in (self.view, self.part):
             view.startService()
 
@@ -151,7 +151,7 @@ class ViewMachine(RuleBasedStateMachine):
         assert isinstance(found, list), found
         assert not self.view.stale
         assert dict(self.view.members) == {member.name: member for member in found}
-        assert self.replay.members == self.view.members
+        assert self.recorder.members == self.view.members
         # The other one reads them only after a loss.
         for agent in self.cluster.agents.values():
             agent.drop_connections()
@@ -161,7 +161,7 @@ class ViewMachine(RuleBasedStateMachine):
         found = asked[-1]
         assert isinstance(found, list), found
         alive = {m.name: m for m in found if m.status == "alive" and "role" in m.tags}
-        assert dict(self.part.members) == alive == self.part_replay.members
+        assert dict(self.part.members) == alive == self.part_recorder.members
         assert self.view.repairs - before <= len(NODES)  # each is mended once
         # Nothing is left.
         self.view.stopService()
