@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 
 from tests.cli.cli_case import CliCase, Terminal
 from txserf.embedded import EmbeddedCluster
-from txserf.formatting.console import places
+from txserf.formatting.console import display_width
 from txserf.rpc.model import Coordinate
 from txserf.serf.serf import Serf
 
@@ -82,7 +82,7 @@ class MembersTests(CliCase):
         running = self.start("members", out=Terminal())
         self.assertEqual(running.code(0.2), 0)
         self.assertRegex(running.lines[5], r"role=web,text=ö.*\.\.\.$")
-        self.assertIn(places(running.lines[5]), (79, 80))
+        self.assertIn(display_width(running.lines[5]), (79, 80))
         self.assertIn("ö字" * 50, self.run_command("members").output)
 
     def test_a_pattern_that_is_none_is_2_and_named(self) -> None:

@@ -107,7 +107,7 @@ class Console:
         """Return the text of a cell in its style, padded with spaces to *width* columns."""
         text, kind = (cell, "") if isinstance(cell, str) else cell
         text = printable(text)
-        return self._render(text, kind) + " " * (width - places(text))
+        return self._render(text, kind) + " " * (width - display_width(text))
 
     def columns(
         self, rows: Iterable[Sequence[Cell]], header: Sequence[str] = (), *, cut: bool = False
@@ -123,7 +123,9 @@ class Console:
         table += rows
         widths: list[int] = []
         for row in table:
-            needed = [places(printable(cell if isinstance(cell, str) else cell[0])) for cell in row]
+            needed = [
+                display_width(printable(cell if isinstance(cell, str) else cell[0])) for cell in row
+            ]
             widths += [0] * (len(needed) - len(widths))
             widths[: len(needed)] = map(max, needed, widths)
         if cut and self.is_terminal and table:
@@ -144,7 +146,7 @@ class Console:
         return _BEGIN + "".join(line + _LINE for line in shown) + _END
 
 
-def places(text: str) -> int:
+def display_width(text: str) -> int:
     """Return how many columns *text* takes. A Chinese character takes two."""
     if text.isascii():
         return len(text)
@@ -167,10 +169,10 @@ def _beginning(cell: Cell, room: int) -> Cell:
     text, kind = (cell, "") if isinstance(cell, str) else cell
     text = printable(text)
     room = max(room, 0)
-    if places(text) <= room:
+    if display_width(text) <= room:
         return cell
     text = text[: max(room - 3, 0)]
-    while places(text) > room - 3 and text:
+    while display_width(text) > room - 3 and text:
         text = text[:-1]
     return f"{text}..."[:room], kind
 

@@ -9,7 +9,7 @@ from typing import Any
 from txserf.connection.hosts import port_number
 from txserf.errors import encodable
 from txserf.formatting.console import Cell
-from txserf.formatting.members import tags_text, target, where
+from txserf.formatting.members import format_address, format_tags, prometheus_target
 from txserf.rpc.model import Member
 
 #: The headings of `member_cells`.
@@ -29,7 +29,12 @@ _NO_GROUP = re.compile(r"[^A-Za-z0-9_]")
 def member_cells(member: Member) -> list[Cell]:
     """Return the row of a member in a table."""
     status = str(member.status)
-    return [(member.name, "member"), where(member) or "-", (status, status), tags_text(member)]
+    return [
+        (member.name, "member"),
+        format_address(member) or "-",
+        (status, status),
+        format_tags(member),
+    ]
 
 
 def names(found: Iterable[str], left_out: list[str]) -> list[str]:
@@ -92,7 +97,7 @@ def inventory(members: Iterable[Member], left_out: list[str]) -> dict[str, Any]:
         address = {} if member.address is None else {"ansible_host": _unsafe(str(member.address))}
         variables[member.name] = {
             **address,
-            "serf_address": _unsafe(where(member)),
+            "serf_address": _unsafe(format_address(member)),
             "serf_status": _unsafe(str(member.status)),
             "serf_tags": {encodable(key): _unsafe(value) for key, value in tags.items()},
         }
@@ -125,5 +130,5 @@ def targets(
         own = port or member.port if port_tag is None else port
         if port_tag is not None and port_tag in member.tags:
             own = port_number(member.tags[port_tag])
-        found.append(target(member, own))
+        found.append(prometheus_target(member, own))
     return [entry for entry in found if entry is not None]

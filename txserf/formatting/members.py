@@ -16,17 +16,17 @@ def name_order(member: Member) -> str:
     return re.sub("[0-9]+", lambda digits: digits[0].zfill(20), member.name)
 
 
-def where(member: Member) -> str:
+def format_address(member: Member) -> str:
     """Return the address and port of a member, or an empty text if it has no address."""
     return "" if member.address is None else address_label(str(member.address), member.port)
 
 
-def tags_text(member: Member) -> str:
+def format_tags(member: Member) -> str:
     """Return the tags of a member, such as ``role=web,zone=a``."""
     return ",".join(f"{key}={value}" for key, value in sorted(member.tags.items()))
 
 
-def target(member: Member, port: int | None) -> dict[str, Any] | None:
+def prometheus_target(member: Member, port: int | None) -> dict[str, Any] | None:
     """
     Return a member as a target for the ``file_sd`` or ``http_sd`` of Prometheus.
 

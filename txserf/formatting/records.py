@@ -9,8 +9,8 @@ from typing import Any, TypeAlias
 
 from twisted.logger import formatTime
 
-from txserf.formatting.console import Cell, Console, places, printable
-from txserf.formatting.members import tags_text, where
+from txserf.formatting.console import Cell, Console, display_width, printable
+from txserf.formatting.members import format_address, format_tags
 from txserf.rpc import codec
 from txserf.rpc.model import (
     Ack,
@@ -55,8 +55,8 @@ def as_text(record: Record) -> str:
     """Return a record as plain text. Control characters are escaped."""
     match record:
         case Member():
-            name, tags = printable(record.name), printable(tags_text(record))
-            return f"member {name} {where(record) or '-'} {printable(str(record.status))} {tags}".rstrip()
+            name, tags = printable(record.name), printable(format_tags(record))
+            return f"member {name} {format_address(record) or '-'} {printable(str(record.status))} {tags}".rstrip()
         case UserEvent() | QueryEvent():
             name, payload = printable(record.name), printable(_payload(record))
             return f"{record.type} {name} ltime={record.ltime} {payload}".rstrip()
@@ -87,7 +87,7 @@ class Columns:
         """Return the line of a record."""
         kind, name, rest = _cells(record)
         if rest:
-            self._name = max(self._name, min(places(printable(name)), _LONG_NAME))
+            self._name = max(self._name, min(display_width(printable(name)), _LONG_NAME))
         cells = [
             self._look.styled(formatTime(self._now(), "%H:%M:%S"), "time"),
             self._look.cell((kind, kind), _KIND),
@@ -105,12 +105,12 @@ def _cells(record: Record) -> tuple[str, str, list[Cell]]:
             return (
                 "member",
                 record.name,
-                [where(record) or "-", (status, status), tags_text(record)],
+                [format_address(record) or "-", (status, status), format_tags(record)],
             )
         case UserEvent() | QueryEvent():
             return record.type, record.name, [_payload(record), (f"LTime {record.ltime}", "hint")]
         case MemberEvent(members=(member,)):
-            return record.type, member.name, [where(member) or "-", tags_text(member)]
+            return record.type, member.name, [format_address(member) or "-", format_tags(member)]
         case MemberEvent():
             return record.type, " ".join(member.name for member in record.members), []
         case Answer():

@@ -18,7 +18,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 
 from txserf.connection.hosts import port_number
 from txserf.errors import InvalidRequest
-from txserf.formatting.members import target
+from txserf.formatting.members import prometheus_target
 from txserf.formatting.records import iso_date
 from txserf.rpc.filters import EventFilter, parse_filter
 from txserf.rpc.model import Coordinate
@@ -197,7 +197,7 @@ class APIResource(Resource):
                 port = ports[0]
             else:
                 port = port_number(member.tags.get(port_tags[0], ""))
-            if entry := target(member, port):
+            if entry := prometheus_target(member, port):
                 targets.append(entry)
         return targets
 

@@ -89,7 +89,7 @@ async def members(
 @click.argument("node", required=False, shell_complete=member_names)
 async def show(run: Invocation, node: str | None) -> None:
     """Show all details of a member. Without NODE, show the agent's own node."""
-    from txserf.formatting.members import where
+    from txserf.formatting.members import format_address
 
     own = await run.serf.me()
     member = own if node is None else await run.member(node)
@@ -103,7 +103,7 @@ async def show(run: Invocation, node: str | None) -> None:
     run.show_rows(
         [
             ("name", (member.name, "member")),
-            ("address", where(member) or "-"),
+            ("address", format_address(member) or "-"),
             ("status", (str(member.status), str(member.status))),
             ("round trip", "-" if seconds is None else _milliseconds(seconds)),
             ("protocol", "{2} (from {0} to {1})".format(*member.protocol)),
