@@ -309,7 +309,7 @@ class SilentAgentTests(SerfCase):
         return {name: str(member.status) for name, member in self.view.members.items()}
 
     def test_events_during_a_reading_cause_one_more_reading(self) -> None:
-        seq = self.opened()
+        seq = self.accept_stream()
         self.tell(seq, "join", self.member("n2"))
         self.tell(seq, "update", self.member("n2", role="web"))
         self.answer(self.member("n1"))
@@ -318,7 +318,7 @@ class SilentAgentTests(SerfCase):
         self.assertEqual((self.agent.asked(), self.view.repairs), ([], 0))
 
     def test_a_late_event_does_not_undo_a_newer_reading(self) -> None:
-        seq = self.opened()
+        seq = self.accept_stream()
         self.answer(self.member("n1", version="2"))
         self.tell(seq, "leave", self.member("n1", "left", version="1"))
         self.answer(self.member("n1", version="2"))
@@ -326,7 +326,7 @@ class SilentAgentTests(SerfCase):
         self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
 
     def test_a_large_cluster_is_read_less_often(self) -> None:
-        self.opened()
+        self.accept_stream()
         self.answer(*(self.member(f"n{number}") for number in range(2000)))
         self.clock.advance(9.0)
         self.assertEqual(self.agent.asked(), [])
@@ -334,7 +334,7 @@ class SilentAgentTests(SerfCase):
         self.asked_one("members")
 
     def test_nobody_is_told_inside_the_stack_of_the_connection(self) -> None:
-        seq = self.opened()
+        seq = self.accept_stream()
         ready = self.view.when_ready()
         waiting = self.view.wait_for(1)
         self.answer(self.member("n1"))
@@ -351,7 +351,7 @@ class SilentAgentTests(SerfCase):
         self.assertEqual(len(self.recorder.changes), 2)
 
     def test_a_loss_during_the_snapshot_has_it_taken_again_by_the_new_connection(self) -> None:
-        self.opened()
+        self.accept_stream()
         self.asked_one("members")
         self.reconnect()
         names = {asked.command: asked.seq for asked in self.agent.asked()}
@@ -368,13 +368,13 @@ class SilentAgentTests(SerfCase):
         self.assertFalse(self.view.stale)
 
     def test_after_a_loss_the_difference_is_told_in_the_order_of_names(self) -> None:
-        self.opened()
+        self.accept_stream()
         self.answer(self.member("n3"), self.member("n1"), self.member("n5"))
         self.clock.advance(0)
         self.recorder.pop_changes()
         self.reconnect()
         self.assertTrue(self.view.stale)
-        self.opened()
+        self.accept_stream()
         self.answer(
             self.member("n4"), self.member("n3", "left"), self.member("n2"), self.member("n1")
         )
@@ -392,7 +392,7 @@ class SilentAgentTests(SerfCase):
         self.assertEqual(self.view.repairs, 0)
 
     def test_members_that_can_not_be_read_are_asked_for_again_later_each_time(self) -> None:
-        self.opened()
+        self.accept_stream()
         waits = []
         for _ in range(8):
             self.agent.reply(self.asked_one("members").seq, {"Members": "none"})
@@ -406,13 +406,13 @@ class SilentAgentTests(SerfCase):
 
     def test_a_burst_in_a_large_cluster_shares_readings_and_does_not_block_on_event(self) -> None:
         events: list[object] = []
-        self.opened()
+        self.accept_stream()
         self.view.stopService()
         self.agent.asked()
         self.view = ClusterView(self.serf, on_event=events.append)
         self.view.startService()
         members = [self.member(f"n{number}") for number in range(1000)]
-        seq = self.opened()
+        seq = self.accept_stream()
         self.answer(*members)
         readings = 0
         for member in members[:50]:
@@ -426,7 +426,7 @@ class SilentAgentTests(SerfCase):
         self.assertGreater(len(events), 30)
 
     def test_a_resync_that_fails_keeps_the_members_and_makes_the_view_stale(self) -> None:
-        self.opened()
+        self.accept_stream()
         self.answer(self.member("n1"))
         self.clock.advance(5.0)
         self.agent.reply(self.asked_one("members").seq, {"Members": 3})
@@ -434,7 +434,7 @@ class SilentAgentTests(SerfCase):
 
     def test_the_stop_during_a_snapshot_ends_all(self) -> None:
         ready, waiting = self.view.when_ready(), self.view.wait_for(1, timeout=9.0)
-        self.opened()
+        self.accept_stream()
         asked = self.asked_one("members")
         stopped = self.view.stopService()
         self.assertNoResult(ready)
@@ -448,14 +448,14 @@ class SilentAgentTests(SerfCase):
         self.assertEqual(self.recorder.pop_changes(), [])
 
     def test_who_stops_waiting_for_the_stop_finds_no_error_in_the_log(self) -> None:
-        self.opened()
+        self.accept_stream()
         stopped = self.view.stopService()
         stopped.cancel()
         self.clock.advance(0)
         self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_changes_that_were_not_told_at_a_stop_are_told_at_the_next_start(self) -> None:
-        self.opened()
+        self.accept_stream()
         self.answer(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
@@ -468,7 +468,7 @@ class SilentAgentTests(SerfCase):
     def test_the_serf_closed_under_it_ends_it_without_a_timer_and_a_start_of_both_goes_on(
         self,
     ) -> None:
-        self.opened()
+        self.accept_stream()
         self.answer(self.member("n1"))
         changes = self.view.changes()
         closed = self.serf.close()
@@ -482,12 +482,12 @@ class SilentAgentTests(SerfCase):
         self.failureResultOf(self.view.when_ready(), Disconnected)
         self.view.startService()  # which starts the Serf
         self.agent = self.endpoint.accept_and_greet()
-        self.opened()
+        self.accept_stream()
         self.answer(self.member("n1"))
         self.assertFalse(self.view.stale)
 
     def test_used_after_its_stop_it_says_so(self) -> None:
-        self.opened()
+        self.accept_stream()
         self.answer(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)

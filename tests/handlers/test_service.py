@@ -329,7 +329,7 @@ class TimerTests(SerfCase):
         router.user_event("b")(lambda event: held)
         service = router.bind(self.serf, state=new_folder(self) / "state")
         service.startService()
-        seq = self.opened()
+        seq = self.accept_stream()
         self.agent.reply(self.asked_one("members").seq, {"Members": []})
         self.agent.reply(self.asked_one("stats").seq, {})
         for name in ("a", "b"):
@@ -352,7 +352,7 @@ class RefusedTests(SerfCase):
         self.addCleanup(service.stopService)
 
     def test_because_every_agent_refuses_the_key_after_a_loss(self) -> None:
-        self.opened()
+        self.accept_stream()
         self.assertEqual(self.log.texts.count("ready: handling events"), 1)
         self.clock.advance(2.0)  # after a connection that was lost sooner, it waits before it dials
         self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key="k"),)

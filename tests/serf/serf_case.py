@@ -48,19 +48,19 @@ class SerfCase(SynchronousTestCase):
     def asked_one(self, command: str) -> Asked:
         return self.agent.asked_one(command)
 
-    def opened(self) -> int:
+    def accept_stream(self) -> int:
         """Answer the two requests that open a stream, and return its Seq."""
         stream = self.asked_one("stream")
         self.agent.reply(stream.seq)
         self.agent.reply(self.asked_one("stop").seq)
         return stream.seq
 
-    def next(self, items: AsyncIterator[T]) -> Deferred[T]:
+    def read_next(self, items: AsyncIterator[T]) -> Deferred[T]:
         return Deferred.fromCoroutine(anext(items))  # type: ignore[arg-type]  # it is a coroutine here
 
-    def now(self, items: AsyncIterator[T], number: int) -> list[T]:
+    def read_buffered(self, items: AsyncIterator[T], number: int) -> list[T]:
         """Return the next *number* items, which have to be there already."""
-        return [self.successResultOf(self.next(items)) for _ in range(number)]
+        return [self.successResultOf(self.read_next(items)) for _ in range(number)]
 
     def collect(self, items: AsyncIterator[T]) -> Deferred[list[T]]:
         """Return a Deferred of all items up to the end."""
@@ -70,7 +70,7 @@ class SerfCase(SynchronousTestCase):
 
         return Deferred.fromCoroutine(all_of_it())
 
-    def awaited(self, thing: Any) -> Deferred[Any]:
+    def await_in_coroutine(self, thing: Any) -> Deferred[Any]:
         """Return a Deferred of the result of any awaitable."""
 
         async def wait() -> Any:

@@ -43,7 +43,7 @@ class LogCase(SerfCase):
 
     def texts(self, stream: LogStream) -> list[str]:
         """Return the texts of the lines that wait to be read."""
-        return [line.text for line in self.now(stream, len(stream._items))]
+        return [line.text for line in self.read_buffered(stream, len(stream._items))]
 
 
 class ReplayTests(LogCase):

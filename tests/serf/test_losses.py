@@ -54,7 +54,7 @@ class LossTests(SerfCase):
             self.failureResultOf(call, RequestTimeout)
 
     def test_a_timeout_covers_the_wait_for_a_connection_and_says_why(self) -> None:
-        self.reconnect(again=False)
+        self.agent.lose()
         self.endpoint.refuse(ConnectionRefusedError("refused, really"))
         call = self.serf.members(timeout=2)
         self.clock.advance(2)
@@ -62,7 +62,7 @@ class LossTests(SerfCase):
         self.assertRegex(str(error), "members: .* 2.0 s .*refused, really")
 
     def test_a_cancelled_call_that_was_not_sent_yet_is_never_sent(self) -> None:
-        self.reconnect(again=False)
+        self.agent.lose()
         call = self.serf.event("go")
         call.cancel()
         self.failureResultOf(call, CancelledError)
@@ -109,7 +109,7 @@ class LossTests(SerfCase):
 
     def test_a_program_may_stop_the_trying_until_the_next_call(self) -> None:
         refuse: list[Callable[[], object]] = [lambda: None, self.endpoint.refuse]
-        self.reconnect(again=False)
+        self.agent.lose()
         for until in refuse:  # as it dials, and in the wait between two rounds
             until()
             call, event = self.serf.members(), self.serf.stream().when_active()
@@ -185,7 +185,7 @@ class AloneTests(SerfCase):
         ]
         working, opening = self.endpoint.accept_and_greet(), self.endpoint.accept()
         self.endpoint.accept_and_greet().asked_one("list-keys")
-        self.reconnect(again=False)  # the agent hangs, which only this connection can notice
+        self.agent.lose()  # the agent hangs, which only this connection can notice
         self.clock.advance(0)
         self.assertTrue(working.transport.aborted)
         working.finish_closing()
@@ -286,7 +286,7 @@ class OverloadTests(SerfCase):
         self.refused()
 
     def test_calls_that_wait_for_a_connection_count_too(self) -> None:
-        self.reconnect(again=False)
+        self.agent.lose()
         self.fill()
         self.refused()
         self.clock.advance(1.0)

@@ -19,7 +19,7 @@ from txserf.serf.serf import Serf
 class WaitTests(SerfCase):
     def setUp(self) -> None:
         super().setUp()
-        self.reconnect(again=False)
+        self.agent.lose()
         self.endpoint.refuse()
 
     def waits(self) -> dict[str, Callable[..., Deferred[Any]]]:
@@ -62,20 +62,20 @@ class WaitTests(SerfCase):
 
     def test_a_stream_is_read_in_vain_only_until_it_was_open_once(self) -> None:
         stream = self.serf.stream("user")
-        event = self.next(stream)
+        event = self.read_next(stream)
         self.refuse_for(10.1)
         self.failureResultOf(event, RequestTimeout)
-        event = self.next(stream)
+        event = self.read_next(stream)
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_greet()
-        seq = self.opened()
+        seq = self.accept_stream()
         self.clock.advance(1000)
-        self.reconnect(again=False)
+        self.agent.lose()
         self.refuse_for(1000)
         self.assertNoResult(event)
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_greet()
-        self.opened()
+        self.accept_stream()
         self.agent.reply(seq, user_event())
         self.successResultOf(event)
 
@@ -86,7 +86,7 @@ class WaitTests(SerfCase):
         self.failureResultOf(first, RequestTimeout)
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_greet()
-        self.opened()
+        self.accept_stream()
         second = view.wait_for(1)
         self.agent.reply(self.asked_one("members").seq, {"Members": []})
         self.clock.advance(40)
@@ -117,7 +117,7 @@ class RestartTests(SerfCase):
     """A `Serf` that is closed and started again."""
 
     def test_its_streams_have_ended_and_those_with_callbacks_say_so(self) -> None:
-        event, stream = self.next(self.serf.stream()), self.serf.stream().add_callback(print)
+        event, stream = self.read_next(self.serf.stream()), self.serf.stream().add_callback(print)
         closed = self.serf.close()
         self.agent.finish_closing()
         self.clock.advance(0)
@@ -131,7 +131,7 @@ class RestartTests(SerfCase):
     def test_a_view_shows_no_members_until_its_serf_runs_again_and_then_the_new_ones(self) -> None:
         view = ClusterView(self.serf, resync=None, grace=0)
         view.startService()
-        self.opened()
+        self.accept_stream()
         self.agent.reply(self.asked_one("members").seq, {"Members": [{**MEMBER, "Name": "old"}]})
         self.assertEqual([member.name for member in view.select()], ["old"])
         closed = self.serf.close()
@@ -141,7 +141,7 @@ class RestartTests(SerfCase):
         self.assertRaises(Disconnected, view.select)
         self.serf.startService()
         self.agent = self.endpoint.accept_and_greet()
-        self.opened()
+        self.accept_stream()
         self.agent.reply(self.asked_one("members").seq, {"Members": [{**MEMBER, "Name": "new"}]})
         self.assertEqual([member.name for member in view.select()], ["new"])
         view.stopService()

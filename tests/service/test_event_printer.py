@@ -13,13 +13,13 @@ class FollowerTests(SerfCase):
         lines: list[str] = []
         follower = EventPrinter(self.serf, lines.append, as_text)
         follower.startService()
-        stream = self.opened()
+        stream = self.accept_stream()
         self.agent.reply(self.asked_one("members").seq, MEMBERS)
         self.agent.reply(stream, user_event("deploy"))
         self.assertEqual(
             [line.split()[:2] for line in lines], [["member", "n1"], ["user", "deploy"]]
         )
         self.reconnect()
-        self.opened()
+        self.accept_stream()
         self.assertIn("gap of ", lines[-1])
         follower.stopService()
