@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.fakes import Log
 from txserf import Query, QueryResult, Router, Serf
 from txserf.embedded import EmbeddedCluster
-from txserf.handlers.service import RouterService
+from txserf.handlers import RouterService
 
 
 class RouterCase(SynchronousTestCase):

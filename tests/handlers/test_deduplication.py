@@ -14,8 +14,8 @@ from tests.fakes import Endpoint, Log, new_folder
 from tests.handlers.router_case import RouterCase
 from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf.embedded import EmbeddedCluster
+from txserf.handlers import RouterService
 from txserf.handlers.deduplication import Deduplicator
-from txserf.handlers.service import RouterService
 from txserf.rpc.model import Event
 
 

@@ -14,8 +14,8 @@ from twisted.python.failure import Failure
 
 from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
+from txserf.handlers import Observer, Outcome, describe
 from txserf.handlers.routes import FunctionHandler
-from txserf.handlers.task import Observer, Outcome, describe
 
 
 class Noted(Observer):

@@ -8,8 +8,7 @@ from typing import Any
 from tests.agents import Agent
 from tests.real.helpers import Watched
 from txserf import Router, Serf
-from txserf.handlers.service import RouterService
-from txserf.handlers.task import Observer, Outcome
+from txserf.handlers import Observer, Outcome, RouterService
 
 
 class Handled(Watched):

@@ -13,7 +13,7 @@ import pytest
 from tests.agents import Agent, cluster, holds_in_time
 from tests.real.helpers import in_reactor
 from tests.real.routers import Handled, Run
-from txserf.handlers.task import Outcome
+from txserf.handlers import Outcome
 
 # -- losses
 

@@ -15,7 +15,7 @@ from twisted.internet.task import deferLater
 from tests.handlers.router_case import RouterCase
 from txserf import Serf, UserEvent
 from txserf.embedded import rpc
-from txserf.handlers.service import RouterService
+from txserf.handlers import RouterService
 from txserf.web.metrics import ROWS, Metrics
 from txserf.web.monitor import ClusterMonitor
 

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import attrs
 
-from txserf.config import handlers, settings
+from txserf.config import handlers, settings, templates
 from txserf.config.agents import read_agents, read_key
 from txserf.config.settings import SETTINGS, AccessDenied, ConfigError
 from txserf.connection.hosts import Host
@@ -17,7 +17,6 @@ from txserf.errors import InvalidRequest, hides_arguments
 from txserf.handlers.router import Router
 from txserf.rpc.arguments import what_it_is
 from txserf.rpc.codec import as_bytes
-from txserf.service import templates
 
 
 @attrs.frozen(kw_only=True)

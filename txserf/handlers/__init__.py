@@ -1,3 +1,12 @@
-"""`Router`: calls functions and runs scripts when events or queries arrive."""
+"""
+`Router`: calls functions and runs scripts when events or queries arrive.
 
-from txserf.handlers.router import Router as Router
+An event passes ``service`` (the stream), ``dispatcher`` (the queues), ``task`` (the time limit),
+and then its ``handler``, which calls a function or runs one of the ``scripts``.
+"""
+
+from txserf.handlers.observer import Observer, Outcome
+from txserf.handlers.router import Router
+from txserf.handlers.service import RouterService
+
+__all__ = ["Observer", "Outcome", "Router", "RouterService"]

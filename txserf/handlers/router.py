@@ -12,10 +12,10 @@ from txserf import constant
 from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.connection.hosts import may_switch_nodes
 from txserf.errors import Disconnected, InvalidRequest
+from txserf.handlers.observer import Observer
 from txserf.handlers.routes import Audience, FunctionHandler, Route, Routes, ScriptHandler
 from txserf.handlers.scripts import parse_spec
 from txserf.handlers.service import RouterService
-from txserf.handlers.task import Observer
 from txserf.rpc.arguments import count, limit
 from txserf.rpc.filters import EventFilter
 from txserf.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent

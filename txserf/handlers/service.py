@@ -20,9 +20,10 @@ from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.local_node import LocalNodeCache
 from txserf.handlers.membership import MemberTracker
+from txserf.handlers.observer import Observer, Outcome, tell
 from txserf.handlers.routes import Audience, Handler, Routes
 from txserf.handlers.scripts import LocalNode
-from txserf.handlers.task import HandlerTask, Observer, Outcome, describe, tell
+from txserf.handlers.task import HandlerTask, describe
 from txserf.log import Logger
 from txserf.rpc.model import Event, Gap, Member, MemberEvent, QueryEvent, UserEvent
 from txserf.serf.serf import Serf

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable, Coroutine, Generator
 from inspect import iscoroutine
 from types import coroutine
-from typing import Any, ParamSpec
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -14,12 +13,11 @@ from twisted.python.reflect import safe_str
 
 from txserf.callbacks import waited_for
 from txserf.errors import SerfError, reason_text
+from txserf.handlers.observer import Outcome
 from txserf.handlers.routes import RESPONSES, Context, Handler, never_ran
 from txserf.log import Logger
 from txserf.rpc.model import Event, MemberEvent, QueryEvent
 from txserf.system.processes import ScriptFailed
-
-_P = ParamSpec("_P")
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -36,53 +34,6 @@ class HandlerFailed(SerfError):
 
 class ResponseFailed(SerfError):
     """The answer to a query could not be sent, for example because it was not the first one."""
-
-
-class Outcome(str, enum.Enum):
-    """The result of a handler, from the best to the worst. The result of an event is the worst of its handlers."""
-
-    OK = "ok"
-    FAILED = "failed"
-    TIMEOUT = "timeout"
-    CANCELLED = "cancelled"
-
-
-class Observer:
-    """
-    Receives reports about events and handlers. Override the methods that you need.
-
-    The methods of this class do nothing. An exception in a method is logged.
-    """
-
-    def arrived(self, type: str) -> None:
-        """
-        Called when the handlers of an event start.
-
-        :param type: the ``type`` of the event, such as ``user`` or ``member-join``.
-        """
-
-    def duplicate(self, type: str) -> None:
-        """Called when an event is skipped because it was already handled."""
-
-    def resumed(self) -> None:
-        """Called when events may be missing, because the stream was interrupted."""
-
-    def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
-        """
-        Called when a handler has ended.
-
-        :param type: the ``type`` of the event.
-        :param handler: the full name of a function, or the shell command of a script.
-        :param duration: the duration in seconds.
-        """
-
-
-def tell(method: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> None:
-    """Call a method of an observer, and log its exceptions."""
-    try:
-        method(*args, **kwargs)
-    except BaseException:
-        _log.failure("an observer failed", Failure())
 
 
 def describe(event: Event) -> str:

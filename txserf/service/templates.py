@@ -1,101 +1,21 @@
-"""Read the option ``--template``, and run its templates."""
+"""Run the templates of the option ``--template``."""
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Annotated, Any, Literal
+from collections.abc import Iterable
+from typing import Literal
 
-from msgspec import Meta, Struct, ValidationError, convert
-from msgspec.structs import asdict, replace
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.python.failure import Failure
 
 from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
-from txserf.config.settings import ConfigError
-from txserf.errors import InvalidRequest, hides_arguments
+from txserf.config.templates import TemplateConfig
 from txserf.log import Logger
 from txserf.serf.serf import Serf
 
 _log = Logger(namespace="txserf.service")
-
-_Path = Annotated[str, Meta(min_length=1)]
-
-
-class TemplateConfig(Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
-    """The arguments of a `Template`, as in a [[template]] table. None means the default."""
-
-    source: _Path
-    destination: _Path
-    check: str | None = None
-    reload: str | None = None
-    mode: Annotated[str, Meta(pattern="^0?[0-7]{3}$")] | None = None
-    settle: float | None = None
-    at_most: float | None = None
-
-    def resolve(self, folder: str, umask: int | None) -> TemplateConfig:
-        """Return a copy with absolute paths, and with the mode of a new file."""
-        source = os.path.join(folder, self.source)
-        destination = os.path.join(folder, self.destination)
-        mode = self.mode
-        if mode is None and umask is not None and not os.path.exists(destination):
-            mode = f"{0o666 & ~umask:03o}"
-        return replace(self, source=source, destination=destination, mode=mode)
-
-    def make(self, view: ClusterView) -> Template:
-        arguments = {name: value for name, value in asdict(self).items() if value is not None}
-        if self.mode is not None:
-            arguments["mode"] = int(self.mode, 8)
-        return Template(view, **arguments)
-
-
-def from_text(text: str) -> dict[str, Any]:
-    """
-    Return ``SRC:DEST`` or ``SRC:DEST:RELOAD`` as a ``[[template]]`` table.
-
-    :raises ConfigError: for any other text.
-    """
-    source, _, rest = text.partition(":")
-    destination, _, reload = rest.partition(":")
-    if not source or not destination:
-        raise ConfigError(f"--template must be SRC:DEST or SRC:DEST:RELOAD, not {text!r}")
-    table = {"source": source, "destination": destination}
-    return {**table, "reload": reload} if reload else table
-
-
-@hides_arguments
-def read(
-    tables: Sequence[Mapping[str, Any]], folder: str, umask: int | None
-) -> list[TemplateConfig]:
-    """
-    Check the tables and templates, and return the arguments of each `Template`.
-
-    :param folder: the start of relative paths.
-    :param umask: gives the mode of a new file whose table has none.
-    :raises ConfigError: for a mistake. The message names the key, or the line in the template.
-    """
-    try:
-        wanted = convert(tables, list[TemplateConfig])
-    except ValidationError as error:
-        raise ConfigError(f"template: {error}") from None
-    wanted = [each.resolve(folder, umask) for each in wanted]
-    destinations = [os.path.realpath(each.destination) for each in wanted]
-    for destination in destinations:
-        if destinations.count(destination) > 1:
-            raise ConfigError(
-                f"two templates have the destination {destination}; change one of them"
-            )
-    if wanted:
-        # These objects are never started. They only check the arguments.
-        view = ClusterView(Serf("127.0.0.1"))
-        for each in wanted:
-            try:
-                each.make(view)
-            except InvalidRequest as error:
-                raise ConfigError(f"template: {error}") from None
-    return wanted
 
 
 class Templates(Service):

@@ -15,8 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from txserf.handlers.service import RouterService
-from txserf.handlers.task import Observer, Outcome
+from txserf.handlers import Observer, Outcome, RouterService
 from txserf.rpc.model import MemberStatus
 from txserf.serf.serf import Serf
 from txserf.web.monitor import ClusterMonitor
