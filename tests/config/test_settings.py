@@ -44,7 +44,7 @@ class LoadTests(FileCase):
     def test_every_option_may_be_in_it_but_the_files_own_name(self) -> None:
         for row in SETTINGS:
             value = row.default or {str: "x", bool: True}.get(row.kind.type, 1)
-            if row.kind.several:
+            if row.kind.multiple:
                 value = []
             text = f"{row.name} = {json.dumps(value)}"
             if row.name == "config":

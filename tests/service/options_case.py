@@ -27,7 +27,7 @@ class OptionsCase(SynchronousTestCase):
         parent = ServerOptions()
         parent.update(twistd)
         options = Options(parent)
-        command = click.Command("run", params=[row.parameter() for row in SETTINGS])
+        command = click.Command("run", params=[row.to_click_option() for row in SETTINGS])
         options.load(command.make_context("run", list(arguments)).params)
         return options
 

@@ -31,7 +31,7 @@ class OptionsTests(OptionsCase):
             self.assertIn(f"--{row.name}", told)
             self.assertIn(row.help.split(",")[0].split(" or ")[0].split(" '")[0][:30], told)
             if row.default:
-                self.assertIn(f"[default: {row.shown_default}]", told)
+                self.assertIn(f"[default: {row.default_text}]", told)
 
     def test_handlers_add_up_in_their_order(self) -> None:
         router = self.options("--handler", "user:a=one", "--handler", "two").config.router

@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 from txserf.cli.context import Command, Invocation
 from txserf.config.agents import read_agents
-from txserf.config.profiles import agents_and_key
+from txserf.config.profiles import resolve_agent_options
 from txserf.config.settings import ConfigError
 from txserf.formatting.console import printable
 from txserf.system.reactors import use_steady_clock
@@ -83,7 +83,7 @@ def run_in_reactor(command: Command, options: Mapping[str, Any]) -> int:
     :param options: the values of the common options, by name.
     :raises click.UsageError: if the options do not name valid agents.
     """
-    agent, key = agents_and_key(options)
+    agent, key = resolve_agent_options(options)
     try:
         hosts = read_agents(agent, key)
     except ConfigError as error:

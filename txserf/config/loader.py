@@ -215,7 +215,7 @@ def _check_reloadable(config: Config, running: Config) -> None:
     names = []
     for setting in SETTINGS:
         has_changed = getattr(config, setting.field) != getattr(running, setting.field)
-        if has_changed and not setting.reloads:
+        if has_changed and not setting.reloadable:
             names.append(setting.name)
     if names:
         raise ConfigError(f"restart the service to change these options: {', '.join(names)}")

@@ -18,7 +18,7 @@ class Cluster(msgspec.Struct, rename="kebab", forbid_unknown_fields=True):
     auth_key_file: str | None = None
 
 
-def agents_and_key(options: Mapping[str, Any]) -> tuple[str | None, str | None]:
+def resolve_agent_options(options: Mapping[str, Any]) -> tuple[str | None, str | None]:
     """
     Return ``--agent`` and ``--auth-key-file``, or their values for ``--cluster`` or ``$TXSERF_CLUSTER``.
 

@@ -30,16 +30,16 @@ class OptionType:
     """
     The values that an option accepts.
 
-    :ivar name: a placeholder for the value, or None for an option without a value.
+    :ivar metavar: a placeholder for the value, or None for an option without a value.
     :ivar rule: a description, which completes "must be".
     :ivar type: their type for msgspec, in the configuration file.
-    :ivar several: whether the command line can contain the option several times.
+    :ivar multiple: whether the command line can contain the option several times.
     """
 
-    name: str | None
+    metavar: str | None
     rule: str
     type: Any
-    several: bool = False
+    multiple: bool = False
 
 
 def _whole(highest: int) -> Any:
@@ -52,9 +52,9 @@ _LONGEST = 1e9  # seconds
 FILE = OptionType("FILE", "text", str)
 _HOSTS = OptionType("HOSTS", "text", str)
 _ROUTER = OptionType("MODULE:NAME", "text", str)
-_SCRIPTS = OptionType("[FILTER=]SCRIPT", "a list of text", tuple[str, ...], several=True)
-_NAMES = OptionType("NAME", "a list of text", tuple[str, ...], several=True)
-_TABLES = OptionType("SRC:DEST[:RELOAD]", "an array of tables", list[dict[str, Any]], several=True)
+_SCRIPTS = OptionType("[FILTER=]SCRIPT", "a list of text", tuple[str, ...], multiple=True)
+_NAMES = OptionType("NAME", "a list of text", tuple[str, ...], multiple=True)
+_TABLES = OptionType("SRC:DEST[:RELOAD]", "an array of tables", list[dict[str, Any]], multiple=True)
 _FLAG = OptionType(None, "true or false", bool)
 _COUNT = OptionType("NUMBER", "a whole number above 0", _whole(2**63 - 1))
 _AGENTS = OptionType("NUMBER", "a whole number from 1 to 1000", _whole(1000))
@@ -75,7 +75,7 @@ class Setting:
     :ivar name: the name in the configuration file, and after ``--`` on the command line.
     :ivar help: what the option does, in one or two sentences.
     :ivar short: the letter on the command line.
-    :ivar reloads: whether SIGHUP applies a new value.
+    :ivar reloadable: whether SIGHUP applies a new value.
     :ivar in_file: whether the file can contain this option.
     """
 
@@ -84,7 +84,7 @@ class Setting:
     help: str
     default: Any = None
     short: str | None = None
-    reloads: bool = False
+    reloadable: bool = False
     in_file: bool = True
 
     @property
@@ -93,13 +93,13 @@ class Setting:
         return self.name.replace("-", "_")
 
     @property
-    def shown_default(self) -> str:
+    def default_text(self) -> str:
         """The default value as text."""
         if isinstance(self.default, float):
             return f"{self.default:g}"
         return str(self.default)
 
-    def parameter(self) -> click.Option:
+    def to_click_option(self) -> click.Option:
         """Return the option for the command line."""
         names = [f"--{self.name}"]
         if self.short:
@@ -108,12 +108,12 @@ class Setting:
             return click.Option(names, is_flag=True, help=self.help)
         help = self.help
         if self.default:
-            help += f" [default: {self.shown_default}]"
+            help += f" [default: {self.default_text}]"
         return click.Option(
             names,
             type=click.Path(readable=False),  # for the completion, because many options name a file
-            multiple=self.kind.several,
-            metavar=self.kind.name,
+            multiple=self.kind.multiple,
+            metavar=self.kind.metavar,
             help=help,
         )
 
@@ -155,14 +155,14 @@ SETTINGS = (
         "Run a script when events arrive: SCRIPT for all events, or FILTER=SCRIPT such as user:deploy=./deploy.sh. You can "
         "give several.",
         default=(),
-        reloads=True,
+        reloadable=True,
     ),
     Setting(
         "script-rpc-auth",
         _FLAG,
         "Pass the agent's key to the scripts of --handler in $SERF_RPC_AUTH.",
         default=False,
-        reloads=True,
+        reloadable=True,
     ),
     Setting(
         "app",
@@ -175,7 +175,7 @@ SETTINGS = (
         "Write the members to the file DEST with the Jinja2 template SRC, and run the command RELOAD after every change: "
         "SRC:DEST or SRC:DEST:RELOAD. You can give several.",
         default=(),
-        reloads=True,
+        reloadable=True,
     ),
     Setting(
         "resync",
@@ -188,14 +188,14 @@ SETTINGS = (
         _COUNT,
         "Handle at most this many events at the same time.",
         default=1,
-        reloads=True,
+        reloadable=True,
     ),
     Setting(
         "handler-timeout",
         _SECONDS,
         "Stop a handler after this time; 0 means no limit.",
         default=constant.HANDLER_TIMEOUT,
-        reloads=True,
+        reloadable=True,
     ),
     Setting(
         "drain-timeout",
@@ -223,14 +223,14 @@ SETTINGS = (
         "Accept HTTP requests for this host name, in addition to IP addresses and localhost. "
         "You can give several.",
         default=(),
-        reloads=True,
+        reloadable=True,
     ),
     Setting(
         "http-token-file",
         FILE,
         "Allow HTTP clients with the token in this file to send events and queries, and to force members to leave. Without "
         "this option, nobody can.",
-        reloads=True,
+        reloadable=True,
     ),
     Setting(
         "embedded",

@@ -64,7 +64,7 @@ class Options:
 
         :raises UsageError: for a mistake. If txserf owns the process, it exits with one line.
         """
-        parameters: list[click.Parameter] = [setting.parameter() for setting in SETTINGS]
+        parameters: list[click.Parameter] = [setting.to_click_option() for setting in SETTINGS]
         command = click.Command("txserf", params=parameters, help=_HELP)
         try:
             self.load(command.make_context("twistd txserf", list(words)).params)

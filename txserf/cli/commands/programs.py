@@ -80,7 +80,7 @@ class _Service(click.Command):
     def get_params(self, ctx: Context) -> list[Parameter]:
         from txserf.config.settings import SETTINGS
 
-        options = [*(row.parameter() for row in SETTINGS), cluster_option()]
+        options = [*(row.to_click_option() for row in SETTINGS), cluster_option()]
         if self.name == "demo":
             for option in options:
                 option.default = _DEMO.get(option.name, option.default)
@@ -114,7 +114,7 @@ def _serve(values: dict[str, Any]) -> int:
     from twisted.internet import asyncioreactor
     from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-defined]  # they are there on every system
 
-    from txserf.config.profiles import agents_and_key
+    from txserf.config.profiles import resolve_agent_options
     from txserf.config.settings import ConfigError, load
     from txserf.service.options import Options
 
@@ -134,7 +134,7 @@ def _serve(values: dict[str, Any]) -> int:
         file = {} if values["config"] is None else load(Path(values["config"]))
         # $TXSERF_CLUSTER counts less than the file and --embedded.
         if values["cluster"] or not (values["embedded"] or {"agent", "embedded"} & file.keys()):
-            values["agent"], values["auth_key_file"] = agents_and_key(values)
+            values["agent"], values["auth_key_file"] = resolve_agent_options(values)
         options.load(values)
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
