@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import io
 import os
-import sys
 from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.formatting import console
 from txserf.formatting.console import STYLES, Console, printable
 
 GREEN, RESET = "\x1b[32m", "\x1b[0m"
@@ -46,15 +44,13 @@ class ColorTests(SynchronousTestCase):
             self.assertEqual(
                 (look.is_terminal, look.styled("n1", "alive")), (is_terminal, shown), environ
             )
-        with mock.patch.object(console, "find_spec", return_value=None):  # without rich
-            self.assertEqual(Console(Screen(), xterm).styled("n1", "alive"), "n1")
 
 
 class LookTests(SynchronousTestCase):
     look = Console(Screen(), {"TERM": "xterm"})
     plain = Console(io.StringIO(), {})
 
-    def test_each_kind_has_a_style_that_rich_knows(self) -> None:
+    def test_every_kind_of_text_has_a_valid_style(self) -> None:
         plain = [kind for kind in STYLES if self.look.styled("x", kind) == "x"]
         self.assertEqual(plain, [])
 
@@ -89,9 +85,15 @@ class LookTests(SynchronousTestCase):
     def test_the_size_of_what_is_no_terminal(self) -> None:
         self.assertEqual(self.plain.size, (80, 24))
 
-    def test_columns_are_straight_in_every_script_with_and_without_rich(self) -> None:
-        names = {"ที่": 1, "नमस्ते": 4, "配置": 4, "e\u0301": 1}
+    def test_columns_are_aligned_in_every_script(self) -> None:
+        names = {
+            "ที่": 1,
+            "नमस्ते": 4,
+            "配置": 4,
+            "e\u0301": 1,
+            "\u1112\u1161\u11ab": 2,  # a Korean syllable in three parts
+            "\u2764\ufe0f": 2,  # a heart as an emoji
+            "\U0001f44d\U0001f3fd": 2,  # a thumb with a skin tone
+        }
         expected = [f"{name}{' ' * (4 - width)}  |" for name, width in names.items()]
         self.assertEqual(self.plain.columns([name, "|"] for name in names), expected)
-        with mock.patch.dict(sys.modules, {"rich.cells": None}):
-            self.assertEqual(self.plain.columns([name, "|"] for name in names), expected)

@@ -143,7 +143,6 @@ def test_ansible_finds_a_group_and_reads_tags_as_text_whatever_they_look_like(
 
 
 def test_a_terminal_gets_a_table_in_colors(shared_cluster: list[Agent]) -> None:
-    pytest.importorskip("rich")
     with in_terminal("members", "-a", shared_cluster[0].rpc) as running:
         assert running.end() == 0
     assert "\x1b[32malive\x1b[0m" in running.shown

@@ -1,60 +1,57 @@
-"""
-Colors, columns and escaping for text on a terminal.
-
-Everything that txserf shows to people passes through this module. Colors need rich_, which you install with ``pip install
-rich``. Without it, and if the output is not a terminal, text is plain.
-
-.. _rich: https://rich.readthedocs.io
-"""
+"""Colors, columns and escaping for text on a terminal."""
 
 from __future__ import annotations
 
 import os
 import unicodedata
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from importlib.util import find_spec
-from types import MappingProxyType
-from typing import IO, TypeAlias
+from collections.abc import Iterable, Mapping, Sequence
+from typing import IO, Any, TypeAlias
+
+import click
 
 from txserf.errors import printable as printable
 
 #: A cell of a table: text, or text with its kind, which is a key of `STYLES`.
 Cell: TypeAlias = "str | tuple[str, str]"
 
-#: The style of every kind of text, in the syntax of rich. These 16 colors follow the theme of the terminal.
-STYLES: Mapping[str, str] = MappingProxyType(
-    {
-        # records
-        "member": "bold",
-        "member-join": "green",
-        "member-leave": "yellow",
-        "member-failed": "bold red",
-        "member-update": "yellow",
-        "member-reap": "yellow",
-        "user": "magenta",
-        "query": "cyan",
-        "ack": "dim",
-        "answer": "cyan",
-        "gap": "bold yellow",
-        "log": "dim",
-        # the status of a member
-        "alive": "green",
-        "leaving": "yellow",
-        "left": "dim",
-        "failed": "bold red",
-        # the rest
-        "time": "dim",
-        "heading": "bold",
-        "hint": "dim",
-        "error": "bold red",
-    }
-)
+#: The arguments of `click.style` for every kind of text. These colors follow the terminal's theme.
+STYLES: Mapping[str, Mapping[str, Any]] = {
+    # records
+    "member": {"bold": True},
+    "member-join": {"fg": "green"},
+    "member-leave": {"fg": "yellow"},
+    "member-failed": {"fg": "red", "bold": True},
+    "member-update": {"fg": "yellow"},
+    "member-reap": {"fg": "yellow"},
+    "user": {"fg": "magenta"},
+    "query": {"fg": "cyan"},
+    "ack": {"dim": True},
+    "answer": {"fg": "cyan"},
+    "gap": {"fg": "yellow", "bold": True},
+    "log": {"dim": True},
+    # the status of a member
+    "alive": {"fg": "green"},
+    "leaving": {"fg": "yellow"},
+    "left": {"dim": True},
+    "failed": {"fg": "red", "bold": True},
+    # the rest
+    "time": {"dim": True},
+    "heading": {"bold": True},
+    "hint": {"dim": True},
+    "error": {"fg": "red", "bold": True},
+}
 
 # Values of ``TERM`` for terminals without control sequences.
 _DUMB = ("", "dumb", "unknown")
 
 # _BEGIN turns off wrapping and moves to the top, _LINE clears the rest of a line, _END clears the rest of the screen.
 _BEGIN, _LINE, _END = "\x1b[?7l\x1b[H", "\x1b[K\r\n", "\x1b[J\x1b[?7h"
+
+# Turns the narrow symbol before it into an emoji, which is wide.
+_EMOJI_SELECTOR = "\N{VARIATION SELECTOR-16}"
+
+# Like accents, these merge with the character before them: parts of Korean syllables, skin tones.
+_MERGING = ("HANGUL JUNGSEONG", "HANGUL JONGSEONG", "EMOJI MODIFIER")
 
 
 def is_terminal(stream: IO[str] | None) -> bool:
@@ -73,7 +70,7 @@ class Console:
     :param environ: the environment variables. None means those of the process.
     :ivar is_terminal: whether the stream is a terminal.
     :ivar can_redraw: whether the terminal supports the control sequences of `redrawn`, according to ``TERM``.
-    :ivar has_colors: whether to use colors. This needs rich, and ``NO_COLOR`` must not be set.
+    :ivar has_colors: whether to use colors. ``NO_COLOR`` turns them off.
     """
 
     def __init__(self, stream: IO[str] | None, environ: Mapping[str, str] | None = None) -> None:
@@ -81,9 +78,7 @@ class Console:
         self._stream = stream
         self.is_terminal = is_terminal(stream)
         self.can_redraw = self.is_terminal and environ.get("TERM", "") not in _DUMB
-        wanted = self.can_redraw and not environ.get("NO_COLOR")
-        self.has_colors = wanted and find_spec("rich") is not None
-        self._render = _renderer() if self.has_colors else _plain
+        self.has_colors = self.can_redraw and not environ.get("NO_COLOR")
 
     @property
     def size(self) -> os.terminal_size:
@@ -101,13 +96,16 @@ class Console:
 
         :param kind: a key of `STYLES`. Text of any other kind is plain.
         """
-        return self._render(printable(text), kind)
+        text = printable(text)
+        if text and self.has_colors and kind in STYLES:
+            return click.style(text, **STYLES[kind])
+        return text
 
     def cell(self, cell: Cell, width: int = 0) -> str:
         """Return the text of a cell in its style, padded with spaces to *width* columns."""
         text, kind = (cell, "") if isinstance(cell, str) else cell
         text = printable(text)
-        return self._render(text, kind) + " " * (width - display_width(text))
+        return self.styled(text, kind) + " " * (width - display_width(text))
 
     def columns(
         self, rows: Iterable[Sequence[Cell]], header: Sequence[str] = (), *, cut: bool = False
@@ -150,18 +148,23 @@ def display_width(text: str) -> int:
     """Return how many columns *text* takes. A Chinese character takes two."""
     if text.isascii():
         return len(text)
-    try:
-        from rich.cells import cell_len
-    except ImportError:
-        return sum(
-            0
-            if unicodedata.category(letter)[0] == "M"
-            else 2
-            if unicodedata.east_asian_width(letter) in "WF"
-            else 1
-            for letter in text
-        )
-    return cell_len(text)
+
+    widths: list[int] = []
+    for character in text:
+        if character == _EMOJI_SELECTOR and widths:
+            widths[-1] = 2
+        else:
+            widths.append(_character_width(character))
+    return sum(widths)
+
+
+def _character_width(character: str) -> int:
+    is_mark = unicodedata.category(character).startswith("M")
+    if is_mark or unicodedata.name(character, "").startswith(_MERGING):
+        return 0
+    if unicodedata.east_asian_width(character) in ("W", "F"):  # wide or full-width
+        return 2
+    return 1
 
 
 def _beginning(cell: Cell, room: int) -> Cell:
@@ -175,20 +178,3 @@ def _beginning(cell: Cell, room: int) -> Cell:
     while display_width(text) > room - 3 and text:
         text = text[:-1]
     return f"{text}..."[:room], kind
-
-
-def _plain(text: str, kind: str) -> str:
-    return text
-
-
-def _renderer() -> Callable[[str, str], str]:
-    from rich.color import ColorSystem
-    from rich.style import Style
-
-    styles = {kind: Style.parse(words) for kind, words in STYLES.items()}
-
-    def render(text: str, kind: str) -> str:
-        style = styles.get(kind)
-        return text if style is None else style.render(text, color_system=ColorSystem.STANDARD)
-
-    return render
