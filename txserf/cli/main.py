@@ -17,7 +17,7 @@ from txserf import __version__
 from txserf.cli.commands.agent import force_leave, info, join, keys, leave, tags
 from txserf.cli.commands.events import event, events, monitor, query
 from txserf.cli.commands.members import members, nearest, rtt, show, wait
-from txserf.cli.commands.programs import COMPLETE, complete, completion, demo, run, template
+from txserf.cli.commands.service import COMPLETE, complete, completion, demo, run, template
 from txserf.cli.options import OUTPUTS, common_options, end_with_examples
 from txserf.errors import hides_arguments
 

@@ -57,8 +57,8 @@ async def members(
     host: str | None,
 ) -> None:
     """Show the members of the cluster. -o hosts, ansible and prometheus show living members by default."""
+    from txserf.cli.commands.members_watch import watch_members
     from txserf.cli.selector import Selection
-    from txserf.cli.watch import watch_members
     from txserf.formatting import inventories
 
     for name, value, output in (
