@@ -25,8 +25,7 @@ from tests.agents import Agent
 from tests.real.helpers import Watched, in_reactor, reactor, wait_for
 from tests.real.processes import ROOT
 from txserf import Serf
-from txserf.web.api import make_site
-from txserf.web.monitor import ClusterMonitor
+from txserf.web.app import WebApp
 
 
 class Served:
@@ -34,8 +33,9 @@ class Served:
 
     def __init__(self, *hosts: str) -> None:
         self.serf = Serf(",".join(hosts))
-        self.live = ClusterMonitor(self.serf)
-        self.site = make_site(self.live)
+        app = WebApp(self.serf)
+        self.live = app.monitor
+        self.site = app.site
         self._port: Any = reactor.listenTCP(0, self.site, interface="127.0.0.1")
         self.port: int = self._port.getHost().port
         self.serf.startService()

@@ -13,8 +13,7 @@ from twisted.internet.defer import Deferred
 from tests.in_reactor import reactor, wait_for
 from tests.web.browser import Browser, Page
 from txserf.serf.serf import Serf
-from txserf.web.api import make_site
-from txserf.web.monitor import ClusterMonitor
+from txserf.web.app import WebApp
 
 #: The token of the site's actions.
 TOKEN = b"open sesame"
@@ -35,9 +34,10 @@ class Shown:
         self._browser = browser
         self.serf = Serf(hosts)
         self.serf.factory.maxDelay = 0.2  # else it looks for a lost agent less and less often
-        self.live = ClusterMonitor(self.serf)
-        self._site = make_site(self.live, token=lambda: token)
-        self.broadcaster = self._site.resource.broadcaster
+        app = WebApp(self.serf, token=lambda: token)
+        self.live = app.monitor
+        self._site = app.site
+        self.broadcaster = app.broadcaster
         self._pages: list[Page] = []
         self._may_fail = False
         self.serf.startService()

@@ -14,16 +14,13 @@ from tests.web.web_case import Got, Reader, WebCase
 from txserf.rpc.model import QueryEvent, UserEvent
 from txserf.serf.query import Query
 from txserf.web import messages
-from txserf.web.api import make_site
-from txserf.web.server import LimitedSite
 
 TOKEN = "t0ken-s3cret"
 ACTS = {"/event": {"name": "deploy"}, "/query": {"name": "load"}, "/force-leave": {"node": "n3"}}
 
 
 class ActionCase(WebCase):
-    def make_site(self, **options: Any) -> LimitedSite:
-        return super().make_site(token=TOKEN.encode, **options)
+    token: bytes | None = TOKEN.encode()
 
     def post(self, path: str, fields: object, **headers: str) -> Reader:
         """Send an act with the token, and with those headers instead of the usual ones; an empty one is left out."""
@@ -281,11 +278,9 @@ class GuardTests(ActionCase):
         self.assertEqual(self.live.counts["user"] + self.live.counts["query"], 0)
 
     def test_a_token_that_has_changed_counts_from_the_next_request_on(self) -> None:
-        tokens: list[bytes | None] = [b"new", None, TOKEN.encode()]
-        self.site = make_site(self.live, token=lambda: tokens[0])
-        for status in (401, 403, 200):
+        for token, status in ((b"new", 401), (None, 403), (TOKEN.encode(), 200)):
+            self.token = token
             self.assertEqual(self.act("/event", ACTS["/event"]).status, status)
-            tokens.pop(0)
 
     def test_without_the_token_nothing_else_is_looked_at(self) -> None:
         form = "application/x-www-form-urlencoded"

@@ -12,8 +12,7 @@ from twisted.internet.defer import succeed
 
 from tests.web.web_case import WebCase
 from txserf.rpc.model import Coordinate
-from txserf.web.api import make_site
-from txserf.web.server import LimitedSite
+from txserf.web.app import WebApp
 
 
 class MembersTests(WebCase):
@@ -194,8 +193,8 @@ class FakeMetrics:
 class StateTests(WebCase):
     reason: str | None = None
 
-    def make_site(self, **options: Any) -> LimitedSite:
-        return super().make_site(unready=lambda: self.reason, metrics=FakeMetrics())
+    def make_app(self, **options: Any) -> WebApp:
+        return super().make_app(unready=lambda: self.reason, make_metrics=lambda _: FakeMetrics())
 
     def test_health_is_503_with_the_reason_while_the_agent_is_unreachable(self) -> None:
         self.run_for(60.0)
@@ -256,7 +255,7 @@ class StateTests(WebCase):
         )
 
     def test_without_metrics_the_extra_is_named(self) -> None:
-        self.site = make_site(self.live)
+        self.site = WebApp(self.serf).site
         got = self.get("/metrics")
         self.assertEqual(got.status, 501)
         self.assertIn("pip install prometheus_client", got.json["error"])

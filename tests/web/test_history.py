@@ -9,7 +9,6 @@ from tests.fakes import Log
 from tests.web.test_actions import TOKEN, ActionCase
 from txserf.rpc.model import Member
 from txserf.web import sse
-from txserf.web.api import make_site
 from txserf.web.history import History
 
 
@@ -104,7 +103,7 @@ class HistoryTests(EventCase):
 
     def test_samples_are_the_worst_of_five_seconds_and_what_came_after_them(self) -> None:
         now = 600.0
-        history = History(lambda: now)
+        history = History(lambda: now, on_record=lambda record: None)
         alive, failed = Member.new("n1", status="alive"), Member.new("n1", status="failed")
         history.change(None, alive)
         history.begin()
@@ -132,10 +131,9 @@ class PrivateAnswerTests(EventCase):
                 self.assertEqual("hunter2" in text, TOKEN in authorization)
 
     def test_an_open_stream_receives_no_answers_after_its_token_is_replaced(self) -> None:
-        token = b"old"
-        self.site = make_site(self.live, token=lambda: token)
+        self.token = b"old"
         stream = self.follow(Authorization="Bearer old")
-        token = TOKEN.encode()
+        self.token = TOKEN.encode()
         self.ask_for_secret()
         self.assertIn('"done": true', stream.text)
         self.assertNotIn("hunter2", stream.text)

@@ -13,26 +13,32 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from tests.handlers.router_case import RouterCase
-from txserf import Serf, UserEvent
+from txserf import Router, Serf, UserEvent
 from txserf.embedded import rpc
 from txserf.handlers import RouterService
-from txserf.web.metrics import ROWS, Metrics
+from txserf.web.app import WebApp
+from txserf.web.metrics import ROWS, HandlerMetrics, Metrics
 from txserf.web.monitor import ClusterMonitor
 
 
 class MetricsCase(RouterCase):
     def setUp(self) -> None:
         super().setUp()
-        self.metrics = Metrics(self.serf)
+        self.monitor = WebApp(self.serf).monitor
+        self.metrics = self.metrics_without_handlers(self.serf)
+
+    def metrics_without_handlers(self, serf: Serf) -> Metrics:
+        return Metrics(Router().bind(serf), HandlerMetrics(), self.monitor)
 
     def observed(self, **options: Any) -> RouterService:
-        service = self.bind(observer=self.metrics, **options)
-        self.metrics.service = service
+        handler_metrics = HandlerMetrics()
+        service = self.bind(observer=handler_metrics, **options)
+        self.metrics = Metrics(service, handler_metrics, self.monitor)
         return service
 
     def live(self) -> ClusterMonitor:
         """Return the live cluster of these metrics, started."""
-        live = self.metrics.live = ClusterMonitor(self.serf)
+        live = self.monitor
         live.startService()
         self.addCleanup(self.turn, 0.5)
         self.addCleanup(live.stopService)
@@ -70,7 +76,7 @@ class ConnectionTests(MetricsCase):
     def test_another_host_than_before_is_a_failover_and_the_same_one_is_none(self) -> None:
         serf = Serf(self.cluster.endpoints(), reactor=self.clock)
         self.addCleanup(serf.close)
-        self.metrics = Metrics(serf)
+        self.metrics = self.metrics_without_handlers(serf)
         serf.startService()
         self.turn(0.5)
         self.assertEqual(
@@ -213,7 +219,7 @@ class ClusterTests(MetricsCase):
 class ExpositionTests(MetricsCase):
     def test_every_row_and_nothing_else_is_exposed(self) -> None:
         self.router.any(self.got.append)
-        self.metrics.live = self.live()
+        self.live()
         service = self.observed()
         self.send("a")
         service._event_received(self.got[0])

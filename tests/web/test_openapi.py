@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -12,9 +13,10 @@ from urllib.parse import urlsplit
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from tests.web.test_actions import TOKEN
-from tests.web.web_case import WebCase
-from txserf.web.server import LimitedSite
+from tests.web.test_actions import TOKEN, ActionCase
+from txserf import Router
+from txserf.web.app import WebApp
+from txserf.web.metrics import HandlerMetrics, Metrics
 
 FILE = Path(__file__).parents[2] / "docs" / "openapi.json"
 
@@ -28,7 +30,7 @@ _settings = settings(
 )
 
 
-class OpenAPITests(WebCase):
+class OpenAPITests(ActionCase):
     if find_spec("schemathesis") is None:
         skip = "schemathesis is not installed; pip install schemathesis brings it"
 
@@ -40,10 +42,9 @@ class OpenAPITests(WebCase):
         self.run_for(3.0)
         self.schema = schemathesis.openapi.from_path(str(FILE))
 
-    def make_site(self, **options: Any) -> LimitedSite:
-        from txserf.web.metrics import Metrics
-
-        return super().make_site(token=TOKEN.encode, metrics=Metrics(self.serf))
+    def make_app(self, **options: Any) -> WebApp:
+        service = Router().bind(self.serf)
+        return super().make_app(make_metrics=partial(Metrics, service, HandlerMetrics()))
 
     def answered(self, case: Any, token: str | None) -> int:
         """Send what schemathesis has made, hold the answer against the file, and return its status."""

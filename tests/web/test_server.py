@@ -122,12 +122,13 @@ class OutputTests(ActionCase):
         self.assertFalse(stalled.transport.aborted)
 
     def test_the_reactor_has_a_turn_between_expensive_requests(self) -> None:
-        def slow_health_check() -> None:
+        def slow_count() -> dict[str, int]:
             self.clock.rightNow += 0.1
+            return {}
 
-        self.site = self.make_site(unready=slow_health_check)
+        self.patch(self.live, "by_status", slow_count)
         client = self.connect_reader()
-        client.send("GET /health HTTP/1.1\r\n\r\n" * 3)
+        client.send("GET /state HTTP/1.1\r\n\r\n" * 3)
         self.assertEqual(count_responses(client), 1)
         self.run_for(0.1)
         self.assertEqual(count_responses(client), 3)

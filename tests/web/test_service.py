@@ -16,8 +16,7 @@ from tests.web.web_case import WebCase
 from txserf.config.settings import ConfigError
 from txserf.serf.serf import Serf
 from txserf.web import server
-from txserf.web.api import make_site
-from txserf.web.monitor import ClusterMonitor
+from txserf.web.app import WebApp
 from txserf.web.service import WebService, parse_endpoint
 
 
@@ -59,7 +58,7 @@ class ServiceTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.failures: list[BaseException] = []
         self.reactor = MemoryReactorClock()
-        self.site = make_site(ClusterMonitor(Serf("127.0.0.1", reactor=self.reactor)))
+        self.site = WebApp(Serf("127.0.0.1", reactor=self.reactor)).site
 
     def test_it_listens_before_privileges_are_given_up_and_not_twice(self) -> None:
         service = WebService(parse_endpoint(self.reactor, "80"), self.site, self.failures.append)
@@ -78,7 +77,7 @@ class ServiceTests(SynchronousTestCase):
 
 class SenderTests(WebCase):
     def test_the_host_must_be_an_ip_address_localhost_or_allowed(self) -> None:
-        self.site = self.make_site(allowed_hosts=lambda: ["Ops.example"])
+        self.allowed_hosts = ("Ops.example",)
         for address in ("127.0.0.1", "10.0.0.1"):
             for host in ("LOCALHOST:9100", "10.0.0.2", "[::1]:9100", "ops.example.:443"):
                 self.assertEqual(self.get("/health", Host=host, address=address).status, 200, host)
@@ -194,4 +193,4 @@ class ConnectionTests(WebCase):
         readers = [self.connect_reader(), self.follow()]
         self.site.close()
         self.assertEqual([reader.transport.disconnecting for reader in readers], [True, True])
-        self.assertEqual(self.site.resource.broadcaster.subscribers, [])
+        self.assertEqual(self.app.broadcaster.subscribers, [])

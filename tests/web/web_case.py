@@ -11,8 +11,7 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from tests.cluster.view_case import ViewCase
-from txserf.web.api import make_site
-from txserf.web.monitor import ClusterMonitor
+from txserf.web.app import WebApp
 from txserf.web.server import LimitedSite
 
 
@@ -104,27 +103,32 @@ class WebCase(ViewCase):
     """
 
     starts = True
+    token: bytes | None = None
+    allowed_hosts: tuple[str, ...] = ()
 
     def setUp(self) -> None:
         super().setUp()
         self.readers: list[Reader] = []
-        self.live = ClusterMonitor(self.serf)
+        self.app = self.make_app()
+        self.live = self.app.monitor
         self.views.append(self.live.view)
-        self.site = self.make_site()
+        self.site = self.app.site
         if self.starts:
             self.live.startService()
             self.run_for(0.5)
 
-    def make_site(self, **options: Any) -> LimitedSite:
-        return make_site(self.live, **options)
+    def make_app(self, **options: Any) -> WebApp:
+        return WebApp(
+            self.serf, token=lambda: self.token, allowed_hosts=lambda: self.allowed_hosts, **options
+        )
 
-    def end(self, serf: Any) -> None:
+    def close_and_check_timers(self, serf: Any) -> None:
         if self.live.running:
             self.live.stopService()
         self.site.close()
         for reader in self.readers:
             reader.lose()
-        super().end(serf)
+        super().close_and_check_timers(serf)
 
     def connect_reader(self, address: str = "127.0.0.1") -> Reader:
         self.readers.append(Reader(self.site, address))

@@ -41,6 +41,7 @@ from txserf.system.reactors import time_of_day
 
 if TYPE_CHECKING:
     from txserf.embedded import EmbeddedCluster
+    from txserf.web.metrics import HandlerMetrics
     from txserf.web.monitor import ClusterMonitor
     from txserf.web.service import WebService
 
@@ -87,6 +88,9 @@ def makeService(options: Options) -> IService:
         view_serf = _make_serf(config, cluster)
         parts.append(_CloseOnStop(view_serf))
 
+    handler_metrics = None
+    if options.http is not None:
+        handler_metrics = _make_handler_metrics()
     handling = config.router.bind(
         serf,
         any_node=config.any_node or config.embedded is not None,
@@ -95,12 +99,13 @@ def makeService(options: Options) -> IService:
         drain=config.drain_timeout,
         resync=config.resync or "auto",
         state=config.state,
+        observer=handler_metrics,
     )
     handling.failed = failed
     templates = Templates(view_serf, config.template, config.resync or "auto")
     web = None
     if options.http is not None:
-        live, web = _web(options, view_serf, handling, templates, failed)
+        live, web = _web(options, view_serf, handling, handler_metrics, templates, failed)
         parts += [live, web]
     parts += [templates, handling]  # handlers stop first, because a template's reload may hang
 
@@ -181,38 +186,41 @@ def _warnings(console: Any) -> ILogObserver:
     return observer
 
 
+def _make_handler_metrics() -> HandlerMetrics | None:
+    try:
+        from txserf.web.metrics import HandlerMetrics
+    except ImportError:  # /metrics then explains what is missing
+        return None
+    return HandlerMetrics()
+
+
 def _web(
     options: Options,
     view_serf: Serf,
     handling: RouterService,
+    handler_metrics: HandlerMetrics | None,
     templates: Templates,
     failed: Callable[[BaseException], object],
 ) -> tuple[ClusterMonitor, WebService]:
     """Return the services for ``--http``."""
-    from txserf.web import (
-        api,
-        service,  # here, because only --http needs it
-    )
-    from txserf.web.monitor import ClusterMonitor
+    # These imports are late, because only --http needs them.
+    from txserf.web.app import WebApp
+    from txserf.web.service import WebService
 
-    live = ClusterMonitor(view_serf, options.config.resync or "auto")
-    metrics = None
-    try:
+    make_metrics = None
+    if handler_metrics is not None:
         from txserf.web.metrics import Metrics
-    except ImportError:  # /metrics then explains what is missing
-        pass
-    else:
-        metrics = Metrics(handling.serf)
-        metrics.live, metrics.service = live, handling
-        handling.observer = metrics
-    site = api.make_site(
-        live,
+
+        make_metrics = partial(Metrics, handling, handler_metrics)
+    app = WebApp(
+        view_serf,
+        resync=options.config.resync or "auto",
         unready=lambda: handling.unready or templates.unready,
-        metrics=metrics,
+        make_metrics=make_metrics,
         token=lambda: options.config.http_token,
         allowed_hosts=lambda: options.config.http_allowed_host,
     )
-    return live, service.WebService(options.http, site, failed)
+    return app.monitor, WebService(options.http, app.site, failed)
 
 
 def _demo(

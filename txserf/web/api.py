@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import mimetypes
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from importlib import import_module
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any
@@ -36,7 +36,6 @@ from txserf.web.messages import (
 from txserf.web.monitor import ClusterMonitor
 from txserf.web.security import SECURITY_HEADERS, AccessControl
 from txserf.web.selector import SELECTORS, select_members
-from txserf.web.server import LimitedSite
 from txserf.web.sse import SSEBroadcaster
 
 if TYPE_CHECKING:
@@ -47,22 +46,6 @@ COORDINATE_REQUESTS_LIMIT = 16
 
 # Returns bytes, a value for JSON, or None after sending the response; or an awaitable of these.
 _RequestHandler = Callable[[Request], object]
-
-
-def make_site(
-    live: ClusterMonitor,
-    *,
-    unready: Callable[[], str | None] = lambda: None,
-    metrics: Metrics | None = None,
-    token: Callable[[], bytes | None] = lambda: None,
-    allowed_hosts: Callable[[], Iterable[str]] = lambda: (),
-) -> LimitedSite:
-    """Return the HTTP server. `APIResource` and `AccessControl` describe the parameters."""
-    access = AccessControl(token, allowed_hosts)
-    broadcaster = SSEBroadcaster(access, live.serf.clock)
-    live.history.subscribe(broadcaster.publish)
-    root = APIResource(live, access, broadcaster, Actions(live, broadcaster), unready, metrics)
-    return LimitedSite(root, access, live.serf.clock, on_close=root.close)
 
 
 class APIResource(Resource):
@@ -86,7 +69,7 @@ class APIResource(Resource):
         metrics: Metrics | None,
     ) -> None:
         super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
-        self.broadcaster = broadcaster
+        self._broadcaster = broadcaster
         self._live = live
         self._access = access
         self._unready = unready
@@ -233,10 +216,10 @@ class APIResource(Resource):
             raise HTTPError(http.BAD_REQUEST, f"type: {error}") from None
         if len(filters) > PARAMETERS_LIMIT:
             raise HTTPError(http.BAD_REQUEST, f"type: use at most {PARAMETERS_LIMIT} filters")
-        self.broadcaster.check_capacity(request)
-        with self.broadcaster.subscribe(request, [*filters, EventFilter("gap")]) as subscriber:
+        self._broadcaster.check_capacity(request)
+        with self._broadcaster.subscribe(request, [*filters, EventFilter("gap")]) as subscriber:
             if request.method == b"GET":
-                self.broadcaster.replay(subscriber)
+                self._broadcaster.replay(subscriber)
                 await Deferred()  # until the client disconnects or the site is closed
 
     # -- the state of txserf
@@ -277,8 +260,8 @@ class APIResource(Resource):
             "repairs": live.view.repairs,
             "members": live.by_status(),
             "events": live.counts,
-            "readers": len(self.broadcaster.subscribers),
-            "cut_off": self.broadcaster.cut_off,
+            "readers": len(self._broadcaster.subscribers),
+            "cut_off": self._broadcaster.cut_off,
             "actions": self._access.actions_enabled,
         }
         if live.view.stream is not None:

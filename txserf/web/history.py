@@ -55,11 +55,13 @@ class History:
     :ivar by_status: the number of members by status.
     """
 
-    def __init__(self, now: Callable[[], float]) -> None:
+    def __init__(
+        self, now: Callable[[], float], on_record: Callable[[dict[str, Any]], None]
+    ) -> None:
         self.began: int | None = None
         self.last: dict[str, dict[str, Any]] = {}
         self.by_status: Counter[str] = Counter()
-        self._subscribers: list[Callable[[dict[str, Any]], None]] = []
+        self._on_record = on_record
         self._now = now
         self._last_id = 0
         self._records: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=_KEPT))
@@ -69,14 +71,6 @@ class History:
         ] = []  # our own queries, which the agent also reports as events
 
     # -- records
-
-    def subscribe(self, callback: Callable[[dict[str, Any]], None]) -> None:
-        """Call a function with every new record, and with a query's record whenever it changes."""
-        self._subscribers.append(callback)
-
-    def _publish(self, record: dict[str, Any]) -> None:
-        for callback in self._subscribers:
-            callback(record)
 
     @property
     def records(self) -> list[dict[str, Any]]:
@@ -98,7 +92,7 @@ class History:
         if isinstance(item, MemberEvent):
             kept["members"] = [member["name"] for member in record["members"]]
         self._records[record["type"]].append(kept)
-        self._publish(record)
+        self._on_record(record)
 
     @contextmanager
     def asking(
@@ -121,7 +115,7 @@ class History:
             record.update(
                 asked=answered + len(silent), answers=answers, missing=list(silent), done=done
             )
-            self._publish({**record, "time": iso_date(now)})
+            self._on_record({**record, "time": iso_date(now)})
 
         def take(item: Ack | Answer | list[str]) -> None:
             nonlocal received, reported

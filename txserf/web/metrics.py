@@ -17,7 +17,6 @@ from prometheus_client.registry import Collector
 
 from txserf.handlers import Observer, Outcome, RouterService
 from txserf.rpc.model import MemberStatus
-from txserf.serf.serf import Serf
 from txserf.web.monitor import ClusterMonitor
 
 
@@ -90,44 +89,22 @@ def _counter(row: Row, registry: CollectorRegistry) -> Counter:
     return Counter(row.name, row.help, row.labels, registry=registry)
 
 
-class Metrics(Observer, Collector):
+class HandlerMetrics(Observer):
     """
-    The metrics of one service, in their own registry.
+    The metrics that are counted while a router handles events.
 
-    As an `Observer` of a router's service, this class counts events. It reads all other numbers when Prometheus asks.
-
-    :param serf: the connection.
-    :ivar service: the router's service, or None without handlers.
-    :ivar live: the members and events of the cluster.
+    :ivar registry: contains these metrics.
     """
 
-    def __init__(self, serf: Serf) -> None:
-        self.live: ClusterMonitor | None = None
-        self.service: RouterService | None = None
-        self._serf = serf
-        self._registry = registry = CollectorRegistry()
-        self._gaps = _counter(GAPS, registry)
-        self._events = _counter(EVENTS, registry)
-        self._duplicates = _counter(DUPLICATES, registry)
-        self._results = _counter(RESULTS, registry)
+    def __init__(self) -> None:
+        self.registry = CollectorRegistry()
+        self._gaps = _counter(GAPS, self.registry)
+        self._events = _counter(EVENTS, self.registry)
+        self._duplicates = _counter(DUPLICATES, self.registry)
+        self._results = _counter(RESULTS, self.registry)
         self._seconds = Histogram(
-            SECONDS.name, SECONDS.help, SECONDS.labels, registry=registry, buckets=_SECONDS
+            SECONDS.name, SECONDS.help, SECONDS.labels, registry=self.registry, buckets=_SECONDS
         )
-        registry.register(self)
-
-    def exposition(self, accept: str) -> tuple[bytes, str]:
-        """
-        Return all metrics, and their content type.
-
-        :param accept: the ``Accept`` header of the request, which chooses the format. If it is invalid, the default applies.
-        """
-        try:
-            encoder, content_type = choose_encoder(accept)
-        except (ValueError, TypeError):  # a version such as a.b, or one with 5,000 digits
-            encoder, content_type = choose_encoder("")
-        return encoder(self._registry), content_type
-
-    # -- counting events
 
     def arrived(self, type: str) -> None:
         self._events.labels(type).inc()
@@ -142,38 +119,67 @@ class Metrics(Observer, Collector):
         self._seconds.labels(handler).observe(duration)
         self._results.labels(handler, outcome.value).inc()
 
-    # -- reading other numbers
+
+class Metrics(Collector):
+    """
+    All metrics of one daemon. Most of them are read when Prometheus asks.
+
+    :param service: the router's service.
+    :param handler_metrics: the observer of that service.
+    :param monitor: the members and events of the cluster.
+    """
+
+    def __init__(
+        self, service: RouterService, handler_metrics: HandlerMetrics, monitor: ClusterMonitor
+    ) -> None:
+        self._service = service
+        self._monitor = monitor
+        self._registry = handler_metrics.registry
+        self._registry.register(self)
+
+    def exposition(self, accept: str) -> tuple[bytes, str]:
+        """
+        Return all metrics, and their content type.
+
+        :param accept: the ``Accept`` header of the request, which chooses the format. If it is invalid, the default applies.
+        """
+        try:
+            encoder, content_type = choose_encoder(accept)
+        except (ValueError, TypeError):  # a version such as a.b, or one with 5,000 digits
+            encoder, content_type = choose_encoder("")
+        return encoder(self._registry), content_type
 
     def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
-        """Return the numbers of the cluster, the service and the connection."""
-        if self.live is not None:
-            yield _gauge(AGENT_UP, self.live.unready is None)
-            if self.live.is_read:
-                yield self._members(self.live)
-            events = CounterMetricFamily(
-                SERF_EVENTS.name, SERF_EVENTS.help, labels=SERF_EVENTS.labels
-            )
-            for type, count in self.live.counts.items():
-                events.add_metric([type], count)
-            yield events
-        factory = self._serf.factory
-        yield _gauge(CONNECTED, self._serf.why_disconnected is None)
-        yield _count(CONNECTIONS, factory.connections)
-        yield _count(FAILOVERS, factory.failovers)
-        if self.service is not None:
-            yield _count(DROPPED, self.service.dropped)
-            yield _count(UNREADABLE, self.service.unreadable)
-            yield _gauge(QUEUED, self.service.queued)
-            yield _gauge(WORKING, self.service.working)
+        """Return the metrics of the cluster, the connection and the service."""
+        yield _gauge(AGENT_UP, self._monitor.unready is None)
+        if self._monitor.is_read:
+            yield self._members_by_status()
+        yield self._events_by_type()
 
-    def _members(self, live: ClusterMonitor) -> GaugeMetricFamily:
-        counts = live.by_status()
-        members = GaugeMetricFamily(MEMBERS.name, MEMBERS.help, labels=MEMBERS.labels)
+        serf = self._service.serf
+        yield _gauge(CONNECTED, serf.why_disconnected is None)
+        yield _count(CONNECTIONS, serf.factory.connections)
+        yield _count(FAILOVERS, serf.factory.failovers)
+
+        yield _count(DROPPED, self._service.dropped)
+        yield _count(UNREADABLE, self._service.unreadable)
+        yield _gauge(QUEUED, self._service.queued)
+        yield _gauge(WORKING, self._service.working)
+
+    def _members_by_status(self) -> GaugeMetricFamily:
+        counts = self._monitor.by_status()
+        family = GaugeMetricFamily(MEMBERS.name, MEMBERS.help, labels=MEMBERS.labels)
         for status in MemberStatus:
-            members.add_metric([str(status)], counts.pop(str(status), 0))
+            family.add_metric([str(status)], counts.pop(str(status), 0))
         if counts:  # a later Serf release may have another status
-            members.add_metric(["other"], counts.total())
-        return members
+            family.add_metric(["other"], counts.total())
+        return family
+
+    def _events_by_type(self) -> CounterMetricFamily:
+        family = CounterMetricFamily(SERF_EVENTS.name, SERF_EVENTS.help, labels=SERF_EVENTS.labels)
+        for event_type, count in self._monitor.counts.items():
+            family.add_metric([event_type], count)
+        return family
 
 
 def _gauge(row: Row, value: float) -> GaugeMetricFamily:

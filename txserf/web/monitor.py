@@ -35,12 +35,14 @@ class ClusterMonitor(Service):
     :ivar started_at: when the service started, in seconds of the reactor's clock.
     """
 
-    def __init__(self, serf: Serf, resync: float | Literal["auto"] = "auto") -> None:
+    def __init__(
+        self, serf: Serf, history: History, resync: float | Literal["auto"] = "auto"
+    ) -> None:
         self.serf = serf
         self.view = ClusterView(serf, resync=resync, on_event=self._take)
         self.is_read = False
         self.coordinates = CoordinateCache(serf)
-        self.history = History(lambda: time_of_day(serf.clock))
+        self.history = history
         self.node: str | None = None
         self.version = 0
         self.counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
