@@ -30,7 +30,7 @@ def idle_share(size: int) -> float:
 
     start = time.process_time()
     for _ in range(SECONDS):
-        for request in agent.asked():
+        for request in agent.read_requests():
             if request.command == "members":
                 fed(agent.protocol.dataReceived, reply(request.seq) + body)
             else:

@@ -19,12 +19,12 @@ from tests.fakes import Endpoint, Log, Reactor
 from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import parse_hosts
 from txserf.embedded import EmbeddedCluster
-from txserf.rpc.commands import BY_WIRE
+from txserf.rpc.commands import BY_NAME
 
 KEY = "s3cret"
 
 #: The commands that take a key.
-SECRET = [row for row in BY_WIRE.values() if row.has_secret]
+SECRET = [row for row in BY_NAME.values() if row.has_secret]
 
 
 def chain(error: BaseException | None) -> Iterator[BaseException]:
@@ -137,7 +137,7 @@ class KeyTests(SynchronousTestCase):
     def test_a_key_that_a_client_can_not_queue_is_not_shown(self) -> None:
         client = txserf.Client("h")
         for row in SECRET:
-            method = getattr(client, row.wire.replace("-", "_"))
+            method = getattr(client, row.name.replace("-", "_"))
             (name,) = (arg.name for arg in row.args if arg.secret)
             self.refused(method, **{name: [KEY]})
             self.refused(method, **{name: KEY.encode()})
@@ -151,7 +151,7 @@ class KeyTests(SynchronousTestCase):
         for row in SECRET:
             if row.greets:
                 continue  # a Serf takes that key with its hosts
-            method = getattr(serf, row.wire.replace("-", "_"))
+            method = getattr(serf, row.name.replace("-", "_"))
             self.refused(method, [KEY])
             self.refused(method, KEY.encode())
             self.refused(method, f"{KEY}\ud800")
@@ -185,7 +185,7 @@ class RepeatedKeyTests(SynchronousTestCase):
         client = txserf.Client(self.host, reactor=self.reactor)
         waiting = client.members().request()
         agent = self.endpoint.accept()
-        agent.greet(f"no: {KEY}")
+        agent.answer_handshake(f"no: {KEY}")
         agent.finish_closing()
         self.failed(waiting, txserf.AuthenticationError)
 
@@ -195,10 +195,10 @@ class RepeatedKeyTests(SynchronousTestCase):
                 endpoint = Endpoint()
                 serf = txserf.Serf(endpoint, reactor=self.reactor)
                 serf.startService()
-                endpoint.accept_and_greet()
+                endpoint.accept_and_handshake()
                 waiting = getattr(serf, name)(KEY)
-                lane = endpoint.accept_and_greet()
-                asked = lane.asked_one(name.replace("_", "-"))
+                lane = endpoint.accept_and_handshake()
+                asked = lane.expect_request(name.replace("_", "-"))
                 body: dict[str, Any] = {
                     "Keys": None,
                     "Messages": {},

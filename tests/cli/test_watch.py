@@ -21,7 +21,7 @@ def answer(query: QueryEvent) -> bytes:
 
 class RefusalTests(CliCase):
     def test_what_can_not_be_done_is_2_without_an_agent(self) -> None:
-        self.hosts = [Endpoint(at_once=ConnectionRefusedError())]
+        self.hosts = [Endpoint(fail_with=ConnectionRefusedError())]
         for line, named in (
             ("query load --expect most", "--expect"),
             ("events nonsense", "nonsense"),
@@ -211,7 +211,7 @@ class WaitTests(CliCase):
         self.assertEqual(running.errors, expected)
 
     def test_it_waits_for_an_agent_that_is_not_there_yet(self) -> None:
-        endpoint = Endpoint(at_once=ConnectionRefusedError())
+        endpoint = Endpoint(fail_with=ConnectionRefusedError())
         self.hosts = [endpoint]
         running = self.start("wait", "1", "--timeout", "5")
         self.advance(3)

@@ -30,7 +30,7 @@ class ClientCase(SynchronousTestCase):
     def connected(self, hosts: Any = None, **settings: Any) -> tuple[Client, Agent]:
         """Return a client that is connected to the first agent, and the agent's end. The next Seq is 1."""
         client = self.client(hosts, **settings).connect()
-        return client, self.hosts[0].accept_and_greet()
+        return client, self.hosts[0].accept_and_handshake()
 
     def reason(
         self, waiting: Deferred[Any], kind: type[BaseException] | tuple[type[BaseException], ...]

@@ -32,8 +32,8 @@ class LossWithoutReconnectTests(ClientCase):
             self.assertTrue(self.reason(waiting, ConnectionLost).host)
         self.assertEqual((self.hosts[1].attempts, self.clock.getDelayedCalls()), (0, []))
         waiting = client.members().request()
-        agent = self.hosts[1].accept_and_greet()
-        agent.reply(agent.asked_one("members").seq, MEMBERS)
+        agent = self.hosts[1].accept_and_handshake()
+        agent.reply(agent.expect_request("members").seq, MEMBERS)
         self.successResultOf(waiting)
 
 
@@ -46,29 +46,29 @@ class ReconnectTests(ClientCase):
     def lose(self) -> Agent:
         """Lose the agent, and return the next one's end."""
         self.agent.lose()
-        return self.hosts[1].accept_and_greet()
+        return self.hosts[1].accept_and_handshake()
 
     def test_a_batch_with_a_change_fails_as_one_and_nothing_of_it_is_sent_again(self) -> None:
         waiting = self.client_.members().event(Name="e").request()
         agent = self.lose()
         self.reason(waiting, ConnectionLost)
-        self.assertEqual(agent.asked(), [])
+        self.assertEqual(agent.read_requests(), [])
 
     def test_a_batch_whose_change_was_answered_goes_on(self) -> None:
         waiting = self.client_.event(Name="e").members().request()
         self.agent.reply(1)
         agent = self.lose()
-        self.assertEqual(agent.asked_names(), ["members"])
+        self.assertEqual(agent.read_commands(), ["members"])
         agent.reply(2, MEMBERS)
         self.assertEqual(len(self.successResultOf(waiting)), 2)
 
     def test_a_stream_is_opened_again_with_the_same_seq_and_its_callbacks_are_told(self) -> None:
         seen: list[Response] = []
         waiting = self.client_.stream(Type="user").add_callback(seen.append).watch()
-        asked = self.agent.asked_one("stream")
+        asked = self.agent.expect_request("stream")
         self.agent.send(header(asked.seq), reply(asked.seq, user_event("a")))
         agent = self.lose()
-        again = agent.asked_one("stream")
+        again = agent.expect_request("stream")
         self.assertEqual(again, asked)
         agent.send(header(asked.seq), reply(asked.seq, user_event("b")))
         self.assertEqual(
@@ -82,7 +82,7 @@ class ReconnectTests(ClientCase):
         )
         self.assertNoResult(waiting)
         self.client_.stop(Stop=asked.seq).request()
-        agent.reply(agent.asked_one("stop").seq)
+        agent.reply(agent.expect_request("stop").seq)
         self.assertEqual(len(self.successResultOf(waiting)), 1)
 
     def test_a_stream_of_a_seq_that_was_stopped_in_vain_is_stopped_on_the_next_connection(
@@ -92,7 +92,7 @@ class ReconnectTests(ClientCase):
         self.agent.reply(1)
         stopping = self.client_.stop(Stop=1).request()
         agent = self.lose()
-        self.assertEqual(agent.asked_names(), ["stream", "stop"])
+        self.assertEqual(agent.read_commands(), ["stream", "stop"])
         agent.send(header(1), header(2))
         self.successResultOf(stopping)
         self.successResultOf(waiting)
@@ -106,7 +106,7 @@ class DisconnectTests(ClientCase):
         agent.finish_closing()
         self.clock.advance(0)
         self.assertEqual(self.successResultOf(client.request()), [])
-        self.assertEqual(agent.asked(), [])
+        self.assertEqual(agent.read_requests(), [])
 
     def test_what_was_in_flight_or_waiting_ends_with_disconnected(self) -> None:
         client, agent = self.connected()
@@ -148,8 +148,8 @@ class DisconnectTests(ClientCase):
         self.clock.advance(0)
         self.assertEqual(self.successResultOf(waiting), [])
         again = client.members().request()
-        agent = next(host for host in self.hosts if host.waiting).accept_and_greet()
-        agent.reply(agent.asked_one("members").seq, MEMBERS)
+        agent = next(host for host in self.hosts if host.waiting).accept_and_handshake()
+        agent.reply(agent.expect_request("members").seq, MEMBERS)
         self.successResultOf(again)
         self.assertFalse(agent.closed_by_client)
 
@@ -174,7 +174,7 @@ class ContextTests(ClientCase):
     def test_with_closes_once_what_was_requested_has_been_answered(self) -> None:
         with self.client() as client:
             waiting = client.members().request()
-            agent = self.hosts[0].accept_and_greet()
+            agent = self.hosts[0].accept_and_handshake()
         self.assertFalse(agent.closed_by_client)
         agent.reply(1, MEMBERS)
         self.successResultOf(waiting)
@@ -186,7 +186,7 @@ class ContextTests(ClientCase):
         more: list[object] = []
         with self.client() as client:
             client.members().request().addCallback(lambda _: more.append(client.stats().request()))
-            agent = self.hosts[0].accept_and_greet()
+            agent = self.hosts[0].accept_and_handshake()
         agent.reply(1, MEMBERS)
         self.assertFalse(agent.closed_by_client)
         agent.reply(2, {})
@@ -200,7 +200,7 @@ class ContextTests(ClientCase):
                 client.members().request().addCallback(responses.append)
 
         waiting = Deferred.fromCoroutine(main())
-        agent = self.hosts[0].accept_and_greet()
+        agent = self.hosts[0].accept_and_handshake()
         agent.reply(1, MEMBERS)
         self.assertEqual(len(responses), 1)
         self.assertNoResult(waiting)
@@ -215,7 +215,7 @@ class ContextTests(ClientCase):
                 client.stream().watch().addErrback(lambda _: None)
 
         waiting = Deferred.fromCoroutine(main())
-        agent = self.hosts[0].accept_and_greet()
+        agent = self.hosts[0].accept_and_handshake()
         waiting.cancel()
         agent.finish_closing()
         self.clock.advance(0)
@@ -239,7 +239,7 @@ class ConnectedTests(ClientCase):
         self.reason(client.when_connected(), ConnectError)
         client.connect()
         again = client.when_connected()
-        self.hosts[0].accept_and_greet()
+        self.hosts[0].accept_and_handshake()
         self.assertIs(self.successResultOf(again), client)
 
     def test_when_connected_fires_with_the_client_once_the_handshake_is_through(self) -> None:
@@ -247,7 +247,7 @@ class ConnectedTests(ClientCase):
         waiting = client.when_connected()
         agent = self.hosts[0].accept()
         self.assertNoResult(waiting)
-        agent.greet()
+        agent.answer_handshake()
         self.assertIs(self.successResultOf(waiting), client)
         self.assertIs(self.successResultOf(client.when_connected()), client)
 
@@ -256,18 +256,18 @@ class GreetingTests(ClientCase):
     def test_a_handshake_is_answered_with_the_connections_own(self) -> None:
         client = self.client()
         waiting = client.handshake().request()
-        agent = self.hosts[0].accept_and_greet()
+        agent = self.hosts[0].accept_and_handshake()
         self.clock.advance(0)
         (response,) = self.successResultOf(waiting)
         self.assertEqual(repr(response)[:20], "<ResponseHandshake: ")
         self.assertEqual((response.seq, response.is_success), (0, True))
-        self.assertEqual(agent.asked(), [])
+        self.assertEqual(agent.read_requests(), [])
 
     def test_auth_uses_its_key_and_brings_its_handshake_along(self) -> None:
         client = self.client()
         waiting = client.auth(AuthKey="s3cret").request()
         agent = self.hosts[0].accept()
-        asked = agent.greet()
+        asked = agent.answer_handshake()
         self.clock.advance(0)
         self.assertEqual([(n, b) for n, _, b in asked][1], ("auth", {"AuthKey": "s3cret"}))
         responses = self.successResultOf(waiting)
@@ -284,25 +284,25 @@ class GreetingTests(ClientCase):
         client.auth(AuthKey="new").request()
         for host in self.hosts:
             agent = host.accept()
-            self.assertEqual(body_of(agent.greet()[1]), {"AuthKey": "new"})
+            self.assertEqual(body_of(agent.answer_handshake()[1]), {"AuthKey": "new"})
             agent.lose()
 
     def test_a_key_that_was_refused_is_not_used_again(self) -> None:
         client = self.client([Host(endpoint=self.hosts[0], auth_key="good")])
         waiting = client.auth(AuthKey="wrong").request()
         agent = self.hosts[0].accept()
-        agent.greet("Invalid authentication token")
+        agent.answer_handshake("Invalid authentication token")
         agent.finish_closing()
         self.assertIn("refused the key", str(self.reason(waiting, AuthenticationError)))
         client.members().request()
-        self.assertEqual(body_of(self.hosts[0].accept().greet()[1]), {"AuthKey": "good"})
+        self.assertEqual(body_of(self.hosts[0].accept().answer_handshake()[1]), {"AuthKey": "good"})
 
     def test_auth_on_an_open_connection_goes_before_what_is_behind_it(self) -> None:
         client, agent = self.connected([Host(endpoint=self.hosts[0], auth_key="old")])
         waiting = client.auth(AuthKey="s3cret").event(Name="e").members().request()
-        agent.reply(agent.asked_one("auth").seq)
+        agent.reply(agent.expect_request("auth").seq)
         self.clock.advance(0)
-        event, members = agent.asked()
+        event, members = agent.read_requests()
         agent.send(header(event.seq), reply(members.seq, MEMBERS))
         self.clock.advance(0)
         self.assertEqual([r.seq for r in self.successResultOf(waiting)], [0, 2, 3, 4])
@@ -312,10 +312,11 @@ class GreetingTests(ClientCase):
     ) -> None:
         client, agent = self.connected()
         waiting = client.auth(AuthKey="s3cret").event(Name="e").members().request()
-        agent.reply(agent.asked_one("auth").seq, error="Invalid authentication token")
+        agent.reply(agent.expect_request("auth").seq, error="Invalid authentication token")
         error = self.reason(waiting, AuthenticationError)
         self.assertEqual(
-            (error.host, agent.asked(), agent.closed_by_client), (agent_label(agent), [], False)
+            (error.host, agent.read_requests(), agent.closed_by_client),
+            (agent_label(agent), [], False),
         )
 
 
@@ -330,23 +331,23 @@ class OrderTests(ClientCase):
     def test_a_filter_that_may_close_sees_the_changes_in_front_of_it(self) -> None:
         client, _ = self.connected()
         waiting = client.join(Existing=["b"]).members(Name="[ab]").request()
-        lane = self.hosts[0].accept_and_greet()
+        lane = self.hosts[0].accept_and_handshake()
         self.assertEqual(self.hosts[0].waiting, 0)
-        lane.reply(lane.asked_one("join").seq, {"Num": 1})
-        lane = self.hosts[0].accept_and_greet()
-        lane.reply(lane.asked_one("members-filtered").seq, MEMBERS)
+        lane.reply(lane.expect_request("join").seq, {"Num": 1})
+        lane = self.hosts[0].accept_and_handshake()
+        lane.reply(lane.expect_request("members-filtered").seq, MEMBERS)
         self.assertTrue(self.successResultOf(waiting).is_success)
 
     def test_and_none_that_are_behind_it(self) -> None:
         client, agent = self.connected()
         waiting = client.members(Name="[ab]").stats().force_leave(Node="b").request()
-        agent.reply(agent.asked_one("stats").seq, {})
-        lane = self.hosts[0].accept_and_greet()
-        self.assertEqual(agent.asked(), [])
-        lane.reply(lane.asked_one("members-filtered").seq, MEMBERS)
-        lane = self.hosts[0].accept_and_greet()
-        lane.reply(lane.asked_one("force-leave").seq)
-        names = [response.request.command.wire for response in self.successResultOf(waiting)]
+        agent.reply(agent.expect_request("stats").seq, {})
+        lane = self.hosts[0].accept_and_handshake()
+        self.assertEqual(agent.read_requests(), [])
+        lane.reply(lane.expect_request("members-filtered").seq, MEMBERS)
+        lane = self.hosts[0].accept_and_handshake()
+        lane.reply(lane.expect_request("force-leave").seq)
+        names = [response.request.command.name for response in self.successResultOf(waiting)]
         self.assertEqual(names, ["members-filtered", "stats", "force-leave"])
 
 
@@ -355,25 +356,25 @@ class AuthenticationRequiredTests(ClientCase):
         for reconnect in (False, True):
             self.hosts = [Endpoint(), Endpoint()]
             waiting = self.client(auto_reconnect=reconnect).members(Name="n[0-9]").request()
-            agent = self.hosts[0].accept_and_greet()
-            lane = self.hosts[0].accept_and_greet()
-            lane.reply(lane.asked_one("members-filtered").seq, error="Authentication required")
+            agent = self.hosts[0].accept_and_handshake()
+            lane = self.hosts[0].accept_and_handshake()
+            lane.reply(lane.expect_request("members-filtered").seq, error="Authentication required")
             lane.finish_closing()
-            agent.reply(agent.asked()[0].seq, error="Authentication required")
+            agent.reply(agent.read_requests()[0].seq, error="Authentication required")
             agent.finish_closing()
-            self.hosts[1].accept_and_greet()
-            lane = self.hosts[1].accept_and_greet()
-            lane.reply(lane.asked_one("members-filtered").seq, MEMBERS)
+            self.hosts[1].accept_and_handshake()
+            lane = self.hosts[1].accept_and_handshake()
+            lane.reply(lane.expect_request("members-filtered").seq, MEMBERS)
             self.assertTrue(self.successResultOf(waiting).is_success)
 
     def test_it_fails_over_to_the_next_host_with_all_that_was_sent(self) -> None:
         waiting = self.client().event(Name="e").members().request()
-        agent = self.hosts[0].accept_and_greet()
-        seqs = [seq for _, seq, _ in agent.asked()]
+        agent = self.hosts[0].accept_and_handshake()
+        seqs = [seq for _, seq, _ in agent.read_requests()]
         agent.send(*(header(seq, "Authentication required") for seq in (seqs[0], seqs[0], seqs[1])))
         agent.finish_closing()
-        agent = self.hosts[1].accept_and_greet()
-        self.assertEqual(agent.asked_names(), ["event", "members"])
+        agent = self.hosts[1].accept_and_handshake()
+        self.assertEqual(agent.read_commands(), ["event", "members"])
         agent.send(header(seqs[0]), reply(seqs[1], MEMBERS))
         self.assertTrue(self.successResultOf(waiting).is_success)
 
@@ -382,8 +383,8 @@ class AuthenticationRequiredTests(ClientCase):
             self.hosts = [Endpoint(), Endpoint()]
             waiting = self.client(auto_reconnect=reconnect).members().request()
             for host in self.hosts:
-                agent = host.accept_and_greet()
-                agent.reply(agent.asked_one("members").seq, error="Authentication required")
+                agent = host.accept_and_handshake()
+                agent.reply(agent.expect_request("members").seq, error="Authentication required")
                 agent.finish_closing()
             self.reason(waiting, AuthenticationError)
             self.clock.advance(1000)
@@ -398,9 +399,9 @@ class FilterTests(ClientCase):
             self.hosts = [Endpoint(), Endpoint()]
             client, main = self.connected(auto_reconnect=reconnect)
             waiting = client.members(Name="(").stats().request()
-            main.reply(main.asked_one("stats").seq, {})
-            self.hosts[0].accept_and_greet().lose()
-            main.send(*(header(asked.seq) for asked in main.asked()))
+            main.reply(main.expect_request("stats").seq, {})
+            self.hosts[0].accept_and_handshake().lose()
+            main.send(*(header(asked.seq) for asked in main.read_requests()))
             filtered, stats = self.successResultOf(waiting)
             self.assertIn("regular expression", filtered.error)
             self.assertTrue(stats.is_success)
@@ -421,11 +422,11 @@ class SecrecyTests(ClientCase):
     def test_no_response_has_a_key_in_clear(self) -> None:
         client, agent = self.connected()
         waiting = client.auth(AuthKey="s3cret").install_key(Key="s3cret").request()
-        agent.reply(agent.asked_one("auth").seq)
+        agent.reply(agent.expect_request("auth").seq)
         self.clock.advance(0)
-        own = self.hosts[0].accept_and_greet()
+        own = self.hosts[0].accept_and_handshake()
         own.reply(
-            own.asked_one("install-key").seq,
+            own.expect_request("install-key").seq,
             {"Messages": {}, "Keys": None, "NumNodes": 1, "NumErr": 0, "NumResp": 1},
         )
         self.clock.advance(0)

@@ -17,7 +17,17 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import DONE, NO_MEMBERS, Agent, Asked, Endpoint, answer, body_of, reply, user_event
+from tests.fakes import (
+    DONE,
+    NO_MEMBERS,
+    Agent,
+    Endpoint,
+    ReceivedRequest,
+    answer,
+    body_of,
+    reply,
+    user_event,
+)
 from txserf.client.client import Client
 from txserf.client.requests import Response
 from txserf.errors import SerfError, StopReceiveData
@@ -84,7 +94,7 @@ class Story:
 
     def dial(self, number: int) -> None:
         if self.host.waiting:
-            self.host.accept_and_greet()
+            self.host.accept_and_handshake()
 
     def accept(self, number: int) -> None:
         if self.host.waiting:
@@ -97,9 +107,9 @@ class Story:
     def connect_and_fail(self, number: int) -> None:
         """Let an endpoint connect and then fail, for odd numbers after the handshake."""
         if self.host.waiting:
-            agent = self.host.accept_untold()
+            agent = self.host.accept_without_callback()
             if number % 2:
-                agent.greet()
+                agent.answer_handshake()
             self.host.refuse()
 
     def reply(self, number: int) -> None:
@@ -194,8 +204,8 @@ class Story:
         self._gone.append(agent)
         agent.lose()
 
-    def _read(self, agent: Agent) -> list[Asked]:
-        asked = agent.asked()
+    def _read(self, agent: Agent) -> list[ReceivedRequest]:
+        asked = agent.read_requests()
         self.changed += [
             str(body_of(one)[NAMED[one.command]]) for one in asked if one.command in NAMED
         ]

@@ -55,7 +55,7 @@ class TemplateCase(ViewCase):
         self.answer: Any = lambda command: succeed(b"")
 
         def run(
-            reactor: Any, command: str, given: bytes, environment: Any, *, may_leave_programs: bool
+            reactor: Any, command: str, given: bytes, environment: Any, *, allow_background: bool
         ) -> Deferred[bytes]:
             self.commands.append((self.clock.seconds(), command))
             answer: Deferred[bytes] = self.answer(command)

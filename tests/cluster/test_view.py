@@ -303,7 +303,7 @@ class SilentAgentTests(SerfCase):
         self.agent.reply(seq, {"Event": f"member-{kind}", "Members": list(members)})
 
     def answer(self, *members: dict[str, object]) -> None:
-        self.agent.reply(self.asked_one("members").seq, {"Members": list(members)})
+        self.agent.reply(self.expect_request("members").seq, {"Members": list(members)})
 
     def statuses(self) -> dict[str, str]:
         return {name: str(member.status) for name, member in self.view.members.items()}
@@ -315,7 +315,7 @@ class SilentAgentTests(SerfCase):
         self.answer(self.member("n1"))
         self.answer(self.member("n1"), self.member("n2", role="web"))
         self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
-        self.assertEqual((self.agent.asked(), self.view.repairs), ([], 0))
+        self.assertEqual((self.agent.read_requests(), self.view.repairs), ([], 0))
 
     def test_a_late_event_does_not_undo_a_newer_reading(self) -> None:
         seq = self.accept_stream()
@@ -329,9 +329,9 @@ class SilentAgentTests(SerfCase):
         self.accept_stream()
         self.answer(*(self.member(f"n{number}") for number in range(2000)))
         self.clock.advance(9.0)
-        self.assertEqual(self.agent.asked(), [])
+        self.assertEqual(self.agent.read_requests(), [])
         self.clock.advance(1.0)
-        self.asked_one("members")
+        self.expect_request("members")
 
     def test_nobody_is_told_inside_the_stack_of_the_connection(self) -> None:
         seq = self.accept_stream()
@@ -352,15 +352,15 @@ class SilentAgentTests(SerfCase):
 
     def test_a_loss_during_the_snapshot_has_it_taken_again_by_the_new_connection(self) -> None:
         self.accept_stream()
-        self.asked_one("members")
+        self.expect_request("members")
         self.reconnect()
-        names = {asked.command: asked.seq for asked in self.agent.asked()}
+        names = {asked.command: asked.seq for asked in self.agent.read_requests()}
         self.assertEqual(set(names), {"stream", "members"})
         # The members come before the stream is open: what happens in between would be missed.
         self.agent.reply(names["members"], {"Members": [self.member("n1")]})
         self.assertTrue(self.view.stale)
         self.agent.reply(names["stream"])
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
         self.answer(self.member("n1"), self.member("n2"))
         self.clock.advance(0)
         self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
@@ -395,7 +395,7 @@ class SilentAgentTests(SerfCase):
         self.accept_stream()
         waits = []
         for _ in range(8):
-            self.agent.reply(self.asked_one("members").seq, {"Members": "none"})
+            self.agent.reply(self.expect_request("members").seq, {"Members": "none"})
             begun = self.clock.seconds()
             while not self.agent.transport.value()[self.agent._read :]:
                 self.clock.advance(0.5)
@@ -408,7 +408,7 @@ class SilentAgentTests(SerfCase):
         events: list[object] = []
         self.accept_stream()
         self.view.stopService()
-        self.agent.asked()
+        self.agent.read_requests()
         self.view = ClusterView(self.serf, on_event=events.append)
         self.view.startService()
         members = [self.member(f"n{number}") for number in range(1000)]
@@ -416,7 +416,7 @@ class SilentAgentTests(SerfCase):
         self.answer(*members)
         readings = 0
         for member in members[:50]:
-            asked = self.agent.asked()
+            asked = self.agent.read_requests()
             self.tell(seq, "update", member)
             for request in asked:
                 readings += 1
@@ -429,13 +429,13 @@ class SilentAgentTests(SerfCase):
         self.accept_stream()
         self.answer(self.member("n1"))
         self.clock.advance(5.0)
-        self.agent.reply(self.asked_one("members").seq, {"Members": 3})
+        self.agent.reply(self.expect_request("members").seq, {"Members": 3})
         self.assertEqual((self.statuses(), self.view.stale), ({"n1": "alive"}, True))
 
     def test_the_stop_during_a_snapshot_ends_all(self) -> None:
         ready, waiting = self.view.when_ready(), self.view.wait_for(1, timeout=9.0)
         self.accept_stream()
-        asked = self.asked_one("members")
+        asked = self.expect_request("members")
         stopped = self.view.stopService()
         self.assertNoResult(ready)
         self.clock.advance(0)
@@ -443,7 +443,7 @@ class SilentAgentTests(SerfCase):
         self.failureResultOf(waiting, Disconnected)
         self.agent.reply(asked.seq, {"Members": [self.member("n1")]})  # late, and dropped
         self.assertNoResult(stopped)
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
         self.successResultOf(stopped)
         self.assertEqual(self.recorder.pop_changes(), [])
 
@@ -460,7 +460,7 @@ class SilentAgentTests(SerfCase):
         self.view.stopService()
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [])
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
         self.view.startService()
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
@@ -481,7 +481,7 @@ class SilentAgentTests(SerfCase):
         self.assertEqual(self.successResultOf(self.collect(changes)), [])
         self.failureResultOf(self.view.when_ready(), Disconnected)
         self.view.startService()  # which starts the Serf
-        self.agent = self.endpoint.accept_and_greet()
+        self.agent = self.endpoint.accept_and_handshake()
         self.accept_stream()
         self.answer(self.member("n1"))
         self.assertFalse(self.view.stale)
@@ -491,7 +491,7 @@ class SilentAgentTests(SerfCase):
         self.answer(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
         for use in (
             lambda: self.view.members,
             lambda: self.view.select(),

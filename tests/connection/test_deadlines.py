@@ -17,7 +17,7 @@ from txserf.connection.deadlines import Deadlines
 class Expiring:
     """Something whose deadline calls a function."""
 
-    due_at = math.inf
+    deadline = math.inf
 
     def __init__(self, expired: Callable[[], object]) -> None:
         self.expired: Any = expired
@@ -42,7 +42,7 @@ class DeadlinesTests(SynchronousTestCase):
             self.called += str(what)
 
         due = Expiring(note if isinstance(what, str) else what)
-        self.deadlines.watch(delay, due)
+        self.deadlines.add(delay, due)
         return due
 
     def timers(self) -> list[float]:
@@ -55,14 +55,14 @@ class DeadlinesTests(SynchronousTestCase):
             far = self.add(1e6, "x")
             self.add(0.0, "")
             self.clock.advance(0)  # with which the far one is sorted, too
-            self.deadlines.forget(far)
+            self.deadlines.discard(far)
         self.assertLess(len(self.deadlines._heap), 200)
 
     def test_one_may_add_and_cancel_others_and_is_not_interrupted_by_them(self) -> None:
         def call() -> None:
             self.called += "("
             self.add(0.0, "b")
-            self.deadlines.forget(later)
+            self.deadlines.discard(later)
             self.deadlines.close()
             self.called += ")"
 
@@ -110,9 +110,9 @@ class PropertyTests(SynchronousTestCase):
                 number = len(added)
                 due[number] = clock.seconds() + value
                 added.append(Expiring(lambda number=number: called.append(number)))  # type: ignore[misc]  # bound now
-                deadlines.watch(value, added[-1])
+                deadlines.add(value, added[-1])
             elif what == "cancel" and added:
-                deadlines.forget(added[value % len(added)])
+                deadlines.discard(added[value % len(added)])
                 due.pop(value % len(added), None)
             elif what == "wait":
                 clock.advance(value)

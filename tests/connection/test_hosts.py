@@ -189,4 +189,4 @@ class HostTests(SynchronousTestCase):
             ("::1", TCP6ClientEndpoint),
             ("db.example", HostnameEndpoint),
         ):
-            self.assertIsInstance(Host(address).dialled_by(reactor, 5.0), kind)
+            self.assertIsInstance(Host(address).make_endpoint(reactor, 5.0), kind)

@@ -330,8 +330,8 @@ class TimerTests(SerfCase):
         service = router.bind(self.serf, state=new_folder(self) / "state")
         service.startService()
         seq = self.accept_stream()
-        self.agent.reply(self.asked_one("members").seq, {"Members": []})
-        self.agent.reply(self.asked_one("stats").seq, {})
+        self.agent.reply(self.expect_request("members").seq, {"Members": []})
+        self.agent.reply(self.expect_request("stats").seq, {})
         for name in ("a", "b"):
             self.agent.reply(seq, user_event(name))
         stopped = service.stopService()
@@ -358,13 +358,13 @@ class RefusedTests(SerfCase):
         self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key="k"),)
         self.agent.lose()
         self.agent = self.endpoint.accept()
-        self.agent.greet("Invalid authentication token")
+        self.agent.answer_handshake("Invalid authentication token")
         self.agent.finish_closing()
         self.assertEqual(self.reasons, [AuthenticationError])
         self.assertIn("cannot follow the events: ", "\n".join(self.log.texts))
 
     def test_because_the_agent_refuses_the_stream(self) -> None:
-        self.agent.reply(self.asked_one("stream").seq, error="Invalid event filter")
+        self.agent.reply(self.expect_request("stream").seq, error="Invalid event filter")
         self.assertEqual(self.reasons, [RpcError])
 
     def test_but_not_when_its_serf_is_closed(self) -> None:

@@ -15,7 +15,13 @@ from zope.interface import directlyProvides
 
 from txserf.embedded.re2 import BadPattern, compile_pattern
 from txserf.errors import InvalidRequest
-from txserf.rpc.arguments import count, did_you_mean, nanoseconds, seconds, whole
+from txserf.rpc.arguments import (
+    anchor_pattern,
+    check_positive_int,
+    check_seconds,
+    did_you_mean,
+    timeout_to_nanoseconds,
+)
 from txserf.system.reactors import time_of_day, use_steady_clock
 
 #: Parts of patterns of Go's.
@@ -33,7 +39,7 @@ class WholePatternTests(SynchronousTestCase):
             ("[)]", "^(?:[)])$"),
             ("a)|(b", "a)|(b"),  # a group would make it valid
         ):
-            self.assertEqual(whole(pattern), sent)
+            self.assertEqual(anchor_pattern(pattern), sent)
 
     @given(parts=PARTS, text=st.text("abAB|()", max_size=4))
     @settings(deadline=None, max_examples=500)
@@ -41,7 +47,10 @@ class WholePatternTests(SynchronousTestCase):
         self, parts: list[str], text: str
     ) -> None:
         pattern = "".join(parts)
-        for sent in (whole(pattern), f"^{whole(pattern)}$"):  # by query, and by members-filtered
+        for sent in (
+            anchor_pattern(pattern),
+            f"^{anchor_pattern(pattern)}$",
+        ):  # by query, and by members-filtered
             try:
                 alone = compile_pattern(pattern)
             except BadPattern:
@@ -54,8 +63,8 @@ class WholePatternTests(SynchronousTestCase):
 class SecondsTests(SynchronousTestCase):
     def test_whole_numbers_and_floats_are_seconds(self) -> None:
         for value in (0, 0.0, 1, 2.5, 1e9, math.inf):
-            self.assertEqual(seconds(value, "timeout"), value)
-            self.assertIs(type(seconds(value, "timeout")), float)
+            self.assertEqual(check_seconds(value, "timeout"), value)
+            self.assertIs(type(check_seconds(value, "timeout")), float)
 
     def test_other_values_are_refused_with_the_arguments_name(self) -> None:
         for value in (
@@ -72,7 +81,7 @@ class SecondsTests(SynchronousTestCase):
             Decimal(5),
             5j,
         ):
-            error = self.assertRaises(InvalidRequest, seconds, value, "connect_timeout")
+            error = self.assertRaises(InvalidRequest, check_seconds, value, "connect_timeout")
             self.assertEqual(
                 str(error),
                 f"connect_timeout must be a number of seconds, not {value!r}",
@@ -101,19 +110,19 @@ class DateTests(SynchronousTestCase):
 class CountTests(SynchronousTestCase):
     def test_other_values_are_refused_with_the_arguments_name(self) -> None:
         for value in (0, -1, True, 1.0, "1", None):
-            error = self.assertRaises(InvalidRequest, count, value, "buffer")
+            error = self.assertRaises(InvalidRequest, check_positive_int, value, "buffer")
             self.assertEqual(str(error), f"buffer must be an int of at least 1, not {value!r}")
 
 
 class NanosecondsTests(SynchronousTestCase):
     def test_seconds_are_rounded_to_nanoseconds(self) -> None:
         self.assertEqual(
-            [nanoseconds(value) for value in (0.001, 0.1, 3)], [10**6, 10**8, 3 * 10**9]
+            [timeout_to_nanoseconds(value) for value in (0.001, 0.1, 3)], [10**6, 10**8, 3 * 10**9]
         )
 
     def test_values_that_mean_something_else_on_the_wire_are_refused(self) -> None:
         for value in (0, 0.0009, 1e10, math.inf):
-            error = self.assertRaises(InvalidRequest, nanoseconds, value)
+            error = self.assertRaises(InvalidRequest, timeout_to_nanoseconds, value)
             self.assertEqual(
                 str(error), f"query: timeout must be from 0.001 s to 4611686018 s, not {value}"
             )

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import cuts, header
+from tests.fakes import header, split_at
 from txserf.errors import ProtocolError
 from txserf.rpc import codec
 
@@ -38,7 +38,9 @@ class FramerTests(SynchronousTestCase):
         self, objects: list[Any], places: list[int]
     ) -> None:
         framer, packed = codec.Framer(), [codec.pack(each) for each in objects]
-        found = [each for piece in cuts(b"".join(packed), places) for each in framer.feed(piece)]
+        found = [
+            each for piece in split_at(b"".join(packed), places) for each in framer.feed(piece)
+        ]
         self.assertEqual((found, framer.waiting, framer.failure), (packed, 0, None))
 
     @given(OBJECTS, st.binary(), PLACES)
@@ -48,7 +50,7 @@ class FramerTests(SynchronousTestCase):
         framer, packed = codec.Framer(), [codec.pack(each) for each in objects]
         found = [
             each
-            for piece in cuts(b"".join(packed) + garbage, places)
+            for piece in split_at(b"".join(packed) + garbage, places)
             for each in framer.feed(piece)
         ]
         self.assertEqual(found[: len(packed)], packed)

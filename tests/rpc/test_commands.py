@@ -103,7 +103,7 @@ class Colour(str, enum.Enum):
 
 def checked(row: Command, **given: Any) -> dict[str, Any]:
     """Return the checked arguments of a call, with the required ones added."""
-    return dict(row.arguments({**REQUIRED.get(row.wire, {}), **given}))
+    return dict(row.arguments({**REQUIRED.get(row.name, {}), **given}))
 
 
 def sent(row: Command, **given: Any) -> Any:
@@ -114,7 +114,7 @@ def sent(row: Command, **given: Any) -> Any:
 
 def fluent(row: Command) -> dict[str, inspect.Parameter]:
     """Return the parameters of the method of `Client` that queues this command."""
-    name = "members" if row is commands.MEMBERS_FILTERED else row.wire.replace("-", "_")
+    name = "members" if row is commands.MEMBERS_FILTERED else row.name.replace("-", "_")
     method = getattr(Client, name)
     return {name: p for name, p in inspect.signature(method).parameters.items() if name != "self"}
 
@@ -125,25 +125,25 @@ class TableTests(SynchronousTestCase):
             "handshake auth event force-leave join members members-filtered tags stream monitor stop leave "
             "query respond install-key use-key remove-key list-keys stats get-coordinate"
         )
-        self.assertEqual([row.wire for row in commands.TABLE], names.split())
-        self.assertEqual(list(commands.BY_WIRE), names.split())
+        self.assertEqual([row.name for row in commands.TABLE], names.split())
+        self.assertEqual(list(commands.BY_NAME), names.split())
 
     def test_the_methods_of_the_client_have_its_names_and_defaults(self) -> None:
         for row in commands.TABLE:
             if row is commands.MEMBERS:
                 continue  # `Client.members` without a filter; members-filtered covers the method
             parameters = fluent(row)
-            self.assertEqual(set(parameters), {arg.name for arg in row.args}, row.wire)
+            self.assertEqual(set(parameters), {arg.name for arg in row.args}, row.name)
             for arg in row.args:
                 default = parameters[arg.name].default
                 if arg.required:
-                    self.assertIs(default, inspect.Parameter.empty, (row.wire, arg.name))
+                    self.assertIs(default, inspect.Parameter.empty, (row.name, arg.name))
                 else:
-                    self.assertEqual(default, arg.default, (row.wire, arg.name))
+                    self.assertEqual(default, arg.default, (row.name, arg.name))
 
     def test_answers_have_a_body_or_records_where_serfs_have(self) -> None:
         def named(has: Callable[[Command], object]) -> str:
-            return " ".join(row.wire for row in commands.TABLE if has(row))
+            return " ".join(row.name for row in commands.TABLE if has(row))
 
         keys = "install-key use-key remove-key list-keys"
         self.assertEqual(
@@ -155,7 +155,7 @@ class TableTests(SynchronousTestCase):
         self.assertEqual(named(lambda row: row.slow), f"force-leave join tags leave {keys}")
 
     def test_commands_that_change_something_are_never_sent_twice(self) -> None:
-        reads = [row.wire for row in commands.TABLE if not row.changes]
+        reads = [row.name for row in commands.TABLE if not row.mutates]
         self.assertEqual(
             reads,
             "handshake auth members members-filtered stream monitor stop list-keys stats get-coordinate".split(),
@@ -170,16 +170,16 @@ class ArgumentTests(SynchronousTestCase):
         for row in commands.TABLE:
             for arg in row.args:
                 for value, told in WRONG[arg.kind]:
-                    text = self.refused(row, {**REQUIRED.get(row.wire, {}), arg.name: value})
-                    self.assertEqual(text, f"{row.wire}: {arg.name} {told}")
+                    text = self.refused(row, {**REQUIRED.get(row.name, {}), arg.name: value})
+                    self.assertEqual(text, f"{row.name}: {arg.name} {told}")
 
     def test_a_missing_argument_is_refused_by_command_and_argument(self) -> None:
         for row in commands.TABLE:
-            required = REQUIRED.get(row.wire, {})
+            required = REQUIRED.get(row.name, {})
             self.assertEqual({arg.name for arg in row.args if arg.required}, set(required))
             for name in required:
                 given = {other: value for other, value in required.items() if other != name}
-                self.assertEqual(self.refused(row, given), f"{row.wire}: {name} is missing")
+                self.assertEqual(self.refused(row, given), f"{row.name}: {name} is missing")
 
     def test_an_unknown_argument_is_refused_and_the_nearest_known_one_told(self) -> None:
         for name in ("payload", "Pyload", "PAYLOAD"):
@@ -194,7 +194,7 @@ class ArgumentTests(SynchronousTestCase):
             (commands.EVENT, {"Name": "e", "Payload": "\ud800"}, "Payload"),
         ):
             error = self.assertRaises(InvalidRequest, lambda: row.body(checked(row, **given)))  # noqa: B023
-            self.assertTrue(str(error).startswith(f"{row.wire}: {name} "), str(error))
+            self.assertTrue(str(error).startswith(f"{row.name}: {name} "), str(error))
 
     def test_text_of_a_subclass_is_sent_and_kept_as_plain_text(self) -> None:
         for row, name, given, plain in (
@@ -260,7 +260,7 @@ class BodyTests(SynchronousTestCase):
                 (memoryview(b"y"), b"y"),
                 ("\udcff", b"\xff"),
             ):
-                self.assertEqual(sent(row, Payload=payload)["Payload"], data, row.wire)
+                self.assertEqual(sent(row, Payload=payload)["Payload"], data, row.name)
 
     def test_the_timeout_of_respond_is_not_sent(self) -> None:
         for timeout in (0, 5, 2.5, timedelta(seconds=1)):
@@ -312,7 +312,7 @@ class MayCloseTests(SynchronousTestCase):
 
 class AnswerTests(SynchronousTestCase):
     def test_a_query_ends_by_a_record_and_streams_do_not(self) -> None:
-        ending = {row.wire: (row.ends, row.sender) for row in commands.TABLE if row.streams}
+        ending = {row.name: (row.end_marker, row.sender) for row in commands.TABLE if row.streams}
         self.assertEqual(
             ending, {"query": ("done", "From"), "stream": ("", ""), "monitor": ("", "")}
         )
@@ -330,8 +330,8 @@ class AnswerTests(SynchronousTestCase):
             (commands.INSTALL_KEY, keys, KeyringError, {"reply": reply}),
             (commands.LIST_KEYS, keys, KeyringError, {"reply": reply}),
         ):
-            error = row.refusal("no", None if body is None else codec.pack(body))
-            self.assertEqual((type(error), error.command, error.message), (kind, row.wire, "no"))
+            error = row.make_error("no", None if body is None else codec.pack(body))
+            self.assertEqual((type(error), error.command, error.message), (kind, row.name, "no"))
             self.assertEqual({name: getattr(error, name) for name in data}, data)
 
     def test_its_text_has_the_answer_of_one_node(self) -> None:
@@ -341,7 +341,7 @@ class AnswerTests(SynchronousTestCase):
             ({"n2": "worse", "n1": "bad", "n3": ""}, "list-keys: failed (n1: bad, and 2 more)"),
         ):
             body = {"Messages": messages, "Keys": None, "NumNodes": 3, "NumErr": 1, "NumResp": 3}
-            error = commands.LIST_KEYS.refusal("failed", codec.pack(body))
+            error = commands.LIST_KEYS.make_error("failed", codec.pack(body))
             self.assertEqual((str(error), error.message), (told, "failed"))
 
     def test_a_body_of_the_wrong_shape_is_a_protocol_error(self) -> None:

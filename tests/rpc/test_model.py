@@ -191,7 +191,7 @@ class EventTests(ModelCase):
 
     def test_the_connection_of_a_query_is_not_part_of_its_value(self) -> None:
         query = QueryEvent(7, "load")
-        bound = query.bound(lambda id, payload: succeed(None))
+        bound = query.with_responder(lambda id, payload: succeed(None))
         self.assertEqual(bound, query)
         self.assertEqual((hash(bound), repr(bound)), (hash(query), repr(query)))
 

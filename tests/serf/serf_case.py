@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Asked, Endpoint
+from tests.fakes import Endpoint, ReceivedRequest
 from txserf.serf.serf import Serf
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ class SerfCase(SynchronousTestCase):
         self.serf = Serf([self.endpoint], reactor=self.clock, timeout=10.0, heartbeat=None)
         self.serf.factory.jitter = 0  # else it would wait after a loss
         self.serf.startService()
-        self.agent = self.endpoint.accept_and_greet()
+        self.agent = self.endpoint.accept_and_handshake()
 
     def tearDown(self) -> None:
         closed = self.serf.close()
@@ -43,16 +43,16 @@ class SerfCase(SynchronousTestCase):
         """Lose the connection, and if *again*, make another one."""
         self.agent.lose()
         if again:
-            self.agent = self.endpoint.accept_and_greet()
+            self.agent = self.endpoint.accept_and_handshake()
 
-    def asked_one(self, command: str) -> Asked:
-        return self.agent.asked_one(command)
+    def expect_request(self, command: str) -> ReceivedRequest:
+        return self.agent.expect_request(command)
 
     def accept_stream(self) -> int:
         """Answer the two requests that open a stream, and return its Seq."""
-        stream = self.asked_one("stream")
+        stream = self.expect_request("stream")
         self.agent.reply(stream.seq)
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
         return stream.seq
 
     def read_next(self, items: AsyncIterator[T]) -> Deferred[T]:

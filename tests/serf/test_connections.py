@@ -40,12 +40,12 @@ class LossTests(SerfCase):
         cancelled = self.serf.stats()
         cancelled.cancel()
         self.failureResultOf(cancelled, CancelledError)
-        self.agent.asked()
+        self.agent.read_requests()
         self.clock.advance(5)
         self.reconnect()
         for call in changes:
             self.failureResultOf(call, ConnectionLost)
-        self.assertEqual(self.agent.asked_names(), ["members", "stats", "get-coordinate", "stop"])
+        self.assertEqual(self.agent.read_commands(), ["members", "stats", "get-coordinate", "stop"])
         self.clock.advance(4.9)
         for call in reads:
             self.assertNoResult(call)
@@ -66,13 +66,13 @@ class LossTests(SerfCase):
         call = self.serf.event("go")
         call.cancel()
         self.failureResultOf(call, CancelledError)
-        self.agent = self.endpoint.accept_and_greet()
-        self.assertEqual(self.agent.asked(), [])
+        self.agent = self.endpoint.accept_and_handshake()
+        self.assertEqual(self.agent.read_requests(), [])
 
     def test_a_leave_that_is_not_answered_has_failed(self) -> None:
         leave = self.serf.leave()
-        self.endpoint.accept_and_greet().lose()
-        self.agent.reply(self.asked_one("stop").seq)
+        self.endpoint.accept_and_handshake().lose()
+        self.agent.reply(self.expect_request("stop").seq)
         self.failureResultOf(leave, ConnectionLost)
         leave = self.serf.leave()
         self.serf.close()
@@ -87,23 +87,23 @@ class LossTests(SerfCase):
         self.reconnect()  # to an agent for which the limit counts
         for body in (b"\x81\xa7Members\xc6\x00\x00\x08\x00" + bytes(1500), b"\xc1", header(2)):
             members, stats = self.serf.members(), self.serf.stats()
-            first, second = self.agent.asked()
+            first, second = self.agent.read_requests()
             self.agent.send(header(first.seq), body)
             self.assertTrue(self.agent.closed_by_client)
             self.clock.advance(1)
             self.reconnect()
             self.failureResultOf(members, ProtocolError)
-            self.assertEqual(self.asked_one("stats").seq, second.seq)
+            self.assertEqual(self.expect_request("stats").seq, second.seq)
             self.agent.reply(second.seq, {})
             self.successResultOf(stats)
 
     def test_a_broken_record_of_a_stream_costs_no_call(self) -> None:
         self.serf.stream()
         members = self.serf.members()
-        seq = self.agent.asked()[0].seq
+        seq = self.agent.read_requests()[0].seq
         self.agent.send(header(seq), header(seq), b"\xc1")
         self.reconnect()
-        self.assertEqual(self.agent.asked_names(), ["stream", "members"])
+        self.assertEqual(self.agent.read_commands(), ["stream", "members"])
         self.assertNoResult(members)
         members.addErrback(lambda _: None)
 
@@ -138,16 +138,16 @@ class AloneTests(SerfCase):
             (self.serf.leave(), "leave", None),
             (self.serf.members(name="n[12]"), "members-filtered", MEMBERS),
         ]
-        self.assertEqual(self.agent.asked(), [])
-        own = [self.endpoint.accept_and_greet() for _ in calls]
+        self.assertEqual(self.agent.read_requests(), [])
+        own = [self.endpoint.accept_and_handshake() for _ in calls]
         for (call, command, body), agent in reversed([*zip(calls, own, strict=True)]):
-            agent.reply(agent.asked_one(command).seq, body)
+            agent.reply(agent.expect_request(command).seq, body)
             self.successResultOf(call)
             self.assertTrue(agent.closed_by_client)
 
     def test_it_is_closed_when_nobody_waits_any_more(self) -> None:
         call = self.serf.set_tags({"a": "b"})
-        own = self.endpoint.accept_and_greet()
+        own = self.endpoint.accept_and_handshake()
         self.clock.advance(10)
         self.failureResultOf(call, RequestTimeout)
         self.assertTrue(own.closed_by_client)
@@ -158,7 +158,7 @@ class AloneTests(SerfCase):
         serf.startService()
         serf.factory.hosts = (Host("agents.example"),)
         serf.factory._host = serf.factory.hosts[0]
-        reactor.connectors[0].accept().greet()
+        reactor.connectors[0].accept().answer_handshake()
         serf.set_tags({"a": "b"}).addErrback(lambda _: None)
         self.assertEqual(
             reactor.connectors[1].host, "192.168.1.1"
@@ -171,8 +171,8 @@ class AloneTests(SerfCase):
             ({"Num": None}, "no", ProtocolError, "join: "),
         ):
             join = self.serf.join(iter(["n2", "n3"]), replay=True)
-            own = self.endpoint.accept_and_greet()
-            asked = own.asked_one("join")
+            own = self.endpoint.accept_and_handshake()
+            asked = own.expect_request("join")
             self.assertEqual(asked.body, {"Existing": ["n2", "n3"], "Replay": True})
             own.reply(asked.seq, body, error)
             self.assertIn(text, str(self.failureResultOf(join, kind).value))
@@ -183,15 +183,15 @@ class AloneTests(SerfCase):
             self.serf.set_tags({"c": "d"}),
             self.serf.list_keys(),
         ]
-        working, opening = self.endpoint.accept_and_greet(), self.endpoint.accept()
-        self.endpoint.accept_and_greet().asked_one("list-keys")
+        working, opening = self.endpoint.accept_and_handshake(), self.endpoint.accept()
+        self.endpoint.accept_and_handshake().expect_request("list-keys")
         self.agent.lose()  # the agent hangs, which only this connection can notice
         self.clock.advance(0)
         self.assertTrue(working.transport.aborted)
         working.finish_closing()
         self.failureResultOf(calls[0], ConnectionLost)
-        opening.greet()  # too late: a command that was not sent goes to the next agent
-        self.assertEqual(opening.asked(), [])
+        opening.answer_handshake()  # too late: a command that was not sent goes to the next agent
+        self.assertEqual(opening.read_requests(), [])
         for call in calls[1:]:
             self.assertNoResult(call)
             call.addErrback(lambda _: None)
@@ -199,8 +199,8 @@ class AloneTests(SerfCase):
     def test_a_key_command_that_fails_on_a_node_has_the_nodes_answers(self) -> None:
         for change in (self.serf.install_key, self.serf.use_key, self.serf.remove_key):
             call = change("k1")
-            own = self.endpoint.accept_and_greet()
-            (asked,) = own.asked()
+            own = self.endpoint.accept_and_handshake()
+            (asked,) = own.read_requests()
             self.assertEqual(asked.body, {"Key": "k1"})
             own.reply(asked.seq, {**KEYS, "Keys": None}, error="1/2 nodes reported failure")
             error = self.failureResultOf(call, KeyringError).value
@@ -209,15 +209,15 @@ class AloneTests(SerfCase):
     def test_a_lost_agent_fails_the_join_and_the_next_is_asked_for_the_keys(self) -> None:
         join, listing = self.serf.join(["n2"]), self.serf.list_keys()
         for agent in (
-            self.endpoint.accept_and_greet(),
-            self.endpoint.accept_and_greet(),
+            self.endpoint.accept_and_handshake(),
+            self.endpoint.accept_and_handshake(),
             self.agent,
         ):
             agent.lose()
         self.failureResultOf(join, ConnectionLost)
-        self.agent = self.endpoint.accept_and_greet()
-        own = self.endpoint.accept_and_greet()
-        own.reply(own.asked_one("list-keys").seq, KEYS)
+        self.agent = self.endpoint.accept_and_handshake()
+        own = self.endpoint.accept_and_handshake()
+        own.reply(own.expect_request("list-keys").seq, KEYS)
         self.assertEqual(
             self.successResultOf(listing), KeyReply({"secret==": 2}, {"n1": "hm"}, 2, 0, 2)
         )
@@ -226,7 +226,7 @@ class AloneTests(SerfCase):
         call = self.serf.set_tags({"a": "b"})
         self.endpoint.refuse()
         self.assertNoResult(call)  # the agent may just have stopped
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
         error = self.failureResultOf(call, ConnectError).value
         self.assertRegex(str(error), "^cannot open another connection to .*: connection refused$")
 
@@ -234,8 +234,8 @@ class AloneTests(SerfCase):
         call = self.serf.set_tags({"a": "b"})
         self.endpoint.refuse()
         self.reconnect()
-        own = self.endpoint.accept_and_greet()
-        own.reply(own.asked_one("tags").seq)
+        own = self.endpoint.accept_and_handshake()
+        own.reply(own.expect_request("tags").seq)
         self.successResultOf(call)
 
     def test_a_refusal_that_concerns_their_connection_alone_is_their_answer(self) -> None:
@@ -244,11 +244,11 @@ class AloneTests(SerfCase):
             self.serf.factory.auth_key = key
             join = self.serf.join(["n2"])
             lane = self.endpoint.accept()
-            lane.greet("" if key is None else "Invalid authentication token")
+            lane.answer_handshake("" if key is None else "Invalid authentication token")
             if key is None:
-                lane.reply(lane.asked_one("join").seq, error="Authentication required")
+                lane.reply(lane.expect_request("join").seq, error="Authentication required")
             lane.finish_closing()
-            self.agent.reply(self.agent.asked_one("stop").seq)
+            self.agent.reply(self.agent.expect_request("stop").seq)
             self.failureResultOf(join, AuthenticationError)
             self.assertEqual(self.endpoint.waiting, 0)
 
@@ -280,7 +280,7 @@ class OverloadTests(SerfCase):
         self.refused()
         self.clock.advance(1.0)
         self.refused()
-        for answered in self.agent.asked()[:2]:  # the check of the connection counts, too
+        for answered in self.agent.read_requests()[:2]:  # the check of the connection counts, too
             self.agent.reply(answered.seq)
         self.serf.event("e").addErrback(lambda _: None)
         self.refused()
@@ -296,5 +296,5 @@ class OverloadTests(SerfCase):
         for _ in range(3):
             self.serf.join(["a"]).addErrback(lambda _: None)
         self.refused()
-        self.endpoint.accept_and_greet()
+        self.endpoint.accept_and_handshake()
         self.refused()

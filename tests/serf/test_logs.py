@@ -21,10 +21,10 @@ class LogCase(SerfCase):
 
     def agree(self) -> None:
         """Answer the request for a monitor, and the round trip after it."""
-        asked = [one for one in self.agent.asked() if one.command == "monitor"][-1]
+        asked = [one for one in self.agent.read_requests() if one.command == "monitor"][-1]
         self.seq = asked.seq
         self.agent.reply(self.seq)
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
 
     def monitor(self, level: str = "INFO", **options: Any) -> LogStream:
         stream = self.serf.monitor(level, **options)
@@ -62,7 +62,7 @@ class ReplayTests(LogCase):
             self.write(*replayed)
             self.assertEqual(self.texts(stream), list(expected))
             stream.stop()
-            self.agent.reply(self.asked_one("stop").seq)
+            self.agent.reply(self.expect_request("stop").seq)
 
     def test_a_loss_within_a_replay_makes_nothing_come_twice(self) -> None:
         stream = self.monitor()
@@ -87,12 +87,12 @@ class LineTests(LogCase):
     def test_a_second_one_is_refused_until_the_first_is_stopped(self) -> None:
         first, second = self.monitor(), self.serf.monitor()
         waiting = second.when_active()
-        self.agent.reply(self.asked_one("monitor").seq, error="Monitor already exists")
+        self.agent.reply(self.expect_request("monitor").seq, error="Monitor already exists")
         self.assertEqual(
             self.failureResultOf(waiting, RpcError).value.message, "Monitor already exists"
         )
         first.stop()
-        self.agent.reply(self.asked_one("stop").seq)
+        self.agent.reply(self.expect_request("stop").seq)
         again = self.monitor()
         self.write("a")
         self.assertEqual(self.texts(again), ["a"])

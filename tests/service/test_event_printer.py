@@ -14,7 +14,7 @@ class FollowerTests(SerfCase):
         follower = EventPrinter(self.serf, lines.append, as_text)
         follower.startService()
         stream = self.accept_stream()
-        self.agent.reply(self.asked_one("members").seq, MEMBERS)
+        self.agent.reply(self.expect_request("members").seq, MEMBERS)
         self.agent.reply(stream, user_event("deploy"))
         self.assertEqual(
             [line.split()[:2] for line in lines], [["member", "n1"], ["user", "deploy"]]

@@ -53,7 +53,7 @@ class NotifierTests(SynchronousTestCase):
         self.assertEqual(self.told(), ["STATUS=not connected"])
         self.serf.startService()
         self.addCleanup(self.serf.close)
-        self.endpoint.accept_and_greet()
+        self.endpoint.accept_and_handshake()
         self.reason = None
         self.clock.advance(1)
         host = self.serf.factory.hosts[0].label

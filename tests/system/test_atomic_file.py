@@ -26,7 +26,7 @@ class NewFileTests(SynchronousTestCase):
         new = AtomicWriter(self.path, content, mode)
         self.assertTrue(new.differs)
         new.replace()
-        new.drop()
+        new.discard()
         self.assertEqual(self.path.read_bytes(), content)
         self.assertEqual(os.listdir(self.path.parent), ["file"])
 
@@ -55,10 +55,10 @@ class NewFileTests(SynchronousTestCase):
         self.write(b"1")
         old = self.path.stat()
         dropped = AtomicWriter(self.path, b"2", None)
-        dropped.drop()
-        dropped.drop()
+        dropped.discard()
+        dropped.discard()
         same = AtomicWriter(self.path, b"1", 0o600)
-        same.drop()
+        same.discard()
         self.assertFalse(same.differs)
         self.assertEqual((self.path.stat().st_ino, self.mode()), (old.st_ino, 0o644))
         self.assertEqual(os.listdir(self.path.parent), ["file"])
@@ -95,10 +95,10 @@ class NewFileTests(SynchronousTestCase):
             with mock.patch(f"os.{function}", side_effect=OSError(28, "No space left on device")):
                 with self.assertRaisesRegex(OSError, "No space"):
                     new = AtomicWriter(self.path, b"2", None)
-                    self.addCleanup(new.drop)
+                    self.addCleanup(new.discard)
                     new.replace()
             if function == "replace":
-                new.drop()
+                new.discard()
             self.assertEqual(
                 (self.path.read_bytes(), os.listdir(self.path.parent)), (b"1", ["file"])
             )
@@ -113,7 +113,7 @@ class NewFileTests(SynchronousTestCase):
         for each, content in zip(new, (b"1", b"2"), strict=True):
             self.assertEqual(Path(each.path).read_bytes(), content)
             each.replace()
-            each.drop()
+            each.discard()
             self.assertEqual(self.path.read_bytes(), content)
         self.assertEqual(os.listdir(self.path.parent), ["file"])
 
@@ -127,7 +127,7 @@ from txserf.system.atomic_file import AtomicWriter
 new = AtomicWriter(Path(sys.argv[1]), b"new", None)
 assert Path(new.path).read_bytes() == b"new"
 new.replace()
-new.drop()
+new.discard()
 assert not Path(new.path).exists()
 """
 
@@ -179,7 +179,7 @@ class InPlaceTests(SynchronousTestCase):
             self.addCleanup(self.folder.chmod, 0o755)
         new = AtomicWriter(self.path, b"new", None)
         new.replace()
-        new.drop()
+        new.discard()
         self.assert_written(before)
 
     def test_a_file_of_another_user_in_a_folder_for_all(self) -> None:
@@ -188,7 +188,7 @@ class InPlaceTests(SynchronousTestCase):
             with mock.patch("os.fchown", side_effect=PermissionError(1, "Operation not permitted")):
                 new = AtomicWriter(self.path, b"new", None)
         new.replace()
-        new.drop()
+        new.discard()
         self.assert_written(before)
 
     def test_a_full_disk_leaves_the_old_content(self) -> None:
@@ -200,7 +200,7 @@ class InPlaceTests(SynchronousTestCase):
             ),
         ):
             self.assertRaises(OSError, new.replace)
-        new.drop()
+        new.discard()
         self.assertEqual(self.path.read_bytes(), b"old, and longer")
 
     def test_it_gets_the_permissions_that_are_given(self) -> None:
@@ -218,6 +218,6 @@ class InPlaceTests(SynchronousTestCase):
         self.addCleanup(os.seteuid, 0)
         with mock.patch("os.access", return_value=False):  # It ignores the effective user.
             new = AtomicWriter(self.path, b"new", None)
-        self.addCleanup(new.drop)
+        self.addCleanup(new.discard)
         self.assertRaises(PermissionError, new.replace)
         self.assertEqual(self.path.stat().st_uid, 0)

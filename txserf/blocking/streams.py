@@ -15,7 +15,7 @@ from txserf.blocking.workers import WorkerPool, check_plain_functions
 from txserf.callbacks import Callback
 from txserf.errors import RequestTimeout
 from txserf.rpc import model
-from txserf.rpc.arguments import seconds
+from txserf.rpc.arguments import check_seconds
 from txserf.serf import feed, streams
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ def for_threads(item: Any) -> Any:
         return item
     thread = reactor_thread()
     query = QueryEvent(item.id, item.name, item.payload, item.ltime)
-    return query.bound(lambda _, payload: thread.call(lambda: item.respond(payload)))
+    return query.with_responder(lambda _, payload: thread.call(lambda: item.respond(payload)))
 
 
 def in_worker(
@@ -115,7 +115,7 @@ class Feed(Generic[T]):
     def _time_limit(self) -> float:
         if self.timeout is None:
             return math.inf
-        return seconds(self.timeout, "timeout")
+        return check_seconds(self.timeout, "timeout")
 
     def add_callback(self, *functions: Callback[T]) -> Self:
         """

@@ -9,7 +9,7 @@ import attrs
 from twisted.python.failure import Failure
 
 from txserf import constant
-from txserf.callbacks import Chain
+from txserf.callbacks import CallbackChain
 from txserf.log import Logger
 from txserf.rpc.model import Member
 from txserf.serf.feed import Feed
@@ -82,7 +82,7 @@ class ChangeCaller:
 
     def __init__(self, function: Callable[[Member | None, Member | None], object]) -> None:
         self._function = function
-        self._chain: Chain[Change] = Chain(
+        self._chain: CallbackChain[Change] = CallbackChain(
             [lambda change: function(change.old, change.new)], self._failed, self._call_next
         )
         self._waiting: deque[Change] = deque()

@@ -50,7 +50,7 @@ class CoordinateCache:
         start = known[origin]
         if start is None:
             message = f"the agent has no coordinate of {origin!r}"
-            raise RpcError(command=commands.GET_COORDINATE.wire, message=message)
+            raise RpcError(command=commands.GET_COORDINATE.name, message=message)
         found: list[tuple[Member, float]] = []
         for member in members:
             place = known[member.name]

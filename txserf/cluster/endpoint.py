@@ -118,7 +118,7 @@ class ServiceEndpoint:
         """
 
         def dial(name: str, host: Host) -> Deferred[IProtocol]:
-            return host.dialled_by(self._view.serf.clock, constant.CONNECT_TIMEOUT).connect(
+            return host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT).connect(
                 protocolFactory
             )
 

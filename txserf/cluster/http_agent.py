@@ -150,7 +150,7 @@ class _MemberEndpoint:
         member = self._view.members.get(self._name)
         if member is None or member.status != MemberStatus.ALIVE:
             return fail(ConnectError("it is no longer alive"))
-        endpoint = self._host.dialled_by(self._view.serf.clock, constant.CONNECT_TIMEOUT)
+        endpoint = self._host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
         return endpoint.connect(protocolFactory).addCallback(self._connected)
 
     def _connected(self, protocol: Any) -> Any:

@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from txserf.errors import InvalidRequest
 from txserf.rpc import codec
-from txserf.rpc.arguments import count as at_least_one
+from txserf.rpc.arguments import check_positive_int
 from txserf.rpc.model import Member
 
 M = TypeVar("M", Member, str)
@@ -91,7 +91,7 @@ class Ring(Generic[M]):
         :raises InvalidRequest: for an invalid argument.
         """
         encoded = _bytes_of(key)
-        at_least_one(count, "ring: count")
+        check_positive_int(count, "ring: count")
         scores: list[tuple[bytes, int]] = []
         for place, (named, _) in enumerate(self._hashes):
             score = named.copy()

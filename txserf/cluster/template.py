@@ -22,10 +22,11 @@ from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, InvalidRequest, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc import codec
-from txserf.rpc.arguments import limit, seconds, what_it_is
+from txserf.rpc.arguments import check_positive_seconds, check_seconds
 from txserf.rpc.model import Member
 from txserf.system.atomic_file import AtomicWriter
-from txserf.system.processes import ScriptFailed, inherited, require_posix, run
+from txserf.system.files import special_file_type
+from txserf.system.processes import ScriptFailed, inherited_environment, require_posix, run_shell
 
 if TYPE_CHECKING:
     from jinja2 import Template as Compiled
@@ -117,8 +118,8 @@ class Template(Service):
         self._reload = _command(reload, "reload")
         if check is not None or reload is not None:
             require_posix()
-        self._settle = seconds(settle, "Template: settle")
-        self._at_most = limit(at_most, "Template: at_most")
+        self._settle = check_seconds(settle, "Template: settle")
+        self._at_most = check_positive_seconds(at_most, "Template: at_most")
         if self._settle > self._at_most:
             raise InvalidRequest(
                 f"Template: settle ({settle!r}) must not be greater than at_most ({at_most!r})"
@@ -324,7 +325,7 @@ class Template(Service):
                 else:
                     new.apply_mode()
             finally:
-                new.drop()
+                new.discard()
         except OSError as error:
             raise SerfError(f"cannot write the file: {reason_text(error)}") from None
 
@@ -382,8 +383,8 @@ class Template(Service):
             raise ScriptFailed(f"killed after {timeout:g} s")
 
         try:
-            running: Deferred[Any] = run(
-                reactor, command, b"", inherited(rpc_auth=False), may_leave_programs=True
+            running: Deferred[Any] = run_shell(
+                reactor, command, b"", inherited_environment(rpc_auth=False), allow_background=True
             )
             await running.addTimeout(timeout, reactor, expired)
         except ScriptFailed as error:
@@ -419,7 +420,7 @@ def _compile(source: Path) -> Compiled:
         raise InvalidRequest("Template: Jinja2 is missing; run: pip install jinja2") from None
 
     try:
-        kind = what_it_is(source)
+        kind = special_file_type(source)
     except OSError as error:
         raise InvalidRequest(f"Template: cannot read {source}: {error.strerror}") from None
     if kind is not None:

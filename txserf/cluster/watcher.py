@@ -143,7 +143,7 @@ class MemberWatcher:
         if type(reason) is not Disconnected:
             _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
             self._task = deferLater(self._serf.clock, _MAX_BACKOFF)
-        self._task.addCallback(lambda _: self._serf.session.when_started_again())
+        self._task.addCallback(lambda _: self._serf.session.when_restarted())
         self._task.addCallback(lambda _: self.open()).addErrback(_log_unexpected)
         self._on_end(reason)
 

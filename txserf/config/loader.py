@@ -15,8 +15,8 @@ from txserf.config.settings import SETTINGS, AccessDenied, ConfigError
 from txserf.connection.hosts import Host
 from txserf.errors import InvalidRequest, hides_arguments
 from txserf.handlers.router import Router
-from txserf.rpc.arguments import what_it_is
 from txserf.rpc.codec import as_bytes
+from txserf.system.files import special_file_type
 
 
 @attrs.frozen(kw_only=True)
@@ -170,7 +170,7 @@ def _check(config: Config) -> None:
 def _check_output_file(option: str, path: str) -> None:
     """Raise `ConfigError` unless this process can create or replace a file."""
     try:
-        kind = what_it_is(Path(path))
+        kind = special_file_type(Path(path))
     except FileNotFoundError:  # the service will create it
         kind = None
     except OSError as error:

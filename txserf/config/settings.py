@@ -14,7 +14,8 @@ import click
 from msgspec import Meta, ValidationError, convert, toml
 
 from txserf import constant
-from txserf.rpc.arguments import did_you_mean, what_it_is
+from txserf.rpc.arguments import did_you_mean
+from txserf.system.files import special_file_type
 
 
 class ConfigError(ValueError):
@@ -268,7 +269,7 @@ def load(path: Path) -> dict[str, Any]:
         value of a text, which may be a key.
     """
     try:
-        kind = what_it_is(path)
+        kind = special_file_type(path)
         text = path.read_text(encoding="utf-8") if kind is None else ""
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from None

@@ -27,10 +27,10 @@ class Due(Protocol):
     """
     Something with a deadline.
 
-    :ivar due_at: the time of the deadline, by the reactor's clock; set by `Deadlines.watch`.
+    :ivar deadline: the time of the deadline, by the reactor's clock; set by `Deadlines.add`.
     """
 
-    due_at: float
+    deadline: float
 
     @property
     def expired(self) -> Callable[[], None]:
@@ -56,14 +56,14 @@ class Deadlines:
         self._timer: IDelayedCall | None = None
         self._timer_at = math.inf  # infinite if there is no timer
 
-    def watch(self, delay: float, due: Due) -> None:
+    def add(self, delay: float, due: Due) -> None:
         """Call ``due.expired`` after *delay* seconds. *due* must not be watched already."""
-        due.due_at = at = self._seconds() + delay
+        due.deadline = at = self._seconds() + delay
         self._new[due] = None
         if at < self._timer_at:
             self._arm(at)
 
-    def forget(self, due: Due) -> None:
+    def discard(self, due: Due) -> None:
         """Remove the deadline of *due*, if it has one."""
         try:
             del self._new[due]
@@ -89,7 +89,7 @@ class Deadlines:
         new, self._new = self._new, {}
         for due in new:
             assert due not in self._sorted, "already watched"
-            entry = self._sorted[due] = [due.due_at, self._count(), due]
+            entry = self._sorted[due] = [due.deadline, self._count(), due]
             heappush(self._heap, entry)
         if len(self._heap) > 2 * len(self._sorted) + _FEW:
             self._heap = list(self._sorted.values())

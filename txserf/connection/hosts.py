@@ -78,7 +78,7 @@ class Host:
             return _endpoint_label(self.endpoint)
         return address_label(self.address, self.port)
 
-    def dialled_by(self, reactor: Any, timeout: float) -> IStreamClientEndpoint:
+    def make_endpoint(self, reactor: Any, timeout: float) -> IStreamClientEndpoint:
         """Return an endpoint for this host. Your own endpoint ignores *timeout*."""
         if self.endpoint is not None:
             return self.endpoint

@@ -16,7 +16,7 @@ from txserf.handlers.observer import Observer
 from txserf.handlers.routes import Audience, FunctionHandler, Route, Routes, ScriptHandler
 from txserf.handlers.scripts import parse_spec
 from txserf.handlers.service import RouterService
-from txserf.rpc.arguments import count, limit
+from txserf.rpc.arguments import check_positive_int, check_positive_seconds
 from txserf.rpc.filters import EventFilter
 from txserf.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
 from txserf.serf.serf import RestrictedSerf, Serf
@@ -238,15 +238,15 @@ class Router:
                 "bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)"
             )
         if resync != "auto":
-            resync = limit(resync, "resync")
+            resync = check_positive_seconds(resync, "resync")
         service = RouterService(
             serf,
             self.routes(),
             any_node=any_node,
-            concurrency=count(concurrency, "concurrency"),
-            timeout=None if timeout is None else limit(timeout, "timeout"),
-            drain=limit(drain, "drain"),
-            buffer=count(buffer, "buffer"),
+            concurrency=check_positive_int(concurrency, "concurrency"),
+            timeout=None if timeout is None else check_positive_seconds(timeout, "timeout"),
+            drain=check_positive_seconds(drain, "drain"),
+            buffer=check_positive_int(buffer, "buffer"),
             resync=resync,
             state=None if state is None else Path(state),
             observer=observer or Observer(),

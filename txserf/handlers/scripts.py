@@ -155,8 +155,10 @@ def run(
         group.
     :raises ScriptFailed: at the call, if the script cannot be started.
     """
-    environment = processes.inherited(rpc_auth) | variables(event, myself, rpc_auth=rpc_auth)
+    environment = processes.inherited_environment(rpc_auth) | variables(
+        event, myself, rpc_auth=rpc_auth
+    )
     if environment.get(b"SERF_RPC_ADDR"):
         # The command txserf would prefer this variable, and change the tags of another node.
         environment.pop(b"TXSERF_CLUSTER", None)
-    return processes.run(reactor, command, standard_input(event), environment)
+    return processes.run_shell(reactor, command, standard_input(event), environment)

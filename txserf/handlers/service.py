@@ -312,7 +312,7 @@ class RouterService(Service):
             await stream.finished
             self._resyncing.cancel()
             if type(stream.error) is Disconnected:
-                await self.serf.session.when_started_again()
+                await self.serf.session.when_restarted()
             elif stream.error is not None:
                 _log.error("cannot follow the events: {reason}", reason=reason_text(stream.error))
                 self.failed(stream.error)

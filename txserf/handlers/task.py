@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
-from txserf.callbacks import waited_for
+from txserf.callbacks import as_deferred
 from txserf.errors import SerfError, reason_text
 from txserf.handlers.observer import Outcome
 from txserf.handlers.routes import RESPONSES, Context, Handler, never_ran
@@ -87,7 +87,7 @@ class HandlerTask:
         _check_blocking(handler, clock.seconds() - began_at)
         if iscoroutine(value):
             value = _checked(value, handler, clock)
-        waiting = waited_for(value)
+        waiting = as_deferred(value)
         if waiting is not None:
             value = await waiting
         if value is None or self._early is not None:

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import math
 import re
-import stat
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from itertools import accumulate
-from pathlib import Path
 from typing import Any
 
 import attrs
@@ -164,7 +162,7 @@ _PATTERN_PART = re.compile(
 )
 
 
-def whole(pattern: str) -> str:
+def anchor_pattern(pattern: str) -> str:
     """
     Return a pattern that matches only if *pattern* matches the whole text.
 
@@ -180,11 +178,11 @@ def whole(pattern: str) -> str:
 
 
 def _whole_text(pattern: str) -> str:
-    return whole(pattern) if pattern else ""  # an empty text selects everything
+    return anchor_pattern(pattern) if pattern else ""  # an empty text selects everything
 
 
 def _whole_texts(patterns: dict[str, str]) -> dict[str, str]:
-    return {tag: whole(pattern) for tag, pattern in patterns.items()}
+    return {tag: anchor_pattern(pattern) for tag, pattern in patterns.items()}
 
 
 TEXT = Kind("str", _text)
@@ -214,7 +212,7 @@ class Arg:
     An argument of a command.
 
     :ivar name: its name in Serf's RPC.
-    :ivar python: its name in the typed API.
+    :ivar python_name: its name in the typed API.
     :ivar default: its value if the caller omits it; `REQUIRED` if that is an error.
     :ivar secret: whether it is always shown as ``'***'``.
     :ivar sent: whether it is sent. False for an argument that agents do not know.
@@ -222,7 +220,7 @@ class Arg:
 
     name: str
     kind: Kind
-    python: str
+    python_name: str
     default: Any = REQUIRED
     secret: bool = False
     sent: bool = True
@@ -232,7 +230,7 @@ class Arg:
         return self.default is REQUIRED
 
 
-def seconds(value: object, what: str) -> float:
+def check_seconds(value: object, what: str) -> float:
     """Return a number that is not negative; raise `InvalidRequest` for anything else."""
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         if value >= 0:  # NaN is not
@@ -240,37 +238,22 @@ def seconds(value: object, what: str) -> float:
     raise InvalidRequest(f"{what} must be a number of seconds, not {value!r}")
 
 
-def limit(value: object, what: str) -> float:
+def check_positive_seconds(value: object, what: str) -> float:
     """Return a positive, finite number; raise `InvalidRequest` for anything else."""
-    number = seconds(value, what)
+    number = check_seconds(value, what)
     if 0 < number < math.inf:
         return number
     raise InvalidRequest(f"{what} must be a number of seconds above 0, not {value!r}")
 
 
-def count(value: Any, what: str) -> int:
+def check_positive_int(value: Any, what: str) -> int:
     """Return an int of at least 1; raise `InvalidRequest` for anything else."""
     if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
         return value
     raise InvalidRequest(f"{what} must be an int of at least 1, not {value!r}")
 
 
-_FILE_KINDS = {stat.S_IFDIR: "a directory", stat.S_IFIFO: "a FIFO", stat.S_IFSOCK: "a socket"}
-
-
-def what_it_is(path: Path) -> str | None:
-    """
-    Return what is at a path, such as "a FIFO", or None if it is a regular file.
-
-    Check this first, because reading a FIFO would block until another program writes to it.
-
-    :raises OSError: for example `FileNotFoundError` if there is nothing.
-    """
-    mode = path.stat().st_mode
-    return None if stat.S_ISREG(mode) else _FILE_KINDS.get(stat.S_IFMT(mode), "a device")
-
-
-def nanoseconds(timeout: float | None) -> int:
+def timeout_to_nanoseconds(timeout: float | None) -> int:
     """
     Convert the timeout of a query from seconds to nanoseconds.
 
@@ -280,7 +263,7 @@ def nanoseconds(timeout: float | None) -> int:
     if timeout is None:
         return 0
     least, most = _LEAST_TIMEOUT / SECOND, _INT64 // 2 // SECOND
-    if not least <= seconds(timeout, "query: timeout") <= most:
+    if not least <= check_seconds(timeout, "query: timeout") <= most:
         raise InvalidRequest(f"query: timeout must be from {least} s to {most} s, not {timeout}")
     return round(timeout * SECOND)
 

@@ -24,7 +24,7 @@ _T = TypeVar("_T")
 _ERRORS = "surrogateescape"
 
 #: The largest object before the handshake is complete, in bytes. Serf's longest error is much shorter.
-GREETING_LIMIT = 1 << 12
+HANDSHAKE_SIZE_LIMIT = 1 << 12
 
 # An error quotes at most this many characters, because they may be the agent's own text.
 _MOST_SHOWN = 200

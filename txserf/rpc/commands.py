@@ -62,20 +62,20 @@ class Command:
     """
     A row of the table.
 
-    :ivar wire: the name of the command in Serf's RPC.
+    :ivar name: the name of the command in Serf's RPC.
     :ivar summary: its purpose, for the docs.
     :ivar args: its arguments, in Serf's order. A command without arguments must be sent without a body, because the agent
         would otherwise run it twice.
     :ivar reply: what the agent sends as the answer.
     :ivar shape: the format of the reply or of the records, for the docs.
-    :ivar changes: whether it makes a difference if the command runs twice. It is then never repeated after a loss.
+    :ivar mutates: whether it makes a difference if the command runs twice. It is then never repeated after a loss.
     :ivar slow: whether the agent may need seconds for it. It answers nothing else on that connection
         in the meantime.
     :ivar greets: whether every connection begins with it.
     :ivar decode: decodes the body of a reply, or raises `ProtocolError`.
     :ivar decode_record: decodes a record, or raises `ProtocolError`.
     :ivar error: the class that the typed API uses for an agent's error.
-    :ivar ends: the ``Type`` of the last record. It is empty if the stream continues until ``stop``.
+    :ivar end_marker: the ``Type`` of the last record. It is empty if the stream continues until ``stop``.
     :ivar sender: the field with the sender of a record. Records without a sender have no meaning and are ignored.
     :ivar succeeded: returns whether the command worked, given the body of a reply without an error; None if it always
         did.
@@ -86,31 +86,31 @@ class Command:
     :ivar has_secret: whether an argument is secret.
     """
 
-    wire: str
+    name: str
     summary: str
     args: tuple[Arg, ...] = ()
     reply: ResponseShape = ResponseShape.HEADER
     shape: str = ""
-    changes: bool = False
+    mutates: bool = False
     slow: bool = False
     greets: bool = False
     decode: Callable[[bytes], Any] = _no_body
     decode_record: Callable[[bytes], Any] = _no_body
     error: type[RpcError] = RpcError
-    ends: str = ""
+    end_marker: str = ""
     sender: str = ""
     succeeded: Callable[[Mapping[str, Any]], bool] | None = None
     may_close: Callable[[Mapping[str, Any]], bool] | None = None
 
     def __attrs_post_init__(self) -> None:
-        self.prefix = codec.request_prefix(self.wire)
+        self.prefix = codec.request_prefix(self.name)
         self.streams = self.reply is ResponseShape.RECORDS
-        self.subscribes = self.streams and not self.ends
+        self.subscribes = self.streams and not self.end_marker
         self.has_secret = any(arg.secret for arg in self.args)
         self._body = self.reply in (ResponseShape.BODY, ResponseShape.ALWAYS_BODY)
         self._body_after_error = self.reply is ResponseShape.ALWAYS_BODY
         self._args_by_name = {arg.name: arg for arg in self.args}
-        self._args_by_python = {arg.python: arg for arg in self.args}
+        self._args_by_python = {arg.python_name: arg for arg in self.args}
 
     def has_body(self, error: str = "") -> bool:
         """Return whether the reply has a body, given its error (empty for none)."""
@@ -128,7 +128,7 @@ class Command:
         for name in given:
             if name not in names:
                 hint = did_you_mean(name, names) or f"; use {', '.join(names) or 'none'}"
-                raise InvalidRequest(f"{self.wire}: unknown argument {name!r}{hint}")
+                raise InvalidRequest(f"{self.name}: unknown argument {name!r}{hint}")
         return self._converted(given, names)
 
     def typed_arguments(self, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -152,7 +152,7 @@ class Command:
                 values[arg.name] = arg.kind.convert(given.get(name, arg.default))
             except (TypeError, ValueError) as error:
                 wrong = "is missing" if given.get(name, arg.default) is REQUIRED else error
-                raise InvalidRequest(f"{self.wire}: {name} {wrong}") from None
+                raise InvalidRequest(f"{self.name}: {name} {wrong}") from None
         return values
 
     def body(self, values: Mapping[str, Any]) -> bytes:
@@ -174,25 +174,25 @@ class Command:
             return codec.pack(sent)
         except UnicodeEncodeError as error:
             bad = next(name for name, value in sent.items() if _unpackable(value))
-            raise InvalidRequest(f"{self.wire}: {bad} cannot be encoded: {error.reason}") from None
+            raise InvalidRequest(f"{self.name}: {bad} cannot be encoded: {error.reason}") from None
 
-    def is_alone(self, values: Mapping[str, Any]) -> bool:
+    def needs_own_connection(self, values: Mapping[str, Any]) -> bool:
         """Return whether these arguments need a connection of their own, because they could block or end it."""
         return self.slow or (self.may_close is not None and self.may_close(values))
 
-    def shown(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def redact_arguments(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Return arguments for display, with ``'***'`` in place of a key."""
         secret = {arg.name for arg in self.args if arg.secret}
         return {name: "***" if name in secret else value for name, value in values.items()}
 
-    def without_keys(self, message: str, values: Mapping[str, Any]) -> str:
+    def redact_message(self, message: str, values: Mapping[str, Any]) -> str:
         """Return *message* without the keys in *values*, because agents may repeat them."""
         for arg in self.args:
             if arg.secret and values[arg.name]:
                 message = message.replace(values[arg.name], "***")
         return message
 
-    def refusal(self, message: str, body: bytes | None = None) -> RpcError:
+    def make_error(self, message: str, body: bytes | None = None) -> RpcError:
         """
         Return the typed API's error for an agent's *message*.
 
@@ -207,8 +207,8 @@ class Command:
             nodes = [f"{node}: {text}" for node, text in sorted(reply.messages.items())]
             if nodes:
                 more = f", and {len(nodes) - 1} more" if len(nodes) > 1 else ""
-                detail["text"] = f"{self.wire}: {message} ({nodes[0]}{more})"
-        return self.error(command=self.wire, message=message, **detail)
+                detail["text"] = f"{self.name}: {message} ({nodes[0]}{more})"
+        return self.error(command=self.name, message=message, **detail)
 
 
 def _unpackable(value: object) -> bool:
@@ -228,7 +228,7 @@ def _joined_some(body: Mapping[str, Any]) -> bool:
 _PLAIN = r"(?:[A-Za-z0-9_.:/@=, |^$-]|\.\*|\\[ -/:-@\[-`{-~])*"
 _CERTAIN = re.compile(
     rf"{_PLAIN}|\^\(\?:{_PLAIN}\)\$"
-)  # unchanged, or inside the group of `arguments.whole`
+)  # unchanged, or inside the group of `arguments.anchor_pattern`
 
 
 def _may_not_compile(values: Mapping[str, Any]) -> bool:
@@ -248,7 +248,7 @@ def _key_command(name: str, summary: str) -> Command:
         (Arg("Key", TEXT, "key", secret=True),),
         reply=ResponseShape.ALWAYS_BODY,
         shape=_KEY_REPLY,
-        changes=True,
+        mutates=True,
         slow=True,
         decode=model.read_keys,
         error=KeyringError,
@@ -277,13 +277,13 @@ EVENT = Command(
         Arg("Payload", EVENT_PAYLOAD, "payload", b""),
         Arg("Coalesce", FLAG, "coalesce", True),
     ),
-    changes=True,
+    mutates=True,
 )
 FORCE_LEAVE = Command(
     "force-leave",
     "Mark a failed member as left, or remove it from the list.",
     (Arg("Node", FILLED_TEXT, "node"), Arg("Prune", FLAG, "prune", False)),
-    changes=True,
+    mutates=True,
     slow=True,
 )
 JOIN = Command(
@@ -292,7 +292,7 @@ JOIN = Command(
     (Arg("Existing", TEXTS, "addresses"), Arg("Replay", FLAG, "replay", False)),
     reply=ResponseShape.ALWAYS_BODY,
     shape="Num: int, the number of joined addresses",
-    changes=True,
+    mutates=True,
     slow=True,
     decode=model.read_joined,
     succeeded=_joined_some,
@@ -322,7 +322,7 @@ TAGS = Command(
     "tags",
     "Delete, then set tags of the agent's node.",
     (Arg("Tags", TEXT_MAP, "tags", {}), Arg("DeleteTags", TEXTS, "delete", ())),
-    changes=True,
+    mutates=True,
     slow=True,
 )
 STREAM = Command(
@@ -342,7 +342,7 @@ MONITOR = Command(
     decode_record=model.read_log_line,
 )
 STOP = Command("stop", "Stop the stream or monitor with this Seq.", (Arg("Stop", UINT64, "seq"),))
-LEAVE = Command("leave", "Make the agent leave its cluster and exit.", changes=True, slow=True)
+LEAVE = Command("leave", "Make the agent leave its cluster and exit.", mutates=True, slow=True)
 QUERY = Command(
     "query",
     "Ask the nodes a question and collect their answers.",
@@ -357,10 +357,10 @@ QUERY = Command(
     ),
     reply=ResponseShape.RECORDS,
     shape="Type: ack, response or done; From: str, Payload: bytes or nil",
-    changes=True,
+    mutates=True,
     decode_record=model.read_query_record,
     error=QueryError,
-    ends="done",
+    end_marker="done",
     sender="From",  # around the deadline, agents may send records without a sender
 )
 RESPOND = Command(
@@ -371,7 +371,7 @@ RESPOND = Command(
         Arg("Payload", PAYLOAD, "payload", b""),
         Arg("Timeout", DURATION, "timeout", 0, sent=False),
     ),
-    changes=True,
+    mutates=True,
     error=QueryError,
 )
 INSTALL_KEY = _key_command("install-key", "Add an encryption key to the keyring of every node.")
@@ -426,4 +426,4 @@ TABLE: tuple[Command, ...] = (
     GET_COORDINATE,
 )
 
-BY_WIRE: dict[str, Command] = {row.wire: row for row in TABLE}
+BY_NAME: dict[str, Command] = {row.name: row for row in TABLE}

@@ -133,6 +133,14 @@ class Member(_Value, frozen=True, kw_only=True):
         """The tags. You cannot change them, but ``dict(member.tags)`` is a copy."""
         return Tags(self._tags)
 
+    def get_tag(self, name: str) -> str | None:
+        """
+        Return the value of one tag, or None. Unlike `tags`, this does not copy all of them.
+
+        :meta private:
+        """
+        return self._tags.get(name)
+
     @property
     def protocol(self) -> tuple[int, int, int]:
         """The lowest, highest and current version of the gossip protocol (memberlist)."""
@@ -263,7 +271,7 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
             )
         return responder(self.id, payload)  # type: ignore[no-any-return]  # as `bound` declares it
 
-    def bound(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
+    def with_responder(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
         """Make `respond` call *responder(id, payload)*, and return this query."""
         self.__dict__["responder"] = (
             responder  # not a field, so it does not count when queries are compared

@@ -9,7 +9,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from txserf.rpc.arguments import what_it_is
+from txserf.system.files import special_file_type
 
 # The permissions of a file that did not exist before.
 _MODE = 0o644
@@ -53,7 +53,7 @@ class AtomicWriter:
                 except OSError as error:
                     if old is None or error.errno not in _NOT_REPLACED:
                         raise
-                    self.drop()
+                    self.discard()
                     self._in_place = True
                     fd, self.path = tempfile.mkstemp(
                         prefix="txserf."
@@ -61,12 +61,12 @@ class AtomicWriter:
                     with os.fdopen(fd, "wb") as file:
                         file.write(content)
             except BaseException:
-                self.drop()
+                self.discard()
                 raise
 
     def _old(self) -> os.stat_result | None:
         try:
-            kind = what_it_is(Path(self._target))
+            kind = special_file_type(Path(self._target))
         except FileNotFoundError:
             return None
         if kind is not None:
@@ -129,7 +129,7 @@ class AtomicWriter:
                 os.truncate(fd, size)
                 raise
 
-    def drop(self) -> None:
+    def discard(self) -> None:
         """Delete the new file, unless it has replaced the old one. Errors are ignored."""
         with contextlib.suppress(OSError):
             os.unlink(self.path)

@@ -54,7 +54,7 @@ def require_posix() -> None:
         raise InvalidRequest("scripts and shell commands need a POSIX system such as Linux")
 
 
-def inherited(rpc_auth: bool) -> dict[bytes, bytes]:
+def inherited_environment(rpc_auth: bool) -> dict[bytes, bytes]:
     """
     Return the environment of this program for a script.
 
@@ -68,13 +68,13 @@ def inherited(rpc_auth: bool) -> dict[bytes, bytes]:
     return environment
 
 
-def run(
+def run_shell(
     reactor: Any,
     command: str,
     given: bytes,
     environment: Mapping[bytes, bytes],
     *,
-    may_leave_programs: bool = False,
+    allow_background: bool = False,
 ) -> Deferred[bytes]:
     """
     Run a script.
@@ -82,17 +82,18 @@ def run(
     :param reactor: an ``IReactorProcess``.
     :param command: a command line for the shell.
     :param given: the standard input.
-    :param may_leave_programs: whether to finish when the shell exits, even if a program that it started is still running
+    :param allow_background: whether to finish when the shell exits, even if a program that it started is still running
         and keeps the output open.
     :returns: a Deferred of the last 8,192 bytes of output. It fires when the script has exited and its output is closed,
         and fails with `ScriptFailed` if the exit code is not 0. The script is killed with its process group if you cancel
         the Deferred or if the reactor stops.
     :raises ScriptFailed: immediately, if the script cannot be started.
     """
-    process = _Running(reactor, given, may_leave_programs)
+    process = _Running(reactor, given, allow_background)
     try:
         process.start(
-            [*_own_group(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command], environment
+            [*_process_group_prefix(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command],
+            environment,
         )
     except OSError as error:
         raise ScriptFailed(f"not started: {error}") from None
@@ -100,17 +101,17 @@ def run(
 
 
 # All running scripts of this process, whichever router started them.
-_at_work: set[_Running] = set()
+_running_scripts: set[_Running] = set()
 
 
 def kill_all() -> None:
     """Kill all running scripts."""
-    for process in list(_at_work):
+    for process in list(_running_scripts):
         process.kill()
 
 
 @functools.cache
-def _own_group() -> tuple[str, ...]:
+def _process_group_prefix() -> tuple[str, ...]:
     """Return a command prefix that starts a command in its own process group."""
     setsid = shutil.which("setsid")
     if setsid is not None:
@@ -131,10 +132,10 @@ class _Running(ProcessProtocol):
 
     transport: Any
 
-    def __init__(self, reactor: Any, given: bytes, may_leave_programs: bool) -> None:
+    def __init__(self, reactor: Any, given: bytes, allow_background: bool) -> None:
         self._reactor = reactor
         self._given = given
-        self._may_leave_programs = may_leave_programs
+        self._may_leave_programs = allow_background
         self._rest: Any = None  # ends the wait for the rest of the output
         self._reaper: Any = None  # not a LoopingCall, which would install the global reactor
         self._tail = b""
@@ -146,7 +147,7 @@ class _Running(ProcessProtocol):
 
     def connectionMade(self) -> None:
         self._pid = self.transport.pid
-        _at_work.add(self)
+        _running_scripts.add(self)
         self._at_end = self._reactor.addSystemEventTrigger("during", "shutdown", self.kill)
         # A script that does not read its input closes the pipe when it exits. That is not an error.
         self.transport.write(self._given)
@@ -180,7 +181,7 @@ class _Running(ProcessProtocol):
         self._over(reason)
 
     def _over(self, reason: Failure) -> None:
-        _at_work.discard(self)
+        _running_scripts.discard(self)
         with contextlib.suppress(ValueError):  # the reactor is already stopping
             self._reactor.removeSystemEventTrigger(self._at_end)
         if self.result.called:  # it was cancelled, or finished before its output was closed
@@ -207,7 +208,7 @@ class _Running(ProcessProtocol):
 
     def kill(self) -> None:
         """Kill the script and its process group."""
-        _at_work.discard(self)
+        _running_scripts.discard(self)
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self._pid, signal.SIGKILL)
         if (

@@ -1,0 +1,22 @@
+"""Checks the type of a file before it is opened."""
+
+from __future__ import annotations
+
+import stat
+from pathlib import Path
+
+_FILE_TYPES = {stat.S_IFDIR: "a directory", stat.S_IFIFO: "a FIFO", stat.S_IFSOCK: "a socket"}
+
+
+def special_file_type(path: Path) -> str | None:
+    """
+    Return the type of a file, such as "a FIFO", or None if it is a regular file.
+
+    Check this first, because reading a FIFO would block until another program writes to it.
+
+    :raises OSError: for example `FileNotFoundError` if the file does not exist.
+    """
+    mode = path.stat().st_mode
+    if stat.S_ISREG(mode):
+        return None
+    return _FILE_TYPES.get(stat.S_IFMT(mode), "a device")
