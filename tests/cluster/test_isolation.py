@@ -58,9 +58,9 @@ class DetectionTests(ViewCase):
         self.run_for(10.0)
         self.nodes.fail("n1")
         self.run_for(45.0)
-        self.assertTrue(view.isolation.in_doubt)
+        self.assertTrue(view.isolation.has_unconfirmed_failures)
         self.run_for(15.0)
-        self.assertFalse(view.isolation.in_doubt)
+        self.assertFalse(view.isolation.has_unconfirmed_failures)
 
     def test_a_death_is_believed_without_a_ping(self) -> None:
         isolated = self.watch(8)

@@ -47,31 +47,31 @@ class Changes(Feed[Change]):
     """
 
     def __init__(
-        self, most: int | None, members: Sized, stopped: Callable[[Changes], None]
+        self, buffer: int | None, members: Sized, unsubscribe: Callable[[Changes], None]
     ) -> None:
-        super().__init__(constant.STREAM_BUFFER if most is None else most)
-        self._grows = most is None
+        super().__init__(constant.STREAM_BUFFER if buffer is None else buffer)
+        self._buffer_grows = buffer is None
         self._members = members
-        self._stopped = stopped
+        self._unsubscribe = unsubscribe
 
     def __repr__(self) -> str:
         return "<Changes of a ClusterView>"
 
     def stop(self) -> None:
         """Stop following the changes, and discard those that wait for a reader."""
-        self._stopped(self)
+        self._unsubscribe(self)
         self._end(None, discard=True)
 
     _stop_receiving = stop
 
     def put(self, change: Change) -> None:
         """Deliver a change."""
-        if self._grows:
+        if self._buffer_grows:
             self._resize_buffer(max(self._limit or 0, 2 * len(self._members)))
         self._deliver(change)
 
 
-class ChangeCaller:
+class ChangeCallback:
     """
     Calls a user's function with one change after the other.
 
@@ -83,19 +83,19 @@ class ChangeCaller:
     def __init__(self, function: Callable[[Member | None, Member | None], object]) -> None:
         self._function = function
         self._chain: CallbackChain[Change] = CallbackChain(
-            [lambda change: function(change.old, change.new)], self._failed, self._call_next
+            [lambda change: function(change.old, change.new)], self._log_failure, self._drain
         )
-        self._waiting: deque[Change] = deque()
+        self._queue: deque[Change] = deque()
         # None until the first merge, and after the function has caught up.
-        self._merge_above: int | None = None
-        self._busy = False
+        self._merge_threshold: int | None = None
+        self._draining = False
 
     def put(self, change: Change) -> None:
         """Call the function with this change, after the changes before it."""
-        self._waiting.append(change)
-        self._call_next()
-        if len(self._waiting) > (
-            constant.STREAM_BUFFER if self._merge_above is None else self._merge_above
+        self._queue.append(change)
+        self._drain()
+        if len(self._queue) > (
+            constant.STREAM_BUFFER if self._merge_threshold is None else self._merge_threshold
         ):
             self._merge()
 
@@ -103,32 +103,32 @@ class ChangeCaller:
         """Discard the waiting changes, and do not call the function again."""
         self._chain.close()
 
-    def _call_next(self) -> None:
-        if self._busy:
+    def _drain(self) -> None:
+        if self._draining:
             return
-        self._busy = True
+        self._draining = True
         try:
-            while self._waiting and not self._chain.busy:
-                self._chain.put(self._waiting.popleft())
+            while self._queue and not self._chain.busy:
+                self._chain.put(self._queue.popleft())
         finally:  # also after a KeyboardInterrupt
-            self._busy = False
-        if not self._waiting:
-            self._merge_above = None
+            self._draining = False
+        if not self._queue:
+            self._merge_threshold = None
 
     def _merge(self) -> None:
-        if self._merge_above is None:
+        if self._merge_threshold is None:
             _log.warn(
                 "on_change: {function!r} is {count} changes behind; merging the changes of each member",
                 function=self._function,
-                count=len(self._waiting),
+                count=len(self._queue),
             )
         merged: dict[str, Change] = {}
-        for change in self._waiting:
+        for change in self._queue:
             first = merged.get(change.name)
             merged[change.name] = change if first is None else Change(first.old, change.new)
-        self._waiting = deque(change for change in merged.values() if change.old != change.new)
+        self._queue = deque(change for change in merged.values() if change.old != change.new)
         # The limit grows with what is left. Otherwise, every further change would merge the whole queue again.
-        self._merge_above = max(constant.STREAM_BUFFER, 2 * len(self._waiting))
+        self._merge_threshold = max(constant.STREAM_BUFFER, 2 * len(self._queue))
 
-    def _failed(self, failure: Failure) -> None:
+    def _log_failure(self, failure: Failure) -> None:
         _log.failure("on_change: {function!r} failed", failure, function=self._function)

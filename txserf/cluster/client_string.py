@@ -14,7 +14,7 @@ from txserf.serf.serf import Serf
 
 # The attribute of a reactor that contains its shared views. A dict in this module would keep every reactor alive, even
 # with weak keys, because a view refers to its reactor.
-_VIEWS = "_txserf_views"
+_VIEWS_ATTRIBUTE = "_txserf_views"
 
 # Seconds to wait for a connection to close. One that trial has removed from the reactor never does.
 _CLOSE_TIMEOUT = 2.0
@@ -24,7 +24,7 @@ _CLOSE_TIMEOUT = 2.0
 def endpoint_from_string(
     reactor: Any,
     /,
-    *more: str,
+    *unnamed: str,
     agent: str | None = None,
     port: str | None = None,
     portTag: str | None = None,
@@ -41,9 +41,9 @@ def endpoint_from_string(
     :param tags: the tags that a member must have, with their values.
     :raises InvalidRequest: if a part of the text is invalid. An invalid *agent* raises `InvalidHostURL`.
     """
-    if more:
+    if unnamed:
         raise InvalidRequest(
-            f"serf: write each part as NAME=VALUE, such as role=web, not {more[0]!r}"
+            f"serf: write each part as NAME=VALUE, such as role=web, not {unnamed[0]!r}"
         )
     number: Any = port and (port_number(port) or port)  # the endpoint refuses any other text
     view = _shared_view(reactor, agent)
@@ -54,11 +54,11 @@ def endpoint_from_string(
 def _shared_view(reactor: Any, agent: str | None) -> ClusterView:
     """Return the view for this reactor and *agent*. It stops with the reactor."""
     hosts = parse_hosts(agent)
-    if not hasattr(reactor, _VIEWS):
-        setattr(reactor, _VIEWS, {})
+    if not hasattr(reactor, _VIEWS_ATTRIBUTE):
+        setattr(reactor, _VIEWS_ATTRIBUTE, {})
         # Services stop "before" the shutdown, and may need their endpoints until they are done.
         reactor.addSystemEventTrigger("during", "shutdown", close_shared_views, reactor)
-    views: dict[object, ClusterView] = getattr(reactor, _VIEWS)
+    views: dict[object, ClusterView] = getattr(reactor, _VIEWS_ATTRIBUTE)
     if hosts not in views:
         views[hosts] = ClusterView(Serf(hosts, reactor=reactor))
     return views[hosts]
@@ -74,7 +74,7 @@ def close_shared_views(reactor: Any) -> Deferred[None]:
 
     :returns: a Deferred that fires when the connections are closed, or after two seconds.
     """
-    views: dict[object, ClusterView] = getattr(reactor, _VIEWS, {})
+    views: dict[object, ClusterView] = getattr(reactor, _VIEWS_ATTRIBUTE, {})
     closing = []
     while views:
         _, view = views.popitem()

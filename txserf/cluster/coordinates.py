@@ -12,14 +12,14 @@ from txserf.rpc.model import Coordinate, Member
 from txserf.serf.serf import Serf
 
 # Seconds for which a coordinate is cached. Coordinates change with every probe, but only a little.
-_KEPT = 30.0
+_TTL = 30.0
 
 # Seconds for which a missing coordinate is cached. A new member has one after its first probe, about a second later.
-_NONE_KEPT = 2.0
+_NEGATIVE_TTL = 2.0
 
 # How many coordinates are requested at the same time. Other calls on the connection wait for them, for a few
 # milliseconds.
-_AT_ONCE = 256
+_BATCH_SIZE = 256
 
 
 class CoordinateCache:
@@ -70,11 +70,11 @@ class CoordinateCache:
             self._cache = {
                 name: (asked_at, place)
                 for name, (asked_at, place) in self._cache.items()
-                if now - asked_at < (_NONE_KEPT if place is None else _KEPT)
+                if now - asked_at < (_NEGATIVE_TTL if place is None else _TTL)
             }
             missing = [name for name in wanted if name and name not in self._cache]
-            for first in range(0, len(missing), _AT_ONCE):
-                await self._ask(missing[first : first + _AT_ONCE])
+            for first in range(0, len(missing), _BATCH_SIZE):
+                await self._ask(missing[first : first + _BATCH_SIZE])
             return {name: self._cache[name][1] if name else None for name in wanted}
         finally:
             self._lock.release()

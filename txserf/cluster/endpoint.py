@@ -33,16 +33,16 @@ T = TypeVar("T")
 
 _log = Logger(namespace="txserf.cluster")
 
-POLICIES = ("random", "round-robin", "nearest")
+_POLICIES = ("random", "round-robin", "nearest")
 
-HIGHEST_PORT = 65535
+_MAX_PORT = 65535
 
 # Seconds for which a member is tried last after a failure, like nginx's fail_timeout.
 _FAIL_TIMEOUT = 10.0
 
 # For each view and port (or its tag): until when a member is tried last. Endpoints share this,
 # because many programs create a new endpoint for every connection.
-_avoided: WeakKeyDictionary[ClusterView, dict[object, dict[str, float]]] = WeakKeyDictionary()
+_avoided_members: WeakKeyDictionary[ClusterView, dict[object, dict[str, float]]] = WeakKeyDictionary()
 
 
 @implementer(IStreamClientEndpoint)
@@ -83,13 +83,13 @@ class ServiceEndpoint:
             )
         if (port is None) == (port_tag is None):
             raise InvalidRequest("ServiceEndpoint: give either port or port_tag")
-        if port is not None and (type(port) is not int or not 0 < port <= HIGHEST_PORT):
+        if port is not None and (type(port) is not int or not 0 < port <= _MAX_PORT):
             raise InvalidRequest(
-                f"ServiceEndpoint: port must be an int from 1 to {HIGHEST_PORT}, not {port!r}"
+                f"ServiceEndpoint: port must be an int from 1 to {_MAX_PORT}, not {port!r}"
             )
         if port_tag is not None and not isinstance(port_tag, str):
             raise InvalidRequest(f"ServiceEndpoint: port_tag must be str, not {port_tag!r}")
-        if policy not in POLICIES:
+        if policy not in _POLICIES:
             raise InvalidRequest(
                 f"ServiceEndpoint: policy must be one of {', '.join(POLICIES)}, not {policy!r}"
             )
@@ -99,11 +99,11 @@ class ServiceEndpoint:
         self._port_tag = port_tag
         self._policy = policy
         self._tags = {**tags, **more_tags}
-        self._last = ""  # the name of the member that was chosen last
-        self._avoid_until = _avoided.setdefault(view, {}).setdefault(port or port_tag, {})
+        self._last_chosen = ""  # the name of the member that was chosen last
+        self._avoid_until = _avoided_members.setdefault(view, {}).setdefault(port or port_tag, {})
 
     def __repr__(self) -> str:
-        return f"<ServiceEndpoint: {self._wanted()}>"
+        return f"<ServiceEndpoint: {self._describe_tags()}>"
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
         """
@@ -117,12 +117,12 @@ class ServiceEndpoint:
             `Disconnected`. An exception in *protocolFactory* also fails it, without trying the next member.
         """
 
-        def dial(name: str, host: Host) -> Deferred[IProtocol]:
+        def connect_to(name: str, host: Host) -> Deferred[IProtocol]:
             return host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT).connect(
                 protocolFactory
             )
 
-        return self.try_members(dial)
+        return self.try_members(connect_to)
 
     def try_members(self, attempt: Callable[[str, Host], Deferred[T]]) -> Deferred[T]:
         """
@@ -137,14 +137,14 @@ class ServiceEndpoint:
         for name in tuple(self._avoid_until):
             if name not in self._view.members:
                 del self._avoid_until[name]
-        near = await self._by_distance() if self._policy == "nearest" else []
+        by_distance = await self._names_by_distance() if self._policy == "nearest" else []
         tried: set[str] = set()
         failures: list[tuple[str, BaseException]] = []
         # Select again after every attempt, because one may take seconds, in which members fail and join.
         while left := [
             each for each in self._view.select(tags=self._tags) if each.name not in tried
         ]:
-            member = self._choose(self._healthy(left) or left, near)
+            member = self._choose(self._healthy(left) or left, by_distance)
             tried.add(member.name)
             label = member.name
             try:
@@ -155,14 +155,14 @@ class ServiceEndpoint:
             except (error.ConnectError, ConnectError, OSError) as reason:
                 failures.append((encodable(label), reason))
         if failures:
-            text = f"cannot connect to any member with {self._wanted()}: {failures_text(failures)}"
+            text = f"cannot connect to any member with {self._describe_tags()}: {failures_text(failures)}"
             raise ConnectError(text, failures=tuple(failures))
         stale = (
             "; this may be out of date, because the agent is unreachable"
             if self._view.stale
             else ""
         )
-        raise NoMember(f"no member is alive and has {self._wanted()}{stale}")
+        raise NoMember(f"no member is alive and has {self._describe_tags()}{stale}")
 
     def _healthy(self, members: list[Member]) -> list[Member]:
         """Return the members without a recent failure."""
@@ -184,20 +184,20 @@ class ServiceEndpoint:
     def _avoid(self, name: str) -> None:
         self._avoid_until[name] = self._view.serf.clock.seconds() + _FAIL_TIMEOUT
 
-    async def _by_distance(self) -> list[str]:
+    async def _names_by_distance(self) -> list[str]:
         """Return the names of the members with a known distance, the nearest first."""
         if self._view.stale:  # nearest() would wait for an agent
             return []
         try:
-            found = await self._view.nearest(tags=self._tags)
+            distances = await self._view.nearest(tags=self._tags)
         except SerfError as reason:
             _log.warn(
                 "choosing a member at random, not the nearest: {reason}", reason=reason_text(reason)
             )
             return []
-        return [member.name for member, _ in found]
+        return [member.name for member, _ in distances]
 
-    def _choose(self, members: list[Member], near: list[str]) -> Member:
+    def _choose(self, members: list[Member], by_distance: list[str]) -> Member:
         """
         Return the member to connect to next.
 
@@ -205,11 +205,11 @@ class ServiceEndpoint:
         :param near: the names of those with a known distance, the nearest first.
         """
         if self._policy == "round-robin":
-            chosen = next((member for member in members if member.name > self._last), members[0])
-            self._last = chosen.name
+            chosen = next((member for member in members if member.name > self._last_chosen), members[0])
+            self._last_chosen = chosen.name
             return chosen
-        by_name = {member.name: member for member in members} if near else {}
-        nearest = next((by_name[name] for name in near if name in by_name), None)
+        by_name = {member.name: member for member in members} if by_distance else {}
+        nearest = next((by_name[name] for name in by_distance if name in by_name), None)
         return nearest or random.choice(members)
 
     def _host_of(self, member: Member) -> Host:
@@ -229,7 +229,7 @@ class ServiceEndpoint:
         _log.warn("cannot connect to member {name}: {reason}", name=member.name, reason=reason)
         raise ConnectError(reason)
 
-    def _wanted(self) -> str:
+    def _describe_tags(self) -> str:
         """Return the tags that a member must have, as text."""
         shown = [
             f"{tag}={value!r}" if isinstance(value, str) else tag

@@ -23,10 +23,10 @@ _log = Logger(namespace="txserf.cluster")
 
 # An agent's health score grows from 0 to 7 while its probes get no answer (Lifeguard's local
 # health multiplier). Below this score, a failure is believed without a ping.
-_UNHEALTHY = 5
+_UNHEALTHY_SCORE = 5
 
 # In a cluster of three, an agent fails its first peer so early that its score is still low.
-_UNHEALTHY_WITH_ONE_PEER = 2
+_UNHEALTHY_SCORE_WITH_ONE_PEER = 2
 
 # Seconds that peers have to acknowledge each attempt of a ping. There are several attempts, because
 # a ping is gossiped to a few random peers. If many have died, it can miss the survivors.
@@ -42,13 +42,13 @@ _STATS_TIMEOUT = 2.0
 _SCORE_DELAY = 10.0
 
 # Seconds after which the last failure that an isolated agent has reported is believed.
-_HOLD = 60.0
+_CONFIRMATION_DELAY = 60.0
 
 _Stats = Mapping[str, Mapping[str, str]]
 
 
 @attrs.define
-class Period:
+class IsolationPeriod:
     """An isolation, in seconds of the reactor's clock. *end* is None while it lasts."""
 
     start: float
@@ -60,36 +60,36 @@ class IsolationDetector:
     Decides whether the failures that an agent reports are real.
 
     :ivar isolated: whether the agent reaches none of its peers.
-    :ivar periods: the latest isolations. Each lasts until its failures are no longer `in_doubt`.
+    :ivar periods: the latest isolations. Each lasts until its failures are no longer `has_unconfirmed_failures`.
     """
 
     def __init__(self, serf: Serf) -> None:
         self.isolated = False
-        self.periods: deque[Period] = deque(maxlen=20)
+        self.periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._serf = serf
-        self._alive = 0  # includes the agent's own node
+        self._alive_count = 0  # includes the agent's own node
         self._failed: set[str] = set()
-        self._doubted: set[str] = set()  # those that were failed during an isolation
-        self._doubted_until = 0.0
+        self._unconfirmed: set[str] = set()  # those that were failed during an isolation
+        self._unconfirmed_until = 0.0
         self._pinged_at = 0.0
         self._healthy_at = 0.0  # when the agent was last known to reach its cluster
 
     @property
-    def in_doubt(self) -> bool:
+    def has_unconfirmed_failures(self) -> bool:
         """Whether members are probably listed as failed only because of an isolation."""
-        if self.isolated and self._alive > 1:
+        if self.isolated and self._alive_count > 1:
             return True  # the agent has not failed its last peer yet
-        return bool(self._doubted) and self._serf.clock.seconds() < self._doubted_until
+        return bool(self._unconfirmed) and self._serf.clock.seconds() < self._unconfirmed_until
 
     @property
     def needs_polling(self) -> bool:
         """Whether `check` must be called again even without an event."""
-        return self.isolated or (self._lonely and len(self._serf.factory.hosts) > 1)
+        return self.isolated or (self._standalone and len(self._serf.factory.hosts) > 1)
 
     @property
-    def _lonely(self) -> bool:
+    def _standalone(self) -> bool:
         """Whether the agent has no peers, as after a restart without a join."""
-        return self._alive == 1 and not self._failed
+        return self._alive_count == 1 and not self._failed
 
     def reset(self) -> None:
         """Forget the previous agent, because there is a new connection."""
@@ -104,33 +104,33 @@ class IsolationDetector:
 
         :raises ConnectionLost: if this has switched to a better agent. Discard the reading then.
         """
-        alive = sum(member.status == MemberStatus.ALIVE for member in members)
+        alive_count = sum(member.status == MemberStatus.ALIVE for member in members)
         failed = {member.name for member in members if member.status == MemberStatus.FAILED}
         newly_failed = failed - self._failed
-        if alive <= 1:
+        if alive_count <= 1:
             # One of two nodes cannot tell a cut from a death, and a death is more probable.
             isolated = len(failed) > 1
-        elif self.isolated and self._alive <= 1:
+        elif self.isolated and self._alive_count <= 1:
             isolated = False  # a peer has returned, but the score needs some time to fall
         else:
-            isolated = await self._peers_are_silent(alive, after_failure=bool(newly_failed))
+            isolated = await self._peers_are_silent(alive_count, after_failure=bool(newly_failed))
 
         if isolated and not self.isolated:
             _log.warn("the agent reaches no other member; the failures it reports may not be real")
         elif self.isolated and not isolated:
             _log.info("the agent is no longer isolated")
         self.isolated = isolated
-        self._alive = alive
+        self._alive_count = alive_count
         self._failed = failed
-        if not self._lonely:  # an agent that was restarted during the cut knows no better
-            self._doubted &= failed - newly_failed
+        if not self._standalone:  # an agent that was restarted during the cut knows no better
+            self._unconfirmed &= failed - newly_failed
         if isolated and newly_failed:
-            self._doubted |= newly_failed
-            self._doubted_until = self._serf.clock.seconds() + _HOLD
+            self._unconfirmed |= newly_failed
+            self._unconfirmed_until = self._serf.clock.seconds() + _CONFIRMATION_DELAY
         self._update_periods()
         await self._fail_over()
 
-    async def _peers_are_silent(self, alive: int, after_failure: bool) -> bool:
+    async def _peers_are_silent(self, alive_count: int, after_failure: bool) -> bool:
         """Return whether the agent reaches none of the peers that it still lists as alive."""
         suspicious = after_failure or self.isolated
         if not suspicious and len(self._serf.factory.hosts) == 1:
@@ -140,7 +140,7 @@ class IsolationDetector:
         score = _health_score(stats)
         if score == 0:
             self._healthy_at = max(self._healthy_at, now - _SCORE_DELAY)
-        if not suspicious or score < _threshold(alive):
+        if not suspicious or score < _unhealthy_score(alive_count):
             return False
         if self.isolated and now < self._pinged_at + _PING_INTERVAL:
             return True
@@ -168,8 +168,8 @@ class IsolationDetector:
         now = self._serf.clock.seconds()
         ongoing = bool(self.periods) and self.periods[-1].end is None
         if self.isolated and not ongoing:
-            self.periods.append(Period(now))
-        elif ongoing and not self.isolated and not self.in_doubt:
+            self.periods.append(IsolationPeriod(now))
+        elif ongoing and not self.isolated and not self.has_unconfirmed_failures:
             self.periods[-1].end = now
 
     async def _fail_over(self) -> None:
@@ -178,7 +178,7 @@ class IsolationDetector:
         connection = factory.open_connection
         if connection is None:
             return
-        if not self.isolated and not self._lonely:
+        if not self.isolated and not self._standalone:
             connection.isolated_since = None
             return
         if not factory.other_hosts:
@@ -224,15 +224,15 @@ async def _is_healthy(factory: SerfClientFactory, host: Host) -> bool:
     if stats is None:
         return False
     counts = stats["serf"]
-    alive = int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
-    return alive > 1 and _health_score(stats) < _threshold(alive)
+    alive_count = int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
+    return alive_count > 1 and _health_score(stats) < _unhealthy_score(alive_count)
 
 
-def _threshold(alive: int) -> int:
+def _unhealthy_score(alive_count: int) -> int:
     """Return the lowest score of an isolated agent that lists this many members as alive."""
-    if alive <= 2:
-        return _UNHEALTHY_WITH_ONE_PEER
-    return _UNHEALTHY
+    if alive_count <= 2:
+        return _UNHEALTHY_SCORE_WITH_ONE_PEER
+    return _UNHEALTHY_SCORE
 
 
 def _health_score(stats: _Stats) -> int:

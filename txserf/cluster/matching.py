@@ -14,7 +14,7 @@ from txserf.rpc.model import Member
 TagMatch = str | Callable[[str | None], object]
 
 # A text without any of these characters is a plain word, which indexes find.
-_SPECIAL = re.compile(r"[\\.*+?(){}|\[\]^$]")
+_REGEX_SYNTAX = re.compile(r"[\\.*+?(){}|\[\]^$]")
 
 
 class MemberMatcher:
@@ -33,31 +33,31 @@ class MemberMatcher:
 
     def __init__(
         self,
-        what: str,
+        caller: str,
         status: str | None,
         tags: Mapping[str, TagMatch] | None,
         more_tags: Mapping[str, TagMatch] | None = None,
     ) -> None:
         if status is not None and not isinstance(status, str):
-            raise InvalidRequest(f"{what}: status must be str or None, not {status!r}")
+            raise InvalidRequest(f"{caller}: status must be str or None, not {status!r}")
         if tags is not None and not isinstance(tags, Mapping):
-            raise InvalidRequest(f"{what}: tags must be a mapping, not {tags!r}")
+            raise InvalidRequest(f"{caller}: tags must be a mapping, not {tags!r}")
         self.criteria: dict[str | None, TagMatch] = {}
         if status is not None:
-            self.criteria[None] = _criterion(f"{what}: status", str.__str__(status))
+            self.criteria[None] = _criterion(f"{caller}: status", str.__str__(status))
         for tag, wanted in (*(tags or {}).items(), *(more_tags or {}).items()):
             if not isinstance(tag, str):
-                raise InvalidRequest(f"{what}: a tag must be str, not {tag!r}")
+                raise InvalidRequest(f"{caller}: a tag must be str, not {tag!r}")
             if not isinstance(wanted, str) and not callable(wanted):
                 raise InvalidRequest(
-                    f"{what}: tag {tag!r} must be str or a predicate, not {wanted!r}"
+                    f"{caller}: tag {tag!r} must be str or a predicate, not {wanted!r}"
                 )
             if iscoroutinefunction(wanted):  # it returns a coroutine, which is always true
                 raise InvalidRequest(
-                    f"{what}: tag {tag!r} needs a normal function, not a coroutine function"
+                    f"{caller}: tag {tag!r} needs a normal function, not a coroutine function"
                 )
             self.criteria[tag] = (
-                _criterion(f"{what}: tag {tag!r}", wanted) if isinstance(wanted, str) else wanted
+                _criterion(f"{caller}: tag {tag!r}", wanted) if isinstance(wanted, str) else wanted
             )
 
     def matches(self, member: Member) -> bool:
@@ -69,14 +69,14 @@ class MemberMatcher:
         return True
 
 
-def _criterion(what: str, text: str) -> TagMatch:
+def _criterion(caller: str, text: str) -> TagMatch:
     """Return a plain word as it is, and any other text as a predicate."""
-    if _SPECIAL.search(text) is None:
+    if _REGEX_SYNTAX.search(text) is None:
         return text
     try:
         pattern = re.compile(text)
     except (re.error, OverflowError, RecursionError) as error:
-        raise InvalidRequest(f"{what}: {text!r} is not a regular expression: {error}") from None
+        raise InvalidRequest(f"{caller}: {text!r} is not a regular expression: {error}") from None
     return lambda value: value is not None and pattern.fullmatch(value) is not None
 
 

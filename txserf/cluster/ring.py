@@ -15,8 +15,8 @@ from txserf.rpc.model import Member
 M = TypeVar("M", Member, str)
 
 # Sizes in bytes: of a score, and of the number that contains the length of a name.
-_SCORE = 8
-_LENGTH = 8
+_SCORE_SIZE = 8
+_LENGTH_PREFIX_SIZE = 8
 
 
 class Ring(Generic[M]):
@@ -55,7 +55,7 @@ class Ring(Generic[M]):
         self._members: dict[str, M] = dict(sorted(by_name.items()))
         # Copying a hash that already contains the name takes 40 % less time than hashing name and key again.
         self._hashes: list[tuple[Any, M]] = [
-            (_hash_of(name), member) for name, member in self._members.items()
+            (_hash_name(name), member) for name, member in self._members.items()
         ]
 
     def __repr__(self) -> str:
@@ -90,7 +90,7 @@ class Ring(Generic[M]):
         :param count: how many members to return, at least 1. A ring that has fewer returns all of them.
         :raises InvalidRequest: for an invalid argument.
         """
-        encoded = _bytes_of(key)
+        encoded = _encode_key(key)
         check_positive_int(count, "ring: count")
         scores: list[tuple[bytes, int]] = []
         for place, (named, _) in enumerate(self._hashes):
@@ -100,15 +100,15 @@ class Ring(Generic[M]):
         return [self._hashes[place][1] for _, place in nlargest(count, scores)]
 
 
-def _hash_of(name: str) -> Any:
+def _hash_name(name: str) -> Any:
     try:
         encoded = codec.as_bytes(name)
     except UnicodeEncodeError:
         raise InvalidRequest(f"ring: {name!r} cannot be the name of a member") from None
-    return blake2b(len(encoded).to_bytes(_LENGTH, "big") + encoded, digest_size=_SCORE)
+    return blake2b(len(encoded).to_bytes(_LENGTH_PREFIX_SIZE, "big") + encoded, digest_size=_SCORE_SIZE)
 
 
-def _bytes_of(key: object) -> bytes:
+def _encode_key(key: object) -> bytes:
     if not isinstance(key, (str, bytes)):
         raise InvalidRequest(f"ring: a key must be str or bytes, not {type(key).__name__}")
     try:

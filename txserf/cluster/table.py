@@ -9,10 +9,10 @@ from txserf.rpc.model import Member
 
 # How many indexes are kept. An index needs about 30 bytes for each member that has the tag, and delays each change by
 # about 0.3 microseconds.
-_MOST_INDEXES = 32
+_MAX_INDEXES = 32
 
 # If more than this part of all members is found, filtering the sorted names is faster than sorting the names found.
-_MANY = 1 / 8
+_SCAN_FRACTION = 1 / 8
 
 # The names of the members by value. The key None contains those without the tag. A dict needs half the memory of a set.
 _Index = dict[str | None, dict[str, None]]
@@ -23,7 +23,7 @@ class Members(Mapping[str, Member]):
 
     __slots__ = ("_table",)
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: MemberTable) -> None:
         self._table = table
 
     def __getitem__(self, name: str) -> Member:
@@ -33,13 +33,13 @@ class Members(Mapping[str, Member]):
         return len(self._table.by_name)
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._table.order())
+        return iter(self._table.sorted_names())
 
     def __repr__(self) -> str:
         return f"<Members: {', '.join(self)}>" if len(self) <= 10 else f"<Members: {len(self)}>"
 
 
-class Table:
+class MemberTable:
     """
     The members of a view.
 
@@ -51,7 +51,7 @@ class Table:
 
     def __init__(self) -> None:
         self.by_name: dict[str, Member] = {}
-        self._order: list[str] | None = []  # None if the names must be sorted again
+        self._sorted_names: list[str] | None = []  # None if the names must be sorted again
         # By tag, the last used at the end. The key None contains the index by status.
         self._indexes: dict[str | None, _Index] = {}
 
@@ -61,10 +61,10 @@ class Table:
         old = self.by_name.get(name)
         self.by_name[name] = member
         if old is None:
-            self._order = None
+            self._sorted_names = None
         for key, index in self._indexes.items():
             if old is not None:
-                _drop(index, value_of(old, key), name)
+                _remove_from_index(index, value_of(old, key), name)
             index.setdefault(value_of(member, key), {})[name] = None
         return old
 
@@ -72,16 +72,16 @@ class Table:
         """Remove and return a member. Return None if there is no member with this name."""
         old = self.by_name.pop(name, None)
         if old is not None:
-            self._order = None
+            self._sorted_names = None
             for key, index in self._indexes.items():
-                _drop(index, value_of(old, key), name)
+                _remove_from_index(index, value_of(old, key), name)
         return old
 
-    def order(self) -> list[str]:
+    def sorted_names(self) -> list[str]:
         """Return all names, sorted. The caller must not change the list."""
-        if self._order is None:
-            self._order = sorted(self.by_name)
-        return self._order
+        if self._sorted_names is None:
+            self._sorted_names = sorted(self.by_name)
+        return self._sorted_names
 
     def select(self, match: MemberMatcher) -> list[Member]:
         """Return the members that match, sorted by name."""
@@ -102,8 +102,8 @@ class Table:
             if size < least:
                 fewest, least = found, size
         names = fewest[0] if len(fewest) == 1 else set().union(*fewest)
-        if least > len(by_name) * _MANY:
-            members = [by_name[name] for name in self.order() if name in names]
+        if least > len(by_name) * _SCAN_FRACTION:
+            members = [by_name[name] for name in self.sorted_names() if name in names]
         else:
             members = [by_name[name] for name in sorted(names)]
         for key, accepted_values in accepted.items():
@@ -116,13 +116,13 @@ class Table:
             index = {}
             for name, member in self.by_name.items():
                 index.setdefault(value_of(member, key), {})[name] = None
-            if len(self._indexes) >= _MOST_INDEXES:
+            if len(self._indexes) >= _MAX_INDEXES:
                 del self._indexes[next(iter(self._indexes))]
         self._indexes[key] = index
         return index
 
 
-def _drop(index: _Index, value: str | None, name: str) -> None:
+def _remove_from_index(index: _Index, value: str | None, name: str) -> None:
     names = index[value]
     del names[name]
     if not names:

@@ -237,7 +237,7 @@ class Template(Service):
         self.join_deadline = min(self.join_deadline, now + _RETRY)
         if len(self.view.members) > 1:
             self.join_deadline = 0.0
-        in_doubt = now < self.join_deadline or self.view.isolation.in_doubt
+        in_doubt = now < self.join_deadline or self.view.isolation.has_unconfirmed_failures
         if in_doubt and any(template._destination.exists() for template in self._reload_group()):
             if not self._on_hold:
                 message = "{file}: the old file stays, because the agent reaches no other member"

@@ -84,9 +84,9 @@ class MemberWatcher:
         self._on_end = on_end
         self._members: dict[str, Member] = {}
         self._synced = False  # whether the last reading succeeded, with no gap since then
-        self._hints: list[MemberEvent] = []  # events whose reading has not finished
-        self._forgotten: set[str] = set()  # names that the agent has not listed since the gap
-        self._grace_until = 0.0
+        self._pending_events: list[MemberEvent] = []  # events whose reading has not finished
+        self._unlisted: set[str] = set()  # names that the agent has not listed since the gap
+        self._grace_deadline = 0.0
         self._task: Deferred[Any] = succeed(None)  # polls, or opens a failed stream again
         self._wakeup: Deferred[None] = succeed(None)  # ends the pause between two readings
         self._held_event: Deferred[None] = succeed(None)  # lets `on_event` continue
@@ -103,10 +103,10 @@ class MemberWatcher:
         else:
             stream = self._serf.stream("*", gaps=True)
             stream.add_callback(self._hold_member_event, self._on_event)
-            aiter(stream)  # otherwise, the callback would take the events from `_follow`
+            aiter(stream)  # otherwise, the callback would take the events from `_consume_stream`
         self._serf.factory.pinned_by.discard(stream)  # any agent can tell a view the members
         self.stream = stream
-        Deferred.fromCoroutine(self._follow(stream)).addErrback(_log_unexpected)
+        Deferred.fromCoroutine(self._consume_stream(stream)).addErrback(_log_unexpected)
 
     def close(self) -> Deferred[None] | None:
         """Stop following. Return a Deferred of the stream's end, or None without a stream."""
@@ -120,7 +120,7 @@ class MemberWatcher:
             return None
         return stream.stop()
 
-    async def _follow(self, stream: EventStream) -> None:
+    async def _consume_stream(self, stream: EventStream) -> None:
         """Turn events and gaps into readings, until the stream ends."""
         self._restart_polling(stream)
         reason: SerfError = Disconnected("the Serf of this ClusterView is closed")
@@ -130,7 +130,7 @@ class MemberWatcher:
                 if isinstance(item, Gap):
                     self._restart_polling(stream)
                 elif isinstance(item, MemberEvent):
-                    self._hints.append(item)
+                    self._pending_events.append(item)
                     if not self._wakeup.called:
                         self._wakeup.callback(None)
         except SerfError as error:
@@ -153,8 +153,8 @@ class MemberWatcher:
             return None
 
         async def hold() -> None:
-            await deferLater(self._serf.clock, 0)  # `_follow` receives the event in the meantime
-            while not self.stale and any(hint is item for hint in self._hints):
+            await deferLater(self._serf.clock, 0)  # `_consume_stream` receives the event in the meantime
+            while not self.stale and any(event is item for event in self._pending_events):
                 self._held_event = Deferred()
                 await self._held_event
                 await deferLater(self._serf.clock, 0)  # the view notifies its listeners first
@@ -170,17 +170,17 @@ class MemberWatcher:
         self._task.cancel()
         self._synced = False
         self._release_event()
-        self._forgotten = set(self._members)
+        self._unlisted = set(self._members)
         self._task = Deferred.fromCoroutine(self._poll(stream)).addErrback(_log_unexpected)
 
     async def _poll(self, stream: EventStream) -> None:
         """Read the members until the next gap."""
         await stream.when_active(math.inf)
-        self._grace_until = self._serf.clock.seconds() + self._grace
+        self._grace_deadline = self._serf.clock.seconds() + self._grace
         self._isolation.reset()
         backoff = _MIN_BACKOFF
         while stream.is_active:
-            covered = len(self._hints)  # later events may be newer than this reading
+            covered_events = len(self._pending_events)  # later events may be newer than this reading
             try:
                 members = await self._serf.members()
                 await self._isolation.check(members)
@@ -197,18 +197,18 @@ class MemberWatcher:
                     self._publish(members)
                 backoff = _MIN_BACKOFF
                 delay = self._next_delay()
-            del self._hints[:covered]
+            del self._pending_events[:covered_events]
             self._release_event()
-            await self._pause(delay)
+            await self._wait_for_event(delay)
 
-    def _publish(self, listed: list[Member]) -> None:
+    def _publish(self, snapshot: list[Member]) -> None:
         """Report how a reading differs from the previous one."""
         old = self._members
-        new = {member.name: member for member in listed}
-        if self._serf.clock.seconds() >= self._grace_until:
-            self._forgotten.clear()
-        self._forgotten.difference_update(new)
-        for name in self._forgotten:
+        new = {member.name: member for member in snapshot}
+        if self._serf.clock.seconds() >= self._grace_deadline:
+            self._unlisted.clear()
+        self._unlisted.difference_update(new)
+        for name in self._unlisted:
             new[name] = old[name]
 
         changed: dict[str, Member | None] = dict.fromkeys(old.keys() - new.keys())
@@ -218,8 +218,8 @@ class MemberWatcher:
             else:
                 changed[name] = member
         if self._synced:
-            hinted = {member.name for hint in self._hints for member in hint.members}
-            self.repairs += len(changed.keys() - hinted)
+            announced = {member.name for event in self._pending_events for member in event.members}
+            self.repairs += len(changed.keys() - announced)
         self._members = new
         self._synced = True
         self.ready = True
@@ -235,18 +235,18 @@ class MemberWatcher:
             delays.append(self._resync)
         if self._isolation.needs_polling:
             delays.append(default)
-        if self._forgotten:
-            delays.append(max(0, self._grace_until - self._serf.clock.seconds()))
+        if self._unlisted:
+            delays.append(max(0, self._grace_deadline - self._serf.clock.seconds()))
         return min(delays)
 
-    async def _pause(self, delay: float) -> None:
+    async def _wait_for_event(self, delay: float) -> None:
         """Wait for a member event, but at most *delay* seconds."""
         clock = self._serf.clock
         deadline = clock.seconds() + delay
         cooldown = min(delay, _COOLDOWN * (len(self._members) // 100))
         if cooldown:
             await deferLater(clock, cooldown)
-        if self._hints:
+        if self._pending_events:
             return
         self._wakeup = Deferred()
         if delay != math.inf:
