@@ -22,7 +22,7 @@ from tests.cluster.view_case import ViewCase
 from tests.fakes import Log, new_folder
 from tests.in_reactor import in_reactor, reactor
 from txserf import constant
-from txserf.cluster import template as module
+from txserf.cluster import template_runner
 from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
 from txserf.embedded import EmbeddedCluster
@@ -61,7 +61,7 @@ class TemplateCase(ViewCase):
             answer: Deferred[bytes] = self.answer(command)
             return answer
 
-        self.patch(module, "run", run)
+        self.patch(template_runner, "run_shell", run)
 
     def template(self, **options: Any) -> Template:
         """Start a template, and let its first rendering happen."""
@@ -340,7 +340,7 @@ class TimeTests(TemplateCase):
             self.nodes.fail(name)
         self.run_for(0.2)
         self.assertTrue(view.stale)
-        made._changed()
+        made._runner._member_changed(None, None)
         self.file.write_text("old")
         self.run_for(30.0)
         self.assertEqual((self.file.read_text(), self.ran()), ("old", []))

@@ -583,7 +583,7 @@ class TellingTests(ViewCase):
         view.on_change(lambda old, new: told.append("second"))
         end()
         end()
-        self.assertEqual(len(view._listeners), 1)
+        self.assertEqual(len(view._notifier.listeners), 1)
         self.nodes.fail("n3")
         self.run_for(LATE)
         self.assertEqual(told, ["second"])
@@ -605,11 +605,11 @@ class TellingTests(ViewCase):
         stopped.stop()
         for ended in (stopped, raising):
             self.assertEqual(self.successResultOf(Deferred.fromCoroutine(collect(ended))), [])
-        self.assertEqual(len(view._listeners), 1)
+        self.assertEqual(len(view._notifier.listeners), 1)
         view.stopService()
         self.run_for(0.5)
         told = self.successResultOf(collecting)
-        self.assertEqual(len(view._listeners), 0)
+        self.assertEqual(len(view._notifier.listeners), 0)
         self.assertEqual([change.name for change in told], ["n1", "n2", "n3"])
         self.assertEqual([change.old for change in told], [None] * 3)
 

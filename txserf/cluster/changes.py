@@ -1,4 +1,4 @@
-"""The changes of a view, and how listeners are notified of them."""
+"""A change of a member, and the two kinds of listeners: iterators and callbacks."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf.callbacks import CallbackChain
+from txserf.errors import Disconnected, SerfError
 from txserf.log import Logger
 from txserf.rpc.model import Member
 from txserf.serf.feed import Feed
@@ -41,15 +42,15 @@ class Changes(Feed[Change]):
     """
     The changes of a view, in order. See `ClusterView.changes`.
 
-    :param most: how many changes may wait for a reader. None: `constant.STREAM_BUFFER`, or twice the number of *members*
+    :param buffer: how many changes may wait for a reader. None: `constant.STREAM_BUFFER`, or twice the number of *members*
         if that is more. Otherwise, the first snapshot of a large cluster would not fit.
-    :param stopped: called with this object by `stop`.
+    :param unsubscribe: called with this object when it ends.
     """
 
     def __init__(
         self, buffer: int | None, members: Sized, unsubscribe: Callable[[Changes], None]
     ) -> None:
-        super().__init__(constant.STREAM_BUFFER if buffer is None else buffer)
+        super().__init__(buffer or constant.STREAM_BUFFER)
         self._buffer_grows = buffer is None
         self._members = members
         self._unsubscribe = unsubscribe
@@ -70,6 +71,14 @@ class Changes(Feed[Change]):
             self._resize_buffer(max(self._limit or 0, 2 * len(self._members)))
         self._deliver(change)
 
+    def finish(self, reason: SerfError) -> None:
+        """End the iteration after the buffered changes. A normal stop is not an error."""
+        self._unsubscribe(self)
+        if type(reason) is Disconnected:
+            self._end(None)
+        else:
+            self._end(reason)
+
 
 class ChangeCallback:
     """
@@ -83,7 +92,7 @@ class ChangeCallback:
     def __init__(self, function: Callable[[Member | None, Member | None], object]) -> None:
         self._function = function
         self._chain: CallbackChain[Change] = CallbackChain(
-            [lambda change: function(change.old, change.new)], self._log_failure, self._drain
+            [self._call], self._log_failure, self._drain
         )
         self._queue: deque[Change] = deque()
         # None until the first merge, and after the function has caught up.
@@ -94,14 +103,16 @@ class ChangeCallback:
         """Call the function with this change, after the changes before it."""
         self._queue.append(change)
         self._drain()
-        if len(self._queue) > (
-            constant.STREAM_BUFFER if self._merge_threshold is None else self._merge_threshold
-        ):
+        threshold = self._merge_threshold or constant.STREAM_BUFFER
+        if len(self._queue) > threshold:
             self._merge()
 
     def close(self) -> None:
         """Discard the waiting changes, and do not call the function again."""
         self._chain.close()
+
+    def _call(self, change: Change) -> object:
+        return self._function(change.old, change.new)
 
     def _drain(self) -> None:
         if self._draining:
@@ -118,15 +129,18 @@ class ChangeCallback:
     def _merge(self) -> None:
         if self._merge_threshold is None:
             _log.warn(
-                "on_change: {function!r} is {count} changes behind; merging the changes of each member",
+                "on_change: {function!r} is {count} changes behind; "
+                "merging the changes of each member",
                 function=self._function,
                 count=len(self._queue),
             )
+
         merged: dict[str, Change] = {}
         for change in self._queue:
-            first = merged.get(change.name)
-            merged[change.name] = change if first is None else Change(first.old, change.new)
+            first = merged.get(change.name, change)
+            merged[change.name] = Change(first.old, change.new)
         self._queue = deque(change for change in merged.values() if change.old != change.new)
+
         # The limit grows with what is left. Otherwise, every further change would merge the whole queue again.
         self._merge_threshold = max(constant.STREAM_BUFFER, 2 * len(self._queue))
 

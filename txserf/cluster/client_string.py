@@ -11,6 +11,7 @@ from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import parse_hosts, port_number
 from txserf.errors import InvalidRequest, hides_arguments
 from txserf.serf.serf import Serf
+from txserf.system.reactors import IReactor, ReactorLike, reactor_or_global
 
 # The attribute of a reactor that contains its shared views. A dict in this module would keep every reactor alive, even
 # with weak keys, because a view refers to its reactor.
@@ -22,7 +23,7 @@ _CLOSE_TIMEOUT = 2.0
 
 @hides_arguments
 def endpoint_from_string(
-    reactor: Any,
+    reactor: ReactorLike,
     /,
     *unnamed: str,
     agent: str | None = None,
@@ -35,7 +36,7 @@ def endpoint_from_string(
     Return the endpoint for a text such as ``serf:role=web:port=80``.
 
     :param reactor: opens the connections. All endpoints with the same reactor and *agent* share one view.
-    :param more: parts of the text that have no name. They are refused.
+    :param unnamed: parts of the text that have no name. They are refused.
     :param agent: a host list. None: ``$SERF_RPC_ADDR``, or ``127.0.0.1:7373`` if that is not set.
     :param port: as for `ServiceEndpoint`, like *portTag* and *policy*.
     :param tags: the tags that a member must have, with their values.
@@ -45,13 +46,18 @@ def endpoint_from_string(
         raise InvalidRequest(
             f"serf: write each part as NAME=VALUE, such as role=web, not {unnamed[0]!r}"
         )
-    number: Any = port and (port_number(port) or port)  # the endpoint refuses any other text
-    view = _shared_view(reactor, agent)
+
+    # An invalid port is passed on as it is, so that the endpoint's error can show it.
+    number: Any = port
+    if port:
+        number = port_number(port) or port
+
+    view = _shared_view(reactor_or_global(reactor), agent)
     return ServiceEndpoint(view, port=number, port_tag=portTag, policy=policy, tags=tags)
 
 
 @hides_arguments
-def _shared_view(reactor: Any, agent: str | None) -> ClusterView:
+def _shared_view(reactor: IReactor, agent: str | None) -> ClusterView:
     """Return the view for this reactor and *agent*. It stops with the reactor."""
     hosts = parse_hosts(agent)
     if not hasattr(reactor, _VIEWS_ATTRIBUTE):
@@ -64,7 +70,7 @@ def _shared_view(reactor: Any, agent: str | None) -> ClusterView:
     return views[hosts]
 
 
-def close_shared_views(reactor: Any) -> Deferred[None]:
+def close_shared_views(reactor: ReactorLike) -> Deferred[None]:
     """
     Close the connections to the agents that ``clientFromString(reactor, "serf:...")`` keeps open.
 
@@ -80,5 +86,7 @@ def close_shared_views(reactor: Any) -> Deferred[None]:
         _, view = views.popitem()
         # Both at the same time, because stopService() alone could wait for a silent agent.
         closing += [view.stopService(), view.serf.close()]
-    closed = DeferredList(closing, consumeErrors=True).addTimeout(_CLOSE_TIMEOUT, reactor)
+
+    closed = DeferredList(closing, consumeErrors=True)
+    closed.addTimeout(_CLOSE_TIMEOUT, reactor_or_global(reactor))
     return closed.addCallback(lambda _: None)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from twisted.internet.defer import Deferred, DeferredLock, FirstError, gatherResults
+import attrs
+from twisted.internet.defer import DeferredLock, FirstError, gatherResults
 
 from txserf.errors import RpcError
 from txserf.rpc import commands
@@ -22,18 +23,24 @@ _NEGATIVE_TTL = 2.0
 _BATCH_SIZE = 256
 
 
-class CoordinateCache:
-    """
-    The coordinates of members, requested when they are needed, and then cached.
+@attrs.frozen
+class _CacheEntry:
+    coordinate: Coordinate | None
+    requested_at: float
 
-    :param serf: requests them.
-    """
+    def is_fresh(self, now: float) -> bool:
+        age = now - self.requested_at
+        if self.coordinate is None:
+            return age < _NEGATIVE_TTL
+        return age < _TTL
+
+
+class CoordinateCache:
+    """The coordinates of members, which are requested from the agent when they are needed."""
 
     def __init__(self, serf: Serf) -> None:
         self._serf = serf
-        self._cache: dict[
-            str, tuple[float, Coordinate | None]
-        ] = {}  # by name, with the time of the request
+        self._cache: dict[str, _CacheEntry] = {}
         self._lock = DeferredLock()
 
     async def nearest(
@@ -45,47 +52,65 @@ class CoordinateCache:
         :param node: the name of the node. None: the agent's own.
         :param within: the greatest distance, in seconds. None: no limit.
         """
-        origin = (await self._serf.stats())["agent"]["name"] if node is None else node
-        known = await self.fetch([origin, *(member.name for member in members)])
-        start = known[origin]
-        if start is None:
-            message = f"the agent has no coordinate of {origin!r}"
+        if node is None:
+            stats = await self._serf.stats()
+            node = stats["agent"]["name"]
+
+        names = [member.name for member in members]
+        coordinates = await self.fetch([node, *names])
+        origin = coordinates[node]
+        if origin is None:
+            message = f"the agent has no coordinate of {node!r}"
             raise RpcError(command=commands.GET_COORDINATE.name, message=message)
-        found: list[tuple[Member, float]] = []
+
+        distances: list[tuple[Member, float]] = []
         for member in members:
-            place = known[member.name]
-            # Agents that are configured differently have coordinates of another length, which cannot be compared.
-            if place is not None and len(place.vec) == len(start.vec):
-                seconds = start.distance_to(place)
-                if within is None or seconds <= within:
-                    found.append((member, seconds))
-        return sorted(found, key=lambda pair: (pair[1], pair[0].name))
+            coordinate = coordinates[member.name]
+            # An agent with another configuration may use another number of dimensions.
+            if coordinate is None or len(coordinate.vec) != len(origin.vec):
+                continue
+            distance = origin.distance_to(coordinate)
+            if within is None or distance <= within:
+                distances.append((member, distance))
+        return sorted(distances, key=_distance_then_name)
 
     async def fetch(self, names: Iterable[str]) -> dict[str, Coordinate | None]:
         """Return the coordinates by name, or None for a member without one."""
-        wanted = dict.fromkeys(names)
-        await self._lock.acquire()  # so that callers at the same time use each other's answers
+        coordinates: dict[str, Coordinate | None] = dict.fromkeys(names)
+        valid_names = [name for name in coordinates if name]
+
+        # With the lock, concurrent callers use each other's answers.
+        await self._lock.acquire()
         try:
-            now = self._serf.clock.seconds()
-            self._cache = {
-                name: (asked_at, place)
-                for name, (asked_at, place) in self._cache.items()
-                if now - asked_at < (_NEGATIVE_TTL if place is None else _TTL)
-            }
-            missing = [name for name in wanted if name and name not in self._cache]
-            for first in range(0, len(missing), _BATCH_SIZE):
-                await self._ask(missing[first : first + _BATCH_SIZE])
-            return {name: self._cache[name][1] if name else None for name in wanted}
+            self._remove_expired()
+            missing = [name for name in valid_names if name not in self._cache]
+            for start in range(0, len(missing), _BATCH_SIZE):
+                await self._fetch_batch(missing[start : start + _BATCH_SIZE])
+
+            for name in valid_names:
+                coordinates[name] = self._cache[name].coordinate
+            return coordinates
         finally:
             self._lock.release()
 
-    async def _ask(self, names: Sequence[str]) -> None:
+    def _remove_expired(self) -> None:
         now = self._serf.clock.seconds()
-        asked: list[Deferred[Coordinate | None]] = [self._serf.coordinate(name) for name in names]
+        self._cache = {name: entry for name, entry in self._cache.items() if entry.is_fresh(now)}
+
+    async def _fetch_batch(self, names: Sequence[str]) -> None:
+        now = self._serf.clock.seconds()
+        requests = [self._serf.coordinate(name) for name in names]
         try:
-            found = await gatherResults(asked, consumeErrors=True)
+            coordinates = await gatherResults(requests, consumeErrors=True)
         except FirstError as first:
             error = first.subFailure.value
             assert error is not None
             raise error from None
-        self._cache.update((name, (now, place)) for name, place in zip(names, found, strict=True))
+
+        for name, coordinate in zip(names, coordinates, strict=True):
+            self._cache[name] = _CacheEntry(coordinate, requested_at=now)
+
+
+def _distance_then_name(pair: tuple[Member, float]) -> tuple[float, str]:
+    member, distance = pair
+    return distance, member.name

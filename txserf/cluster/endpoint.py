@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 from twisted.internet import error
@@ -42,7 +42,9 @@ _FAIL_TIMEOUT = 10.0
 
 # For each view and port (or its tag): until when a member is tried last. Endpoints share this,
 # because many programs create a new endpoint for every connection.
-_avoided_members: WeakKeyDictionary[ClusterView, dict[object, dict[str, float]]] = WeakKeyDictionary()
+_avoided_members: WeakKeyDictionary[ClusterView, dict[object, dict[str, float]]] = (
+    WeakKeyDictionary()
+)
 
 
 @implementer(IStreamClientEndpoint)
@@ -81,26 +83,21 @@ class ServiceEndpoint:
             raise InvalidRequest(
                 f"ServiceEndpoint: view must be a txserf.ClusterView, not {type(view)}"
             )
-        if (port is None) == (port_tag is None):
-            raise InvalidRequest("ServiceEndpoint: give either port or port_tag")
-        if port is not None and (type(port) is not int or not 0 < port <= _MAX_PORT):
-            raise InvalidRequest(
-                f"ServiceEndpoint: port must be an int from 1 to {_MAX_PORT}, not {port!r}"
-            )
-        if port_tag is not None and not isinstance(port_tag, str):
-            raise InvalidRequest(f"ServiceEndpoint: port_tag must be str, not {port_tag!r}")
+        _check_port(port, port_tag)
         if policy not in _POLICIES:
             raise InvalidRequest(
-                f"ServiceEndpoint: policy must be one of {', '.join(POLICIES)}, not {policy!r}"
+                f"ServiceEndpoint: policy must be one of {', '.join(_POLICIES)}, not {policy!r}"
             )
         MemberMatcher("ServiceEndpoint", "alive", tags, more_tags)  # only to check the tags
+
         self._view = view
         self._port = port
         self._port_tag = port_tag
         self._policy = policy
         self._tags = {**tags, **more_tags}
-        self._last_chosen = ""  # the name of the member that was chosen last
-        self._avoid_until = _avoided_members.setdefault(view, {}).setdefault(port or port_tag, {})
+        self._last_chosen = ""  # a member's name, for round-robin
+        avoided_by_port = _avoided_members.setdefault(view, {})
+        self._avoid_until = avoided_by_port.setdefault(port or port_tag, {})
 
     def __repr__(self) -> str:
         return f"<ServiceEndpoint: {self._describe_tags()}>"
@@ -118,9 +115,8 @@ class ServiceEndpoint:
         """
 
         def connect_to(name: str, host: Host) -> Deferred[IProtocol]:
-            return host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT).connect(
-                protocolFactory
-            )
+            endpoint = host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
+            return endpoint.connect(protocolFactory)
 
         return self.try_members(connect_to)
 
@@ -137,15 +133,13 @@ class ServiceEndpoint:
         for name in tuple(self._avoid_until):
             if name not in self._view.members:
                 del self._avoid_until[name]
-        by_distance = await self._names_by_distance() if self._policy == "nearest" else []
-        tried: set[str] = set()
+
+        by_distance: list[str] = []
+        if self._policy == "nearest":
+            by_distance = await self._names_by_distance()
+
         failures: list[tuple[str, BaseException]] = []
-        # Select again after every attempt, because one may take seconds, in which members fail and join.
-        while left := [
-            each for each in self._view.select(tags=self._tags) if each.name not in tried
-        ]:
-            member = self._choose(self._healthy(left) or left, by_distance)
-            tried.add(member.name)
+        for member in self._candidates(by_distance):
             label = member.name
             try:
                 host = self._host_of(member)
@@ -154,15 +148,31 @@ class ServiceEndpoint:
                     return await attempt(member.name, host)
             except (error.ConnectError, ConnectError, OSError) as reason:
                 failures.append((encodable(label), reason))
+
         if failures:
-            text = f"cannot connect to any member with {self._describe_tags()}: {failures_text(failures)}"
+            reasons = failures_text(failures)
+            text = f"cannot connect to any member with {self._describe_tags()}: {reasons}"
             raise ConnectError(text, failures=tuple(failures))
-        stale = (
-            "; this may be out of date, because the agent is unreachable"
-            if self._view.stale
-            else ""
-        )
-        raise NoMember(f"no member is alive and has {self._describe_tags()}{stale}")
+
+        text = f"no member is alive and has {self._describe_tags()}"
+        if self._view.stale:
+            text += "; this may be out of date, because the agent is unreachable"
+        raise NoMember(text)
+
+    def _candidates(self, by_distance: list[str]) -> Iterator[Member]:
+        """Yield every matching member once, in the order in which they should be tried."""
+        tried: set[str] = set()
+        while True:
+            # Select again every time, because members can fail and join during an attempt.
+            matching = self._view.select(tags=self._tags)
+            untried = [member for member in matching if member.name not in tried]
+            if not untried:
+                return
+
+            preferred = self._healthy(untried) or untried
+            member = self._choose(preferred, by_distance)
+            tried.add(member.name)
+            yield member
 
     def _healthy(self, members: list[Member]) -> list[Member]:
         """Return the members without a recent failure."""
@@ -202,37 +212,64 @@ class ServiceEndpoint:
         Return the member to connect to next.
 
         :param members: at least one, in the order of names.
-        :param near: the names of those with a known distance, the nearest first.
+        :param by_distance: the names of those with a known distance, the nearest first.
         """
         if self._policy == "round-robin":
-            chosen = next((member for member in members if member.name > self._last_chosen), members[0])
+            following = (member for member in members if member.name > self._last_chosen)
+            chosen = next(following, members[0])
             self._last_chosen = chosen.name
             return chosen
-        by_name = {member.name: member for member in members} if by_distance else {}
-        nearest = next((by_name[name] for name in by_distance if name in by_name), None)
-        return nearest or random.choice(members)
+
+        if by_distance:
+            by_name = {member.name: member for member in members}
+            for name in by_distance:
+                if name in by_name:
+                    return by_name[name]
+        return random.choice(members)
 
     def _host_of(self, member: Member) -> Host:
-        """Return a member's address and port. If one of them is unknown, log it and raise `ConnectError`."""
-        tag, port, value = self._port_tag, self._port, None
-        if tag is not None:
-            value = member.tags.get(tag)
-            port = None if value is None else port_number(value)
-        if member.address is not None and port is not None:
-            return Host(str(member.address), port)
+        """Return a member's address and port. Raise `ConnectError` if one of them is unknown."""
         if member.address is None:
-            reason = "its address is unknown"
-        elif value is None:
-            reason = f"it has no tag {tag!r}, which should contain its port"
-        else:
-            reason = f"its tag {tag!r} is not a port number: {value!r}"
-        _log.warn("cannot connect to member {name}: {reason}", name=member.name, reason=reason)
-        raise ConnectError(reason)
+            _reject(member, "its address is unknown")
+        return Host(str(member.address), self._port_of(member))
+
+    def _port_of(self, member: Member) -> int:
+        if self._port_tag is None:
+            assert self._port is not None
+            return self._port
+
+        value = member.tags.get(self._port_tag)
+        if value is None:
+            _reject(member, f"it has no tag {self._port_tag!r}, which should contain its port")
+        port = port_number(value)
+        if port is None:
+            _reject(member, f"its tag {self._port_tag!r} is not a port number: {value!r}")
+        return port
 
     def _describe_tags(self) -> str:
         """Return the tags that a member must have, as text."""
-        shown = [
-            f"{tag}={value!r}" if isinstance(value, str) else tag
-            for tag, value in self._tags.items()
-        ]
-        return encodable(", ".join(shown)) or "any tags"
+        parts = []
+        for tag, criterion in self._tags.items():
+            if isinstance(criterion, str):
+                parts.append(f"{tag}={criterion!r}")
+            else:
+                parts.append(tag)
+        return encodable(", ".join(parts)) or "any tags"
+
+
+def _check_port(port: object, port_tag: object) -> None:
+    if (port is None) == (port_tag is None):
+        raise InvalidRequest("ServiceEndpoint: give either port or port_tag")
+
+    if port is None:
+        if not isinstance(port_tag, str):
+            raise InvalidRequest(f"ServiceEndpoint: port_tag must be str, not {port_tag!r}")
+    elif type(port) is not int or not 0 < port <= _MAX_PORT:
+        raise InvalidRequest(
+            f"ServiceEndpoint: port must be an int from 1 to {_MAX_PORT}, not {port!r}"
+        )
+
+
+def _reject(member: Member, reason: str) -> NoReturn:
+    _log.warn("cannot connect to member {name}: {reason}", name=member.name, reason=reason)
+    raise ConnectError(reason)

@@ -102,12 +102,9 @@ class ServiceAgent:
             return fail(
                 SchemeNotSupported(f"ServiceAgent supports http only, not {url.scheme.decode()!r}")
             )
-        key = url.host.decode("ascii"), url.port
-        if key not in self._endpoints:
-            self._endpoints[key] = self._new_endpoint(*key)
-        headers = Headers() if headers is None else headers.copy()
-        if not headers.hasHeader(b"Host"):
-            headers.addRawHeader(b"Host", url.netloc)
+
+        service_endpoint = self._endpoint_for(url.host.decode("ascii"), url.port)
+        headers = _with_host_header(headers, url.netloc)
 
         def send(name: str, host: Host) -> Deferred[IResponse]:
             endpoint = _MemberEndpoint(self._view, name, host)
@@ -117,16 +114,24 @@ class ServiceAgent:
             response: Deferred[IResponse] = agent.request(method, member_uri, headers, bodyProducer)
             return response
 
-        return self._endpoints[key].try_members(send)
+        return service_endpoint.try_members(send)
 
-    def _new_endpoint(self, value: str, port: int) -> ServiceEndpoint:
-        fixed = port if self._port is None and self._port_tag is None else self._port
+    def _endpoint_for(self, url_host: str, url_port: int) -> ServiceEndpoint:
+        key = (url_host, url_port)
+        if key not in self._endpoints:
+            self._endpoints[key] = self._new_endpoint(url_host, url_port)
+        return self._endpoints[key]
+
+    def _new_endpoint(self, url_host: str, url_port: int) -> ServiceEndpoint:
+        port = self._port
+        if port is None and self._port_tag is None:
+            port = url_port
         return ServiceEndpoint(
             self._view,
-            port=fixed,
+            port=port,
             port_tag=self._port_tag,
             policy=self._policy,
-            tags={self._tag: re.escape(value)},  # a dot in a host name is not a pattern
+            tags={self._tag: re.escape(url_host)},  # a dot in a host name is not a pattern
         )
 
 
@@ -150,16 +155,30 @@ class _MemberEndpoint:
         member = self._view.members.get(self._name)
         if member is None or member.status != MemberStatus.ALIVE:
             return fail(ConnectError("it is no longer alive"))
+
         endpoint = self._host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
         return endpoint.connect(protocolFactory).addCallback(self._connected)
 
     def _connected(self, protocol: Any) -> Any:
         transport = protocol.transport
         _transports[self._view][transport] = self._name
+
         if hasattr(socket, "TCP_USER_TIMEOUT") and ISystemHandle.providedBy(transport):
             handle: Any = transport.getHandle()
             handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _ACK_TIMEOUT_MS)
         return protocol
+
+
+def _with_host_header(headers: Headers | None, host: bytes) -> Headers:
+    """Return a copy of the headers, with ``Host`` added if it is missing."""
+    if headers is None:
+        headers = Headers()
+    else:
+        headers = headers.copy()
+
+    if not headers.hasHeader(b"Host"):
+        headers.addRawHeader(b"Host", host)
+    return headers
 
 
 async def _abort_if_failed(view: ClusterView, old: Member | None, new: Member | None) -> None:
@@ -175,9 +194,10 @@ async def _abort_if_failed(view: ClusterView, old: Member | None, new: Member | 
 async def _has_failed(view: ClusterView, name: str, member: Member | None) -> bool:
     if member is not None:
         return member.status == MemberStatus.FAILED
+
     # A view with a filter does not say whether the member has failed, or is only draining.
     try:
         failed = await view.serf.members(status="failed")
     except SerfError:
         return False  # In doubt, the connections stay.
-    return any(each.name == name for each in failed)
+    return any(member.name == name for member in failed)

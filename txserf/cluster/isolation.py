@@ -60,7 +60,7 @@ class IsolationDetector:
     Decides whether the failures that an agent reports are real.
 
     :ivar isolated: whether the agent reaches none of its peers.
-    :ivar periods: the latest isolations. Each lasts until its failures are no longer `has_unconfirmed_failures`.
+    :ivar periods: the latest isolations. Each lasts as long as it has unconfirmed failures.
     """
 
     def __init__(self, serf: Serf) -> None:
@@ -69,7 +69,7 @@ class IsolationDetector:
         self._serf = serf
         self._alive_count = 0  # includes the agent's own node
         self._failed: set[str] = set()
-        self._unconfirmed: set[str] = set()  # those that were failed during an isolation
+        self._unconfirmed: set[str] = set()  # reported as failed during an isolation
         self._unconfirmed_until = 0.0
         self._pinged_at = 0.0
         self._healthy_at = 0.0  # when the agent was last known to reach its cluster
@@ -84,7 +84,8 @@ class IsolationDetector:
     @property
     def needs_polling(self) -> bool:
         """Whether `check` must be called again even without an event."""
-        return self.isolated or (self._standalone and len(self._serf.factory.hosts) > 1)
+        can_fail_over = len(self._serf.factory.hosts) > 1
+        return self.isolated or (self._standalone and can_fail_over)
 
     @property
     def _standalone(self) -> bool:
@@ -100,9 +101,9 @@ class IsolationDetector:
 
     async def check(self, members: list[Member]) -> None:
         """
-        Update the state from a reading of the members.
+        Update the state from a snapshot of the members.
 
-        :raises ConnectionLost: if this has switched to a better agent. Discard the reading then.
+        :raises ConnectionLost: if this has switched to a better agent. Discard the snapshot then.
         """
         alive_count = sum(member.status == MemberStatus.ALIVE for member in members)
         failed = {member.name for member in members if member.status == MemberStatus.FAILED}
@@ -119,22 +120,30 @@ class IsolationDetector:
             _log.warn("the agent reaches no other member; the failures it reports may not be real")
         elif self.isolated and not isolated:
             _log.info("the agent is no longer isolated")
+
         self.isolated = isolated
         self._alive_count = alive_count
         self._failed = failed
-        if not self._standalone:  # an agent that was restarted during the cut knows no better
-            self._unconfirmed &= failed - newly_failed
-        if isolated and newly_failed:
-            self._unconfirmed |= newly_failed
-            self._unconfirmed_until = self._serf.clock.seconds() + _CONFIRMATION_DELAY
+        self._update_unconfirmed(newly_failed)
         self._update_periods()
         await self._fail_over()
+
+    def _update_unconfirmed(self, newly_failed: set[str]) -> None:
+        # An agent that was restarted during the cut knows nothing about the earlier failures.
+        if not self._standalone:
+            still_failed = self._failed - newly_failed
+            self._unconfirmed &= still_failed
+
+        if self.isolated and newly_failed:
+            self._unconfirmed |= newly_failed
+            self._unconfirmed_until = self._serf.clock.seconds() + _CONFIRMATION_DELAY
 
     async def _peers_are_silent(self, alive_count: int, after_failure: bool) -> bool:
         """Return whether the agent reaches none of the peers that it still lists as alive."""
         suspicious = after_failure or self.isolated
         if not suspicious and len(self._serf.factory.hosts) == 1:
             return False  # only a failover needs to know when the agent was last healthy
+
         stats = await self._serf.stats()
         now = self._serf.clock.seconds()
         score = _health_score(stats)
@@ -144,6 +153,7 @@ class IsolationDetector:
             return False
         if self.isolated and now < self._pinged_at + _PING_INTERVAL:
             return True
+
         self._pinged_at = now
         timeouts = list(_PING_TIMEOUTS)
         if self.isolated:
@@ -173,7 +183,7 @@ class IsolationDetector:
             self.periods[-1].end = now
 
     async def _fail_over(self) -> None:
-        """Leave an isolated or lonely agent if another one reaches its cluster."""
+        """Leave an isolated or standalone agent if another one reaches its cluster."""
         factory = self._serf.factory
         connection = factory.open_connection
         if connection is None:
@@ -183,9 +193,11 @@ class IsolationDetector:
             return
         if not factory.other_hosts:
             return
+
         connection.isolated_since = self._healthy_at
         if self.isolated and factory.pinned_by:
-            return
+            return  # Another stream would lose the events that this agent catches up on later.
+
         host = await _first_healthy_host(factory)
         if host is not None and connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
@@ -201,6 +213,7 @@ async def _first_healthy_host(factory: SerfClientFactory) -> Host | None:
     checks = [Deferred.fromCoroutine(_is_healthy(factory, host)) for host in hosts]
     for check in checks:
         check.addTimeout(_STATS_TIMEOUT, factory.time())
+
     # A cancelled DeferredList succeeds, so the caller would continue. This Deferred fails instead.
     done: Deferred[list[tuple[bool, bool]]] = Deferred()
     all_checks = DeferredList(checks, consumeErrors=True)
@@ -209,6 +222,7 @@ async def _first_healthy_host(factory: SerfClientFactory) -> Host | None:
         outcomes = await done
     finally:
         all_checks.cancel()
+
     for host, (answered, healthy) in zip(hosts, outcomes, strict=True):
         if answered and healthy:
             return host
@@ -218,9 +232,11 @@ async def _first_healthy_host(factory: SerfClientFactory) -> Host | None:
 async def _is_healthy(factory: SerfClientFactory, host: Host) -> bool:
     connection = await factory.open_to(host)
     try:
-        stats = (await connection.call("stats")).body
+        response = await connection.call("stats")
     finally:
         connection.close()
+
+    stats = response.body
     if stats is None:
         return False
     counts = stats["serf"]

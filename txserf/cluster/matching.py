@@ -21,7 +21,7 @@ class MemberMatcher:
     """
     The status and tags that a member must have.
 
-    :param what: the name of the calling function, for error messages.
+    :param caller: the name of the calling function, for error messages.
     :param status: a pattern for the status, such as ``alive``. None: any.
     :param tags: for each tag, a pattern or a predicate.
     :param more_tags: more tags, from the keyword arguments of the caller.
@@ -42,44 +42,61 @@ class MemberMatcher:
             raise InvalidRequest(f"{caller}: status must be str or None, not {status!r}")
         if tags is not None and not isinstance(tags, Mapping):
             raise InvalidRequest(f"{caller}: tags must be a mapping, not {tags!r}")
+
         self.criteria: dict[str | None, TagMatch] = {}
         if status is not None:
-            self.criteria[None] = _criterion(f"{caller}: status", str.__str__(status))
-        for tag, wanted in (*(tags or {}).items(), *(more_tags or {}).items()):
+            # This turns an enum member into its value, whatever its own __str__ returns.
+            plain_status = str.__str__(status)
+            self.criteria[None] = _compile_pattern(f"{caller}: status", plain_status)
+        if tags:
+            self._add_tags(caller, tags)
+        if more_tags:
+            self._add_tags(caller, more_tags)
+
+    def _add_tags(self, caller: str, tags: Mapping[str, TagMatch]) -> None:
+        for tag, criterion in tags.items():
             if not isinstance(tag, str):
                 raise InvalidRequest(f"{caller}: a tag must be str, not {tag!r}")
-            if not isinstance(wanted, str) and not callable(wanted):
-                raise InvalidRequest(
-                    f"{caller}: tag {tag!r} must be str or a predicate, not {wanted!r}"
-                )
-            if iscoroutinefunction(wanted):  # it returns a coroutine, which is always true
-                raise InvalidRequest(
-                    f"{caller}: tag {tag!r} needs a normal function, not a coroutine function"
-                )
-            self.criteria[tag] = (
-                _criterion(f"{caller}: tag {tag!r}", wanted) if isinstance(wanted, str) else wanted
-            )
+
+            label = f"{caller}: tag {tag!r}"
+            if isinstance(criterion, str):
+                criterion = _compile_pattern(label, criterion)
+            elif not callable(criterion):
+                raise InvalidRequest(f"{label} must be str or a predicate, not {criterion!r}")
+            elif iscoroutinefunction(criterion):  # It returns a coroutine, which is always true.
+                raise InvalidRequest(f"{label} needs a normal function, not a coroutine function")
+            self.criteria[tag] = criterion
 
     def matches(self, member: Member) -> bool:
-        """Whether a member has this status and these tags."""
-        for key, wanted in self.criteria.items():
+        """Return whether a member has this status and these tags."""
+        for key, criterion in self.criteria.items():
             value = value_of(member, key)
-            if not (value == wanted if isinstance(wanted, str) else wanted(value)):
+            if isinstance(criterion, str):
+                if value != criterion:
+                    return False
+            elif not criterion(value):
                 return False
         return True
 
 
-def _criterion(caller: str, text: str) -> TagMatch:
-    """Return a plain word as it is, and any other text as a predicate."""
+def _compile_pattern(label: str, text: str) -> TagMatch:
+    """Return a plain word as it is, and a regular expression as a predicate."""
     if _REGEX_SYNTAX.search(text) is None:
         return text
+
     try:
         pattern = re.compile(text)
     except (re.error, OverflowError, RecursionError) as error:
-        raise InvalidRequest(f"{caller}: {text!r} is not a regular expression: {error}") from None
-    return lambda value: value is not None and pattern.fullmatch(value) is not None
+        raise InvalidRequest(f"{label}: {text!r} is not a regular expression: {error}") from None
+
+    def matches(value: str | None) -> bool:
+        return value is not None and pattern.fullmatch(value) is not None
+
+    return matches
 
 
 def value_of(member: Member, key: str | None) -> str | None:
     """Return the value of a member's tag, or its status if *key* is None."""
-    return member.status if key is None else member._tags.get(key)
+    if key is None:
+        return member.status
+    return member.get_tag(key)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from heapq import nlargest
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from txserf.errors import InvalidRequest
 from txserf.rpc import codec
@@ -42,21 +42,19 @@ class Ring(Generic[M]):
     def __init__(self, members: Iterable[M]) -> None:
         if isinstance(members, (str, bytes)) or not isinstance(members, Iterable):
             raise InvalidRequest(f"ring: members must be a sequence, not {type(members).__name__}")
+
         by_name: dict[str, M] = {}
         for member in members:
-            name = member.name if isinstance(member, Member) else member
-            if not isinstance(name, str):
-                raise InvalidRequest(
-                    f"ring: each member must be a Member or str, not {type(name).__name__}"
-                )
+            name = _name_of(member)
             if name in by_name:
                 raise InvalidRequest(f"ring: two members have the name {name!r}")
             by_name[name] = member
-        self._members: dict[str, M] = dict(sorted(by_name.items()))
-        # Copying a hash that already contains the name takes 40 % less time than hashing name and key again.
-        self._hashes: list[tuple[Any, M]] = [
-            (_hash_name(name), member) for name, member in self._members.items()
-        ]
+
+        names = sorted(by_name)
+        self._members: list[M] = [by_name[name] for name in names]
+        # Copying a hash that already contains the name takes 40 % less time than hashing name and
+        # key again.
+        self._name_hashes = [_hash_name(name) for name in names]
 
     def __repr__(self) -> str:
         return f"<Ring: {len(self)} members>"
@@ -66,7 +64,7 @@ class Ring(Generic[M]):
 
     def __iter__(self) -> Iterator[M]:
         """Iterate over the members, in the order of their names."""
-        return iter(self._members.values())
+        return iter(self._members)
 
     def owner(self, key: str | bytes) -> M | None:
         """
@@ -78,7 +76,9 @@ class Ring(Generic[M]):
         :raises InvalidRequest: for anything else.
         """
         owners = self.owners(key, 1)
-        return owners[0] if owners else None
+        if not owners:
+            return None
+        return owners[0]
 
     def owners(self, key: str | bytes, count: int) -> list[M]:
         """
@@ -92,20 +92,30 @@ class Ring(Generic[M]):
         """
         encoded = _encode_key(key)
         check_positive_int(count, "ring: count")
+
         scores: list[tuple[bytes, int]] = []
-        for place, (named, _) in enumerate(self._hashes):
-            score = named.copy()
+        for index, name_hash in enumerate(self._name_hashes):
+            score = name_hash.copy()
             score.update(encoded)
-            scores.append((score.digest(), place))
-        return [self._hashes[place][1] for _, place in nlargest(count, scores)]
+            scores.append((score.digest(), index))
+        return [self._members[index] for _, index in nlargest(count, scores)]
 
 
-def _hash_name(name: str) -> Any:
+def _name_of(member: object) -> str:
+    if isinstance(member, Member):
+        return member.name
+    if isinstance(member, str):
+        return member
+    raise InvalidRequest(f"ring: each member must be a Member or str, not {type(member).__name__}")
+
+
+def _hash_name(name: str) -> blake2b:
     try:
         encoded = codec.as_bytes(name)
     except UnicodeEncodeError:
         raise InvalidRequest(f"ring: {name!r} cannot be the name of a member") from None
-    return blake2b(len(encoded).to_bytes(_LENGTH_PREFIX_SIZE, "big") + encoded, digest_size=_SCORE_SIZE)
+    length_prefix = len(encoded).to_bytes(_LENGTH_PREFIX_SIZE, "big")
+    return blake2b(length_prefix + encoded, digest_size=_SCORE_SIZE)
 
 
 def _encode_key(key: object) -> bytes:

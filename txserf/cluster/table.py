@@ -36,7 +36,9 @@ class Members(Mapping[str, Member]):
         return iter(self._table.sorted_names())
 
     def __repr__(self) -> str:
-        return f"<Members: {', '.join(self)}>" if len(self) <= 10 else f"<Members: {len(self)}>"
+        if len(self) > 10:
+            return f"<Members: {len(self)}>"
+        return f"<Members: {', '.join(self)}>"
 
 
 class MemberTable:
@@ -62,10 +64,11 @@ class MemberTable:
         self.by_name[name] = member
         if old is None:
             self._sorted_names = None
+
         for key, index in self._indexes.items():
             if old is not None:
                 _remove_from_index(index, value_of(old, key), name)
-            index.setdefault(value_of(member, key), {})[name] = None
+            _add_to_index(index, value_of(member, key), name)
         return old
 
     def remove(self, name: str) -> Member | None:
@@ -73,6 +76,7 @@ class MemberTable:
         old = self.by_name.pop(name, None)
         if old is not None:
             self._sorted_names = None
+
             for key, index in self._indexes.items():
                 _remove_from_index(index, value_of(old, key), name)
         return old
@@ -83,43 +87,57 @@ class MemberTable:
             self._sorted_names = sorted(self.by_name)
         return self._sorted_names
 
-    def select(self, match: MemberMatcher) -> list[Member]:
+    def select(self, matcher: MemberMatcher) -> list[Member]:
         """Return the members that match, sorted by name."""
-        by_name = self.by_name
-        accepted: dict[str | None, Collection[str | None]] = {}
-        fewest: Sequence[Collection[str]] = [
-            by_name
-        ]  # the names that fulfill the narrowest criterion
-        least = len(by_name)
-        for key, wanted in match.criteria.items():
+        # Find the criterion that the fewest members fulfill. Only those need to be examined.
+        accepted_values: dict[str | None, set[str | None]] = {}
+        candidates: Sequence[Collection[str]] = [self.by_name]
+        candidate_count = len(self.by_name)
+        for key, criterion in matcher.criteria.items():
             index = self._index(key)
-            values = (
-                {wanted} if isinstance(wanted, str) else {value for value in index if wanted(value)}
-            )
-            accepted[key] = values
-            found = [index[value] for value in values if value in index]
-            size = sum(map(len, found))
-            if size < least:
-                fewest, least = found, size
-        names = fewest[0] if len(fewest) == 1 else set().union(*fewest)
-        if least > len(by_name) * _SCAN_FRACTION:
-            members = [by_name[name] for name in self.sorted_names() if name in names]
-        else:
-            members = [by_name[name] for name in sorted(names)]
-        for key, accepted_values in accepted.items():
-            members = [member for member in members if value_of(member, key) in accepted_values]
+            if isinstance(criterion, str):
+                accepted_values[key] = {criterion}
+            else:
+                accepted_values[key] = {value for value in index if criterion(value)}
+
+            buckets = [index[value] for value in accepted_values[key] if value in index]
+            count = sum(map(len, buckets))
+            if count < candidate_count:
+                candidates = buckets
+                candidate_count = count
+
+        members = self._sorted_members(candidates)
+        for key, values in accepted_values.items():
+            members = [member for member in members if value_of(member, key) in values]
         return members
+
+    def _sorted_members(self, buckets: Sequence[Collection[str]]) -> list[Member]:
+        """Return the members whose name is in one of the buckets."""
+        if len(buckets) == 1:
+            names = buckets[0]
+        else:
+            names = set().union(*buckets)
+
+        if len(names) > len(self.by_name) * _SCAN_FRACTION:
+            return [self.by_name[name] for name in self.sorted_names() if name in names]
+        return [self.by_name[name] for name in sorted(names)]
 
     def _index(self, key: str | None) -> _Index:
         index = self._indexes.pop(key, None)
         if index is None:
             index = {}
             for name, member in self.by_name.items():
-                index.setdefault(value_of(member, key), {})[name] = None
+                _add_to_index(index, value_of(member, key), name)
             if len(self._indexes) >= _MAX_INDEXES:
-                del self._indexes[next(iter(self._indexes))]
+                least_recently_used = next(iter(self._indexes))
+                del self._indexes[least_recently_used]
         self._indexes[key] = index
         return index
+
+
+def _add_to_index(index: _Index, value: str | None, name: str) -> None:
+    names = index.setdefault(value, {})
+    names[name] = None
 
 
 def _remove_from_index(index: _Index, value: str | None, name: str) -> None:

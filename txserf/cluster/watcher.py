@@ -1,5 +1,5 @@
 """
-`MemberWatcher` reads the members of an agent again and again.
+`MemberWatcher` polls the member list of an agent. Each answer is a *snapshot*.
 
 The member list is the truth, and an event is only a hint to read it now. Agents send member events
 up to three seconds late, and send none for a member that returns quickly, even with other tags.
@@ -27,23 +27,22 @@ _log = Logger(namespace="txserf.cluster")
 
 _MEMBER_EVENTS = ",".join(f"member-{kind}" for kind in MEMBER_KINDS)
 
-#: The default seconds between two readings. See `scale_interval`.
+#: The default seconds between two snapshots. See `scale_interval`.
 DEFAULT_RESYNC = 5.0
 
 #: The default seconds in which a restarted agent may not know all members yet.
 DEFAULT_GRACE = 60.0
 
-# Seconds for every 100 members in which events are collected after a reading. A reading takes about
-# 0.6 ms for as many, so a flood of events cannot cost more than a few percent of a core.
+# After a snapshot, events are collected for this many seconds per 100 members. Reading 100 members takes about 0.6 ms, so a flood of events cannot cost more than a few percent of a core.
 _COOLDOWN = 0.025
 
-# Seconds until a failed reading is tried again. They double with every failure.
+# Seconds until a failed poll is tried again. They double with every failure.
 _MIN_BACKOFF = 1.0
 _MAX_BACKOFF = 60.0
 
 
 def scale_interval(interval: float, cluster_size: int) -> float:
-    """Return an interval between readings, which grows in proportion above 1,000 members."""
+    """Return an interval between snapshots, which grows in proportion above 1,000 members."""
     return interval * max(1, cluster_size / 1000)
 
 
@@ -51,9 +50,9 @@ class MemberWatcher:
     """
     Reads the members after member events and gaps, and regularly in between.
 
-    :param isolation: checks every reading before *on_members* receives it.
+    :param isolation: checks every snapshot before *on_members* receives it.
     :param resync: see `ClusterView`, also for *grace* and *on_event*.
-    :param on_members: called after every reading with the members that have changed, by name. A
+    :param on_members: called after every snapshot with the members that have changed, by name. A
         removed member is None.
     :param on_end: called with the reason if the stream ends without a call to `close`.
     :ivar stream: the stream of events, or None while there is none.
@@ -75,6 +74,7 @@ class MemberWatcher:
         self.stream: EventStream | None = None
         self.ready = False
         self.repairs = 0
+
         self._serf = serf
         self._isolation = isolation
         self._resync = resync
@@ -82,19 +82,22 @@ class MemberWatcher:
         self._on_event = on_event
         self._on_members = on_members
         self._on_end = on_end
+
         self._members: dict[str, Member] = {}
-        self._synced = False  # whether the last reading succeeded, with no gap since then
-        self._pending_events: list[MemberEvent] = []  # events whose reading has not finished
+        self._synced = False  # whether the last poll succeeded, with no gap since then
+        self._pending_events: list[MemberEvent] = []  # events that wait for a snapshot
         self._unlisted: set[str] = set()  # names that the agent has not listed since the gap
         self._grace_deadline = 0.0
         self._task: Deferred[Any] = succeed(None)  # polls, or opens a failed stream again
-        self._wakeup: Deferred[None] = succeed(None)  # ends the pause between two readings
+        self._wakeup: Deferred[None] = succeed(None)  # ends the pause between two snapshots
         self._held_event: Deferred[None] = succeed(None)  # lets `on_event` continue
 
     @property
     def stale(self) -> bool:
-        """Whether changes may be missing, because of a loss or before the first reading."""
-        return not (self._synced and self.stream and self.stream.is_active)
+        """Whether changes may be missing, because of a loss or before the first snapshot."""
+        if self.stream is None or not self.stream.is_active:
+            return True
+        return not self._synced
 
     def open(self) -> None:
         """Start to follow the members. Raise the same errors as `Serf.stream`."""
@@ -103,13 +106,15 @@ class MemberWatcher:
         else:
             stream = self._serf.stream("*", gaps=True)
             stream.add_callback(self._hold_member_event, self._on_event)
-            aiter(stream)  # otherwise, the callback would take the events from `_consume_stream`
-        self._serf.factory.pinned_by.discard(stream)  # any agent can tell a view the members
+            aiter(stream)  # Otherwise, only the callback would receive the events.
+
+        # This stream need not prevent a failover, because every agent knows the members.
+        self._serf.factory.pinned_by.discard(stream)
         self.stream = stream
         Deferred.fromCoroutine(self._consume_stream(stream)).addErrback(_log_unexpected)
 
-    def close(self) -> Deferred[None] | None:
-        """Stop following. Return a Deferred of the stream's end, or None without a stream."""
+    def close(self) -> Deferred[None]:
+        """Stop following the members. The Deferred fires when the stream has ended."""
         stream = self.stream
         self.stream = None
         self.ready = False
@@ -117,11 +122,11 @@ class MemberWatcher:
         self._task.cancel()
         self._release_event()
         if stream is None:
-            return None
+            return succeed(None)
         return stream.stop()
 
     async def _consume_stream(self, stream: EventStream) -> None:
-        """Turn events and gaps into readings, until the stream ends."""
+        """Turn events and gaps into snapshots, until the stream ends."""
         self._restart_polling(stream)
         reason: SerfError = Disconnected("the Serf of this ClusterView is closed")
         try:
@@ -136,24 +141,31 @@ class MemberWatcher:
         except SerfError as error:
             if type(error) is not Disconnected:
                 reason = error
+
         if stream is not self.stream:
-            return  # `close` has ended it
+            return  # `close` has ended it.
         self.close()
-        self._task = succeed(None)
-        if type(reason) is not Disconnected:
+        self._reopen_later(reason)
+        self._on_end(reason)
+
+    def _reopen_later(self, reason: SerfError) -> None:
+        """Open a new stream as soon as the `Serf` is running. After an error, wait first."""
+        if type(reason) is Disconnected:
+            self._task = succeed(None)
+        else:
             _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
             self._task = deferLater(self._serf.clock, _MAX_BACKOFF)
         self._task.addCallback(lambda _: self._serf.session.when_restarted())
-        self._task.addCallback(lambda _: self.open()).addErrback(_log_unexpected)
-        self._on_end(reason)
+        self._task.addCallback(lambda _: self.open())
+        self._task.addErrback(_log_unexpected)
 
     def _hold_member_event(self, item: Event | Gap) -> Deferred[None] | None:
-        """Delay a member event until its reading is done, so that `on_event` finds the change."""
+        """Delay a member event until its snapshot arrives, so that `on_event` finds the change."""
         if not isinstance(item, MemberEvent):
             return None
 
         async def hold() -> None:
-            await deferLater(self._serf.clock, 0)  # `_consume_stream` receives the event in the meantime
+            await deferLater(self._serf.clock, 0)  # Let `_consume_stream` receive the event.
             while not self.stale and any(event is item for event in self._pending_events):
                 self._held_event = Deferred()
                 await self._held_event
@@ -179,8 +191,10 @@ class MemberWatcher:
         self._grace_deadline = self._serf.clock.seconds() + self._grace
         self._isolation.reset()
         backoff = _MIN_BACKOFF
+
         while stream.is_active:
-            covered_events = len(self._pending_events)  # later events may be newer than this reading
+            # Events that arrive from now on may be newer than this snapshot.
+            covered_events = len(self._pending_events)
             try:
                 members = await self._serf.members()
                 await self._isolation.check(members)
@@ -197,14 +211,17 @@ class MemberWatcher:
                     self._publish(members)
                 backoff = _MIN_BACKOFF
                 delay = self._next_delay()
+
             del self._pending_events[:covered_events]
             self._release_event()
             await self._wait_for_event(delay)
 
     def _publish(self, snapshot: list[Member]) -> None:
-        """Report how a reading differs from the previous one."""
+        """Report how a snapshot differs from the previous one."""
         old = self._members
         new = {member.name: member for member in snapshot}
+
+        # During the grace period, keep the members that a restarted agent does not know yet.
         if self._serf.clock.seconds() >= self._grace_deadline:
             self._unlisted.clear()
         self._unlisted.difference_update(new)
@@ -217,16 +234,20 @@ class MemberWatcher:
                 new[name] = old[name]  # the view holds this object, so do not keep a second one
             else:
                 changed[name] = member
+
         if self._synced:
-            announced = {member.name for event in self._pending_events for member in event.members}
-            self.repairs += len(changed.keys() - announced)
+            unannounced = set(changed)
+            for event in self._pending_events:
+                unannounced.difference_update(member.name for member in event.members)
+            self.repairs += len(unannounced)
+
         self._members = new
         self._synced = True
         self.ready = True
         self._on_members(changed)
 
     def _next_delay(self) -> float:
-        """Return the seconds until the next reading, if no event arrives."""
+        """Return the seconds until the next snapshot, if no event arrives."""
         default = scale_interval(DEFAULT_RESYNC, len(self._members))
         delays = [math.inf]
         if self._resync == "auto":
@@ -248,9 +269,11 @@ class MemberWatcher:
             await deferLater(clock, cooldown)
         if self._pending_events:
             return
+
         self._wakeup = Deferred()
         if delay != math.inf:
-            self._wakeup.addTimeout(max(0, deadline - clock.seconds()), clock, lambda *_: None)
+            remaining = max(0, deadline - clock.seconds())
+            self._wakeup.addTimeout(remaining, clock, onTimeoutCancel=lambda *_: None)
         await self._wakeup
 
 
