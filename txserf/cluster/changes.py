@@ -42,8 +42,9 @@ class Changes(Feed[Change]):
     """
     The changes of a view, in order. See `ClusterView.changes`.
 
-    :param buffer: how many changes may wait for a reader. None: `constant.STREAM_BUFFER`, or twice the number of *members*
-        if that is more. Otherwise, the first snapshot of a large cluster would not fit.
+    :param buffer: how many changes may wait for a reader. None: `constant.STREAM_BUFFER`, or twice
+        the number of *members* if that is more. Otherwise, the first snapshot of a large cluster
+        would not fit.
     :param unsubscribe: called with this object when it ends.
     """
 
@@ -84,9 +85,9 @@ class ChangeCallback:
     """
     Calls a user's function with one change after the other.
 
-    Exceptions are logged. If the function returns an awaitable, the next change waits for it. If more than
-    `constant.STREAM_BUFFER` changes wait, the changes of each member are merged into one, so that the queue cannot grow
-    without limit.
+    Exceptions are logged. If the function returns an awaitable, the next change waits for it. If
+    more than `constant.STREAM_BUFFER` changes wait, the changes of each member are merged into one,
+    so that the queue cannot grow without limit.
     """
 
     def __init__(self, function: Callable[[Member | None, Member | None], object]) -> None:
@@ -141,7 +142,8 @@ class ChangeCallback:
             merged[change.name] = Change(first.old, change.new)
         self._queue = deque(change for change in merged.values() if change.old != change.new)
 
-        # The limit grows with what is left. Otherwise, every further change would merge the whole queue again.
+        # The limit grows with what is left. Otherwise, every further change would merge the whole
+        # queue again.
         self._merge_threshold = max(constant.STREAM_BUFFER, 2 * len(self._queue))
 
     def _log_failure(self, failure: Failure) -> None:

@@ -13,8 +13,8 @@ from txserf.errors import InvalidRequest, hides_arguments
 from txserf.serf.serf import Serf
 from txserf.system.reactors import IReactor, ReactorLike, reactor_or_global
 
-# The attribute of a reactor that contains its shared views. A dict in this module would keep every reactor alive, even
-# with weak keys, because a view refers to its reactor.
+# The attribute of a reactor that contains its shared views. A dict in this module would keep every
+# reactor alive, even with weak keys, because a view refers to its reactor.
 _VIEWS_ATTRIBUTE = "_txserf_views"
 
 # Seconds to wait for a connection to close. One that trial has removed from the reactor never does.
@@ -35,12 +35,14 @@ def endpoint_from_string(
     """
     Return the endpoint for a text such as ``serf:role=web:port=80``.
 
-    :param reactor: opens the connections. All endpoints with the same reactor and *agent* share one view.
+    :param reactor: opens the connections. All endpoints with the same reactor and *agent* share one
+        view.
     :param unnamed: parts of the text that have no name. They are refused.
     :param agent: a host list. None: ``$SERF_RPC_ADDR``, or ``127.0.0.1:7373`` if that is not set.
     :param port: as for `ServiceEndpoint`, like *portTag* and *policy*.
     :param tags: the tags that a member must have, with their values.
-    :raises InvalidRequest: if a part of the text is invalid. An invalid *agent* raises `InvalidHostURL`.
+    :raises InvalidRequest: if a part of the text is invalid. An invalid *agent* raises
+        `InvalidHostURL`.
     """
     if unnamed:
         raise InvalidRequest(

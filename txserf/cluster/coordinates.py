@@ -15,11 +15,12 @@ from txserf.serf.serf import Serf
 # Seconds for which a coordinate is cached. Coordinates change with every probe, but only a little.
 _TTL = 30.0
 
-# Seconds for which a missing coordinate is cached. A new member has one after its first probe, about a second later.
+# Seconds for which a missing coordinate is cached. A new member has one after its first probe,
+# about a second later.
 _NEGATIVE_TTL = 2.0
 
-# How many coordinates are requested at the same time. Other calls on the connection wait for them, for a few
-# milliseconds.
+# How many coordinates are requested at the same time. Other calls on the connection wait for them,
+# for a few milliseconds.
 _BATCH_SIZE = 256
 
 

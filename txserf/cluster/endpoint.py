@@ -57,14 +57,16 @@ class ServiceEndpoint:
         endpoint = txserf.ServiceEndpoint(view, port=8080, role="web")
         protocol = await endpoint.connect(factory)
 
-    It is an ``IStreamClientEndpoint``, so you can use it wherever Twisted accepts a client endpoint.
+    It is an ``IStreamClientEndpoint``, so you can use it wherever Twisted accepts a client
+    endpoint.
 
     :param view: the view that contains the members. The first ``connect()`` starts it.
     :param port: the port to connect to. Give either *port* or *port_tag*.
     :param port_tag: the tag that contains a member's port.
-    :param policy: how a member is chosen. ``random``: at random. ``round-robin``: the next one in the order of names.
-        ``nearest``: the one with the shortest estimated round trip from the agent (`ClusterView.nearest`). Members with
-        an unknown distance come last, in random order. While the agent is unreachable, all distances are unknown.
+    :param policy: how a member is chosen. ``random``: at random. ``round-robin``: the next one in
+        the order of names. ``nearest``: the one with the shortest estimated round trip from the
+        agent (`ClusterView.nearest`). Members with an unknown distance come last, in random order.
+        While the agent is unreachable, all distances are unknown.
     :param tags: as for `ClusterView.select`, like *more_tags*.
     :raises InvalidRequest: for an invalid argument.
     """
@@ -106,12 +108,14 @@ class ServiceEndpoint:
         """
         Connect to a member, or to the next one if that fails.
 
-        It first waits until the view is ready. It tries every member at most once, for ``constant.CONNECT_TIMEOUT``
-        seconds. After a failed attempt, that member is tried last for ten seconds.
+        It first waits until the view is ready. It tries every member at most once, for
+        ``constant.CONNECT_TIMEOUT`` seconds. After a failed attempt, that member is tried last for
+        ten seconds.
 
-        :returns: a Deferred of the protocol, which you can cancel. It fails with `NoMember` if no member is alive and
-            has the tags, and with `ConnectError` if none of them could be reached. A stopped view fails it with
-            `Disconnected`. An exception in *protocolFactory* also fails it, without trying the next member.
+        :returns: a Deferred of the protocol, which you can cancel. It fails with `NoMember` if no
+            member is alive and has the tags, and with `ConnectError` if none of them could be
+            reached. A stopped view fails it with `Disconnected`. An exception in *protocolFactory*
+            also fails it, without trying the next member.
         """
 
         def connect_to(name: str, host: Host) -> Deferred[IProtocol]:

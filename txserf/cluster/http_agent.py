@@ -46,15 +46,17 @@ class ServiceAgent:
         client = treq.client.HTTPClient(txserf.ServiceAgent(view, port_tag="http"))
         response = await client.get("http://web/index.html")
 
-    The host of the URL is the value of a tag, so this request goes to a member with ``role=web``. treq and the clients
-    of ``twisted.web.client`` accept a `ServiceAgent` wherever they take an ``IAgent``. It supports ``http`` only.
+    The host of the URL is the value of a tag, so this request goes to a member with ``role=web``.
+    treq and the clients of ``twisted.web.client`` accept a `ServiceAgent` wherever they take an
+    ``IAgent``. It supports ``http`` only.
 
     When a member fails, its connections are aborted, unless the view is `ClusterView.isolated`. On
     Linux, a connection also ends if the member accepts none of the sent data for 15 seconds.
 
     :param view: the view that contains the members. The first request starts it.
     :param tag: the tag that must be equal to the host of the URL.
-    :param port: the port of the web servers. Without *port* and *port_tag*, it is the port of the URL.
+    :param port: the port of the web servers. Without *port* and *port_tag*, it is the port of the
+        URL.
     :param port_tag: the tag that contains a member's port.
     :param policy: as for `ServiceEndpoint`.
     :param pool: keeps connections open for further requests, separately for each member.
@@ -91,11 +93,12 @@ class ServiceAgent:
         """
         Send a request to a member, or to the next one if the first cannot be reached.
 
-        A request that a member may have received is not sent to another one. With a *pool*, this can happen to requests
-        without a body that are safe to repeat, such as GET.
+        A request that a member may have received is not sent to another one. With a *pool*, this
+        can happen to requests without a body that are safe to repeat, such as GET.
 
-        :returns: a Deferred of the response. It fails like `ServiceEndpoint.connect` if there is no member that can be
-            reached, and otherwise like the requests of ``twisted.web.client.Agent``.
+        :returns: a Deferred of the response. It fails like `ServiceEndpoint.connect` if there is no
+            member that can be reached, and otherwise like the requests of
+            ``twisted.web.client.Agent``.
         """
         url = URI.fromBytes(uri)
         if url.scheme != b"http":
@@ -109,7 +112,8 @@ class ServiceAgent:
         def send(name: str, host: Host) -> Deferred[IResponse]:
             endpoint = _MemberEndpoint(self._view, name, host)
             agent = Agent.usingEndpointFactory(self._view.serf.clock, endpoint, self._pool)
-            # The pool finds open connections by the address in the URL, so this must be the member's own.
+            # The pool finds open connections by the address in the URL, so this must be the
+            # member's own.
             member_uri = b"http://" + host.label.encode("ascii") + url.originForm
             response: Deferred[IResponse] = agent.request(method, member_uri, headers, bodyProducer)
             return response

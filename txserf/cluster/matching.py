@@ -9,8 +9,8 @@ from inspect import iscoroutinefunction
 from txserf.errors import InvalidRequest
 from txserf.rpc.model import Member
 
-#: A pattern that must match the whole value of a tag, or a predicate. A predicate receives the value, or None if the member
-#: does not have the tag.
+#: A pattern that must match the whole value of a tag, or a predicate. A predicate receives the
+#: value, or None if the member does not have the tag.
 TagMatch = str | Callable[[str | None], object]
 
 # A text without any of these characters is a plain word, which indexes find.

@@ -23,20 +23,22 @@ class Ring(Generic[M]):
     """
     Decides which member owns a key, by rendezvous hashing.
 
-    Rings with the same members agree on every owner: on all nodes, and with all releases of Python and txserf. Only the
-    names of the members matter, not their order.
+    Rings with the same members agree on every owner: on all nodes, and with all releases of Python
+    and txserf. Only the names of the members matter, not their order.
 
-    A ring never changes. To follow the cluster, make a new one. If a member has left, only its keys get new owners. If
-    a member was added, it takes over some keys, and all other keys keep their owners.
+    A ring never changes. To follow the cluster, make a new one. If a member has left, only its keys
+    get new owners. If a member was added, it takes over some keys, and all other keys keep their
+    owners.
 
-    A ring is not a lock. For a few seconds after each change, nodes may see different members, and two of them may both
-    believe that they own a key.
+    A ring is not a lock. For a few seconds after each change, nodes may see different members, and
+    two of them may both believe that they own a key.
 
-    :param members: `Member` objects, or the names of members. `owner` and `owners` return these objects.
+    :param members: `Member` objects, or the names of members. `owner` and `owners` return these
+        objects.
     :raises InvalidRequest: for anything else, and for two members with the same name.
 
-    The owner is the member with the highest score. A score is an 8-byte BLAKE2b hash over the length of the name (8
-    bytes, big-endian), the name and the key.
+    The owner is the member with the highest score. A score is an 8-byte BLAKE2b hash over the
+    length of the name (8 bytes, big-endian), the name and the key.
     """
 
     def __init__(self, members: Iterable[M]) -> None:
@@ -87,7 +89,8 @@ class Ring(Generic[M]):
         The second member would own the key if the first one left, and so on.
 
         :param key: as for `owner`.
-        :param count: how many members to return, at least 1. A ring that has fewer returns all of them.
+        :param count: how many members to return, at least 1. A ring that has fewer returns all of
+            them.
         :raises InvalidRequest: for an invalid argument.
         """
         encoded = _encode_key(key)

@@ -7,14 +7,16 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from txserf.cluster.matching import MemberMatcher, value_of
 from txserf.rpc.model import Member
 
-# How many indexes are kept. An index needs about 30 bytes for each member that has the tag, and delays each change by
-# about 0.3 microseconds.
+# How many indexes are kept. An index needs about 30 bytes for each member that has the tag, and
+# delays each change by about 0.3 microseconds.
 _MAX_INDEXES = 32
 
-# If more than this part of all members is found, filtering the sorted names is faster than sorting the names found.
+# If more than this part of all members is found, filtering the sorted names is faster than sorting
+# the names found.
 _SCAN_FRACTION = 1 / 8
 
-# The names of the members by value. The key None contains those without the tag. A dict needs half the memory of a set.
+# The names of the members by value. The key None contains those without the tag. A dict needs half
+# the memory of a set.
 _Index = dict[str | None, dict[str, None]]
 
 
@@ -45,8 +47,8 @@ class MemberTable:
     """
     The members of a view.
 
-    The time for a change does not depend on the number of members. Names are sorted when the order is needed, and a tag
-    is indexed when it is first selected.
+    The time for a change does not depend on the number of members. Names are sorted when the order
+    is needed, and a tag is indexed when it is first selected.
 
     :ivar by_name: the members, not sorted.
     """

@@ -30,31 +30,35 @@ class Template(Service):
 
     A template is a service, and starting it also starts its view. It needs ``pip install jinja2``.
 
-    It renders the file when the view is ready, and again when members change. If the content is different, it writes a
-    new file, checks it, and replaces the old file with it. While the agent is unreachable, it writes nothing. If the
-    agent reaches no other member, the old file stays until a minute after the last peer was failed.
-    If anything fails, it logs the reason and keeps the old file.
+    It renders the file when the view is ready, and again when members change. If the content is
+    different, it writes a new file, checks it, and replaces the old file with it. While the agent
+    is unreachable, it writes nothing. If the agent reaches no other member, the old file stays
+    until a minute after the last peer was failed. If anything fails, it logs the reason and keeps
+    the old file.
 
     Templates of one view first write all their files, and then run each distinct *reload* once.
     Those with the same *reload* are always rendered together, after the shortest *settle*.
 
-    Templates do not see members whose name contains anything other than ASCII letters, digits, ``-``, ``.`` and ``_``,
-    or whose tags contain control characters. The log names them.
+    Templates do not see members whose name contains anything other than ASCII letters, digits,
+    ``-``, ``.`` and ``_``, or whose tags contain control characters. The log names them.
 
     :param view: the view that contains the members.
-    :param source: the file name of a Jinja2 template in UTF-8. The template can use ``members`` (all members by name),
-        ``select`` (see `ClusterView.select`) and ``agent`` (the `Member` of the agent's own node). It can include
-        templates from the same folder. It runs in Jinja2's sandbox, and blocks the reactor until it is rendered.
-    :param destination: the name of the file to write. If this is a link, the link stays, and its target is replaced.
-        The link must already exist, and belong to root or to the user of the process.
-    :param check: a shell command that tests the new file, whose name replaces ``%s``. If the command fails, or takes
-        longer than ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a minute.
-    :param reload: a shell command that runs at the start and whenever the file was written. It has the same time limit.
-        If it fails, it runs again after a minute.
+    :param source: the file name of a Jinja2 template in UTF-8. The template can use ``members``
+        (all members by name), ``select`` (see `ClusterView.select`) and ``agent`` (the `Member` of
+        the agent's own node). It can include templates from the same folder. It runs in Jinja2's
+        sandbox, and blocks the reactor until it is rendered.
+    :param destination: the name of the file to write. If this is a link, the link stays, and its
+        target is replaced. The link must already exist, and belong to root or to the user of the
+        process.
+    :param check: a shell command that tests the new file, whose name replaces ``%s``. If the
+        command fails, or takes longer than ``constant.HANDLER_TIMEOUT`` seconds, the old file
+        stays, and the check runs again after a minute.
+    :param reload: a shell command that runs at the start and whenever the file was written. It has
+        the same time limit. If it fails, it runs again after a minute.
     :param settle: wait for this many seconds without a change, and then render the file.
     :param at_most: render the file after this many seconds, even if there are further changes.
-    :param mode: the permissions of the file, such as 0o640. None: those of the old file, or 0o644 for a new file. The
-        owner and the group are those of the old file.
+    :param mode: the permissions of the file, such as 0o640. None: those of the old file, or 0o644
+        for a new file. The owner and the group are those of the old file.
     :raises InvalidRequest: for an invalid argument or template, and if Jinja2 is not installed.
     :ivar view: the view that contains the members.
     """
@@ -135,9 +139,9 @@ class Template(Service):
 
         If the last *reload* of this file failed, even in another process, it runs again.
 
-        :returns: a Deferred that fires when the file is up to date. If the file was written, *reload* has also
-            succeeded by then. It fails with a `SerfError` that contains the reason. Cancelling it kills a running
-            check.
+        :returns: a Deferred that fires when the file is up to date. If the file was written,
+            *reload* has also succeeded by then. It fails with a `SerfError` that contains the
+            reason. Cancelling it kills a running check.
         :raises InvalidRequest: at the call, if the template is running as a service.
         """
         if self.running:

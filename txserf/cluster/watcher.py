@@ -33,7 +33,8 @@ DEFAULT_RESYNC = 5.0
 #: The default seconds in which a restarted agent may not know all members yet.
 DEFAULT_GRACE = 60.0
 
-# After a snapshot, events are collected for this many seconds per 100 members. Reading 100 members takes about 0.6 ms, so a flood of events cannot cost more than a few percent of a core.
+# After a snapshot, events are collected for this many seconds per 100 members. Reading 100 members
+# takes about 0.6 ms, so a flood of events cannot cost more than a few percent of a core.
 _COOLDOWN = 0.025
 
 # Seconds until a failed poll is tried again. They double with every failure.
