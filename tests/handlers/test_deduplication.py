@@ -143,8 +143,8 @@ class DeduplicatorCase(SynchronousTestCase):
 
     def handle(self, *events: UserEvent) -> None:
         for event in events:
-            self.deduplicator.begin(event)
-            self.deduplicator.finish(event)
+            self.deduplicator.mark_started(event)
+            self.deduplicator.mark_finished(event)
 
     def skips(self, event: UserEvent) -> bool:
         return self.successResultOf(Deferred.fromCoroutine(self.deduplicator.is_duplicate(event)))
@@ -186,7 +186,7 @@ class FileTests(DeduplicatorCase):
     def test_it_keeps_finished_events_without_names_and_payloads(self) -> None:
         events = [UserEvent(name, b"s3cret", 5) for name in ("", "x\ny", "\udcff", "s3cret")]
         self.restart()
-        self.deduplicator.begin(DEPLOY)
+        self.deduplicator.mark_started(DEPLOY)
         self.handle(*events)
         self.restart()
         self.assertEqual(list(filter(self.skips, [DEPLOY, *events])), events)

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 from tests.fakes import Endpoint
 from tests.handlers.router_case import RouterCase
 from txserf import Router, Serf
-from txserf.handlers.scripts import LocalNode
+from txserf.handlers.local_node import LocalNode
 from txserf.system.processes import ScriptFailed
 
 
@@ -17,31 +17,31 @@ class MyselfTests(RouterCase):
         for tags in ({"role": "web"}, {"role": "db"}):
             self.serf.set_tags(tags)
             self.turn(0.5)
-            asked = service.myself()
+            asked = service.local_node()
             self.turn(0.5)
             self.assertEqual(self.successResultOf(asked), LocalNode("n1", tags))
 
     def test_the_last_known_ones_do_while_the_agent_is_away(self) -> None:
         service = self.bind()
-        known = service.myself()
+        known = service.local_node()
         self.turn(0.5)
         self.cluster.fail("n1")
         self.turn(0.5)
-        self.assertEqual(self.successResultOf(service.myself()), self.successResultOf(known))
+        self.assertEqual(self.successResultOf(service.local_node()), self.successResultOf(known))
 
     def test_they_do_for_an_agent_that_hangs_and_it_is_asked_again_behind_that(self) -> None:
         self.router.query()(self.got.append)
         service = self.bind()
-        service.myself()
+        service.local_node()
         self.turn(0.5)
         self.cluster.agents["n1"].pause()
-        late = service.myself()
+        late = service.local_node()
         self.turn(3.0)
         self.assertEqual(self.successResultOf(late), LocalNode("n1", {}))
         self.cluster.agents["n1"].resume()
         self.serf.set_tags({"role": "web"})
         self.turn(0.5)
-        asked = service.myself()
+        asked = service.local_node()
         self.turn(0.5)
         self.assertEqual(self.successResultOf(asked).tags, {"role": "web"})
 
@@ -50,7 +50,7 @@ class MyselfTests(RouterCase):
         serf = Serf([Endpoint()], reactor=clock)
         service = Router().bind(serf)
         service.startService()
-        asked = service.myself()
+        asked = service.local_node()
         clock.advance(3.0)
         error = self.failureResultOf(asked, ScriptFailed).value
         self.assertIn("not started: the agent's name is unknown: stats: no answer", str(error))

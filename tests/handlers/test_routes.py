@@ -54,4 +54,4 @@ class MatchingTests(SynchronousTestCase):
         routes: Routes = router.routes()
         for number in range(3000):
             routes.handlers(UserEvent(str(number)))
-        self.assertLess(len(routes._found), 1100)
+        self.assertLess(len(routes._cache), 1100)

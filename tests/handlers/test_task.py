@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
 from txserf.handlers import Observer, Outcome
-from txserf.handlers.routes import FunctionHandler
+from txserf.handlers.handler import FunctionHandler
 from txserf.handlers.task import describe
 
 

@@ -64,8 +64,8 @@ class InterruptsTests(SynchronousTestCase):
 
     def test_a_third_one_is_the_system_s(self) -> None:
         at_the_end: list[object] = []
-        signals = (signal.SIGINT, signal.SIGTERM)
-        self.patch(signals, "kill_all", lambda: at_the_end.extend(map(signal.getsignal, signals)))
+        numbers = (signal.SIGINT, signal.SIGTERM)
+        self.patch(signals, "kill_all", lambda: at_the_end.extend(map(signal.getsignal, numbers)))
         self.parent.startService()
         self.send(signal.SIGTERM, signal.SIGTERM)
         self.assertEqual(at_the_end, [signal.SIG_DFL] * 2)

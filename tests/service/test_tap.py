@@ -52,7 +52,7 @@ class MakeServiceTests(OptionsCase):
         for view in (parts["ClusterMonitor"].view, parts["Templates"]._view):
             self.assertIsNot(view.serf, parts["RouterService"].serf)
             self.assertEqual(view._watcher._resync, 2)
-        self.assertEqual(parts["RouterService"]._resync, 2)
+        self.assertEqual(parts["RouterService"]._poller._resync, 2)
 
     def test_limits_and_state_reach_the_service(self) -> None:
         options = self.options(
@@ -72,7 +72,8 @@ class MakeServiceTests(OptionsCase):
         made: Any = tap.makeService(options)
         handling = made.services[3]
         self.assertEqual(
-            (handling.concurrency, handling.handler_timeout, handling._drain), (4, None, 2.5)
+            (handling.concurrency, handling.handler_timeout, handling._drain_timeout),
+            (4, None, 2.5),
         )
         self.assertEqual(handling._deduplicator._path, self.folder / "s")
 

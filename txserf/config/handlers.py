@@ -11,7 +11,7 @@ from types import ModuleType
 from txserf.config.settings import ConfigError
 from txserf.errors import InvalidRequest
 from txserf.handlers.router import Router
-from txserf.handlers.scripts import what_is_wrong
+from txserf.handlers.scripts import check_executable
 
 
 def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_auth: bool) -> Router:
@@ -31,9 +31,10 @@ def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_au
         except InvalidRequest as error:
             raise ConfigError(f"--{error}") from None
     for command in router.scripts:
-        wrong = what_is_wrong(command, rundir)
-        if wrong is not None:
-            raise ConfigError(f"handler {command!r}: {wrong}")
+        try:
+            check_executable(command, rundir)
+        except InvalidRequest as error:
+            raise ConfigError(f"handler {command!r}: {error}") from None
     return router
 
 

@@ -4,13 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import attrs
+
+from txserf.connection.hosts import Host
 from txserf.errors import SerfError, reason_text
-from txserf.handlers.scripts import LocalNode
 from txserf.serf.serf import Serf
 from txserf.system.processes import ScriptFailed
 
 # Seconds for which a script waits for the current tags.
 _STATS_TIMEOUT = 2.0
+
+
+@attrs.frozen
+class LocalNode:
+    """The name and tags of the agent's own node, and the address of its RPC."""
+
+    name: str
+    tags: Mapping[str, str]
+    agent: Host | None = attrs.field(default=None, eq=False)
 
 
 class LocalNodeCache:
@@ -34,8 +45,16 @@ class LocalNodeCache:
 
     def update(self, stats: Mapping[str, Mapping[str, str]]) -> LocalNode:
         """Remember and return the node from a reply to ``stats`` that has just arrived."""
-        factory = self._serf.factory
-        label = factory.open_connection and factory.open_connection.host
-        agent = next((host for host in factory.hosts if host.label == label), None)
-        self._node = LocalNode.from_stats(stats, agent)
+        name = stats.get("agent", {}).get("name", "")
+        tags = stats.get("tags", {})
+        self._node = LocalNode(name, tags, self._connected_host())
         return self._node
+
+    def _connected_host(self) -> Host | None:
+        connection = self._serf.factory.open_connection
+        if connection is None:
+            return None
+        for host in self._serf.factory.hosts:
+            if host.label == connection.host:
+                return host
+        return None

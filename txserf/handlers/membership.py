@@ -1,4 +1,4 @@
-"""Reports every change of a member to the handlers once, also if the agent sends no event."""
+"""Reports every change of a member to the handlers once, even if the agent sends no event."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from msgspec.structs import replace
 
 from txserf.cluster.watcher import DEFAULT_GRACE
-from txserf.handlers.routes import Audience
+from txserf.handlers.handler import Audience
 from txserf.rpc.model import Member, MemberEvent, MemberStatus
 
 _KIND_BY_STATUS = {
@@ -23,13 +23,17 @@ _Change = tuple[str, Member]
 
 class MemberTracker:
     """
-    Compares what the handlers were told with the agent's events and its member list.
+    Compares what the handlers have received with the agent's events and its member list.
 
     :param publish: called with every event for the handlers.
     """
 
     def __init__(self, publish: Callable[[MemberEvent, Audience], None]) -> None:
         self._publish = publish
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all members, so that the next member list is the first one."""
         self._known: dict[str, Member] = {}  # empty until the first member list
         self._unannounced: set[str] = set()  # in the first list; their event may still arrive
         self._pending: set[_Change] = set()  # in the previous list, but without an event so far
@@ -53,10 +57,12 @@ class MemberTracker:
             old = self._known.get(member.name)
             is_first_event = member.name in self._unannounced or not self._known
             self._unannounced.discard(member.name)
+            kind = _kind_of_change(old, member)
+
             if event.kind == "reap":
                 if old is not None or is_first_event:
                     changes.append(("reap", member))
-            elif self._known and (kind := _kind_of_change(old, member)):
+            elif self._known and kind is not None:
                 # Agents merge a join and an update into one event, which can be of either kind.
                 changes.append((kind, member))
                 if kind != event.kind:
@@ -65,6 +71,7 @@ class MemberTracker:
                 first_joins.append(("join", member))
             elif is_first_event:
                 changes.append((event.kind, member))
+
         if self._known:
             self._remember(changes)
         self._publish_all(first_joins, Audience.CHANGES_ONLY)
@@ -84,7 +91,8 @@ class MemberTracker:
 
         changes = []
         for member in members:
-            if kind := _kind_of_change(self._known.get(member.name), member):
+            kind = _kind_of_change(self._known.get(member.name), member)
+            if kind is not None:
                 changes.append((kind, member))
         if now >= self._listed_since + DEFAULT_GRACE:
             changes += self._missing_from(members)
@@ -97,7 +105,8 @@ class MemberTracker:
 
     def _missing_from(self, members: Sequence[Member]) -> Iterable[_Change]:
         """Let the members that the agent does not know fail first, and reap them afterwards."""
-        for name in sorted(self._known.keys() - {member.name for member in members}):
+        listed = {member.name for member in members}
+        for name in sorted(self._known.keys() - listed):
             member = self._known[name]
             if member.status == MemberStatus.ALIVE:
                 yield "failed", replace(member, status=MemberStatus.FAILED)
@@ -116,9 +125,14 @@ class MemberTracker:
         by_kind = defaultdict(list)
         for kind, member in changes:
             by_kind[kind].append(member)
-        # Departures come first, because a new member may have the address of an old one.
-        for kind in sorted(by_kind, key=lambda kind: (kind in ("join", "update"), kind)):
+        for kind in sorted(by_kind, key=_departures_first):
             self._publish(MemberEvent(kind, tuple(by_kind[kind])), audience)
+
+
+def _departures_first(kind: str) -> tuple[bool, str]:
+    """Sort departures first, because a new member may have the address of an old one."""
+    is_alive = kind in ("join", "update")
+    return is_alive, kind
 
 
 def _kind_of_change(old: Member | None, new: Member) -> str | None:

@@ -16,7 +16,7 @@ _P = ParamSpec("_P")
 
 
 class Outcome(str, enum.Enum):
-    """The result of a handler, from the best to the worst. The result of an event is the worst of its handlers."""
+    """The result of a handler, from best to worst. An event has that of its worst handler."""
 
     OK = "ok"
     FAILED = "failed"
@@ -54,7 +54,7 @@ class Observer:
         """
 
 
-def tell(method: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> None:
+def notify(method: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> None:
     """Call a method of an observer, and log its exceptions."""
     try:
         method(*args, **kwargs)

@@ -12,8 +12,9 @@ from txserf import constant
 from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.connection.hosts import may_switch_nodes
 from txserf.errors import Disconnected, InvalidRequest
+from txserf.handlers.handler import Audience, FunctionHandler, ScriptHandler
 from txserf.handlers.observer import Observer
-from txserf.handlers.routes import Audience, FunctionHandler, Route, Routes, ScriptHandler
+from txserf.handlers.routes import Route, Routes
 from txserf.handlers.scripts import parse_spec
 from txserf.handlers.service import RouterService
 from txserf.rpc.arguments import check_positive_int, check_positive_seconds
@@ -23,14 +24,14 @@ from txserf.serf.serf import RestrictedSerf, Serf
 from txserf.system.processes import require_posix
 
 # What handlers may return. Only a query has an answer, so the value of an awaitable does not matter for other events.
-_Done = Awaitable[object] | None
+_EventResult = Awaitable[object] | None
 _Response = bytes | str | None
-_Answer = _Response | Awaitable[_Response]
+_QueryResult = _Response | Awaitable[_Response]
 
-UserHandler = TypeVar("UserHandler", bound=Callable[[UserEvent], _Done])
-QueryHandler = TypeVar("QueryHandler", bound=Callable[[QueryEvent], _Answer])
-MemberHandler = TypeVar("MemberHandler", bound=Callable[[MemberEvent], _Done])
-AnyHandler = TypeVar("AnyHandler", bound=Callable[[Event], _Answer])
+UserHandler = TypeVar("UserHandler", bound=Callable[[UserEvent], _EventResult])
+QueryHandler = TypeVar("QueryHandler", bound=Callable[[QueryEvent], _QueryResult])
+MemberHandler = TypeVar("MemberHandler", bound=Callable[[MemberEvent], _EventResult])
+AnyHandler = TypeVar("AnyHandler", bound=Callable[[Event], _QueryResult])
 _F = TypeVar("_F", bound=Callable[..., object])
 
 _WILDCARDS = frozenset("*?[")
@@ -96,7 +97,7 @@ class Router:
         :raises InvalidRequest: if a name is not text. The decorator raises it if the function is not callable, or is a
             generator function.
         """
-        return self._decorator("user_event", "user", names)
+        return self._make_decorator("user_event", "user", names)
 
     def query(self, *names: str) -> Callable[[QueryHandler], QueryHandler]:
         """
@@ -108,7 +109,7 @@ class Router:
         :param names: the names of the queries, as for `user_event`.
         :raises InvalidRequest: as for `user_event`.
         """
-        return self._decorator("query", "query", names)
+        return self._make_decorator("query", "query", names)
 
     def member_event(
         self, *kinds: str, tags: Mapping[str, TagMatch] | None = None, existing: bool = False
@@ -127,20 +128,25 @@ class Router:
         :raises InvalidRequest: for an invalid kind or tag, for *existing* without ``join``,
             and otherwise as for `user_event`.
         """
-        match = None if tags is None else MemberMatcher("member_event", None, tags)
+        matcher = None
+        if tags is not None:
+            matcher = MemberMatcher("member_event", None, tags)
+
+        kinds = kinds or tuple(MEMBER_KINDS)
         for kind in kinds:
             if kind not in MEMBER_KINDS:
+                choices = ", ".join(MEMBER_KINDS)
                 raise InvalidRequest(
-                    f"member_event: {kind!r} is not a kind of member event; use {', '.join(MEMBER_KINDS)}"
+                    f"member_event: {kind!r} is not a kind of member event; use {choices}"
                 )
-        if existing and "join" not in (kinds or MEMBER_KINDS):
+        if existing and "join" not in kinds:
             raise InvalidRequest("member_event: existing members arrive as a join; add 'join'")
 
         def decorate(function: MemberHandler) -> MemberHandler:
-            handler = _function("member_event", function, answers=False, match=match)
+            handler = _make_handler("member_event", function, may_respond=False, matcher=matcher)
             if existing:
                 handler.audience = Audience.EXISTING
-            for kind in dict.fromkeys(kinds or MEMBER_KINDS):
+            for kind in dict.fromkeys(kinds):
                 self._routes.append(Route(EventFilter(f"member-{kind}"), handler))
             return function
 
@@ -160,7 +166,8 @@ class Router:
         """
         if function is None:
             return self.any
-        self._routes.append(Route(EventFilter("*"), _function("any", function, answers=True)))
+        handler = _make_handler("any", function, may_respond=True)
+        self._routes.append(Route(EventFilter("*"), handler))
         return function
 
     def add_script(self, spec: str, *, rpc_auth: bool = False) -> None:
@@ -178,11 +185,12 @@ class Router:
             filters, command = parse_spec(spec)
         except InvalidRequest as error:
             raise InvalidRequest(f"handler {spec!r}: {error}") from None
-        self._routes += [Route(filter, ScriptHandler(command, rpc_auth)) for filter in filters]
+        for event_filter in filters:
+            self._routes.append(Route(event_filter, ScriptHandler(command, rpc_auth)))
 
     def include(self, other: Router) -> None:
         """Add all handlers of another router, in the same order."""
-        self._routes += other._routes
+        self._routes.extend(other.routes())
         self._included.append(other)
         if self._serf is not None:
             other.serf = self._serf
@@ -191,9 +199,8 @@ class Router:
     def scripts(self) -> list[str]:
         """The shell commands of all scripts."""
         handlers = [route.handler for route in self._routes]
-        return list(
-            dict.fromkeys(each.command for each in handlers if isinstance(each, ScriptHandler))
-        )
+        commands = [handler.command for handler in handlers if isinstance(handler, ScriptHandler)]
+        return list(dict.fromkeys(commands))
 
     def routes(self) -> Routes:
         """Return the current handlers, for ``RouterService.replace()``."""
@@ -239,16 +246,21 @@ class Router:
             )
         if resync != "auto":
             resync = check_positive_seconds(resync, "resync")
+        if timeout is not None:
+            timeout = check_positive_seconds(timeout, "timeout")
+        if state is not None:
+            state = Path(state)
+
         service = RouterService(
             serf,
             self.routes(),
             any_node=any_node,
             concurrency=check_positive_int(concurrency, "concurrency"),
-            timeout=None if timeout is None else check_positive_seconds(timeout, "timeout"),
+            timeout=timeout,
             drain=check_positive_seconds(drain, "drain"),
             buffer=check_positive_int(buffer, "buffer"),
             resync=resync,
-            state=None if state is None else Path(state),
+            state=state,
             observer=observer or Observer(),
         )
         if may_switch_nodes(serf.factory.hosts) and not any_node:
@@ -257,31 +269,38 @@ class Router:
             self.serf = serf
         return service
 
-    def _decorator(self, what: str, type: str, names: tuple[str, ...]) -> Callable[[_F], _F]:
+    def _make_decorator(self, method: str, type: str, names: tuple[str, ...]) -> Callable[[_F], _F]:
         for name in names:
             if not isinstance(name, str):
                 raise InvalidRequest(
-                    f"{what}: each name must be str, not {name!r}; write @router.{what}('name')"
+                    f"{method}: each name must be str, not {name!r}; write @router.{method}('name')"
                 )
 
         def decorate(function: _F) -> _F:
-            handler = _function(what, function, answers=type == "query")
-            for name in names or (None,):
-                pattern = name is not None and bool(_WILDCARDS & set(name))
-                self._routes.append(Route(EventFilter(type, name), handler, pattern))
+            is_query = type == "query"
+            handler = _make_handler(method, function, may_respond=is_query)
+            if not names:
+                self._routes.append(Route(EventFilter(type), handler))
+            for name in names:
+                has_wildcards = not _WILDCARDS.isdisjoint(name)
+                self._routes.append(Route(EventFilter(type, name), handler, has_wildcards))
             return function
 
         return decorate
 
 
-def _function(
-    what: str, function: Callable[..., object], *, answers: bool, match: MemberMatcher | None = None
+def _make_handler(
+    method: str,
+    function: Callable[..., object],
+    *,
+    may_respond: bool,
+    matcher: MemberMatcher | None = None,
 ) -> FunctionHandler:
     if not callable(function):
-        raise InvalidRequest(f"{what}: a handler must be callable, not {function!r}")
-    handler = FunctionHandler(function, answers, match)
+        raise InvalidRequest(f"{method}: a handler must be callable, not {function!r}")
+    handler = FunctionHandler(function, may_respond, matcher)
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise InvalidRequest(
-            f"{what}: {handler.label} is a generator function; use 'await', not 'yield'"
+            f"{method}: {handler.label} is a generator function; use 'await', not 'yield'"
         )
     return handler

@@ -10,19 +10,116 @@ The rules are from Serf's files ``cmd/serf/command/agent/invoke.go`` and ``event
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
-from typing import Any
+import string
 
-import attrs
 from twisted.internet.defer import Deferred
 
-from txserf.connection.hosts import Host
 from txserf.errors import InvalidRequest
+from txserf.handlers.local_node import LocalNode
 from txserf.rpc.codec import as_bytes
 from txserf.rpc.filters import EventFilter, parse_filter
-from txserf.rpc.model import Event, IPAddress, MemberEvent, QueryEvent, UserEvent
+from txserf.rpc.model import Event, Member, MemberEvent, QueryEvent, UserEvent
 from txserf.system import processes
 from txserf.system.processes import ScriptFailed
+from txserf.system.reactors import IReactor
+
+_VARIABLE_CHARACTERS = frozenset(string.ascii_uppercase + string.digits)
+_SHELL_CHARACTERS = frozenset("'\"\\$`;&|<>(){}*?[~=")
+
+
+def run_script(
+    reactor: IReactor, command: str, event: Event, node: LocalNode, *, rpc_auth: bool = False
+) -> Deferred[bytes]:
+    """
+    Run a script for an event.
+
+    :param command: a shell command.
+    :param rpc_auth: whether the script may see the key of the agents. See `Router.add_script`.
+    :returns: a Deferred of the last 8,192 bytes of the output. It fires when the script has exited and its output is
+        closed. It fails with `ScriptFailed` if the exit code is not 0. Cancelling it kills the script and its process
+        group.
+    :raises ScriptFailed: at the call, if the script cannot be started.
+    """
+    environment = processes.inherited_environment(rpc_auth)
+    environment |= environment_variables(event, node, rpc_auth=rpc_auth)
+    if environment.get(b"SERF_RPC_ADDR"):
+        # The command txserf would prefer this variable, and change the tags of another node.
+        environment.pop(b"TXSERF_CLUSTER", None)
+    return processes.run_shell(reactor, command, standard_input(event), environment)
+
+
+def environment_variables(
+    event: Event, node: LocalNode, *, rpc_auth: bool = False
+) -> dict[bytes, bytes]:
+    """
+    Return the environment variables that describe an event and the agent.
+
+    :param rpc_auth: whether to include the key of the agent.
+    :raises ScriptFailed: if a value contains a NUL character, which is impossible in an environment variable.
+    """
+    variables = {
+        "SERF_EVENT": event.type,
+        "SERF_SELF_NAME": node.name,
+        "SERF_SELF_ROLE": node.tags.get("role", ""),
+    }
+
+    agent = node.agent
+    if agent is not None and agent.endpoint is not None:
+        # Other programs cannot use the endpoint, and an inherited value names another agent.
+        variables["SERF_RPC_ADDR"] = ""
+    elif agent is not None:
+        variables["SERF_RPC_ADDR"] = agent.label
+        if rpc_auth and agent.auth_key is not None:
+            variables["SERF_RPC_AUTH"] = agent.auth_key
+    for tag, value in node.tags.items():
+        variables[_tag_variable(tag)] = value
+
+    if isinstance(event, UserEvent):
+        variables["SERF_USER_EVENT"] = event.name
+        variables["SERF_USER_LTIME"] = str(event.ltime)
+    elif isinstance(event, QueryEvent):
+        variables["SERF_QUERY_NAME"] = event.name
+        variables["SERF_QUERY_LTIME"] = str(event.ltime)
+
+    for name, value in variables.items():
+        if "\0" in value:
+            raise ScriptFailed(f"not started: {name} would contain a NUL character")
+    return {as_bytes(name): as_bytes(value) for name, value in variables.items()}
+
+
+def _tag_variable(tag: str) -> str:
+    # Like Go, convert each character separately: ß becomes an underscore, and not SS.
+    name = "SERF_TAG_"
+    for character in tag:
+        if character.upper() in _VARIABLE_CHARACTERS:
+            name += character.upper()
+        else:
+            name += "_"
+    return name
+
+
+def standard_input(event: Event) -> bytes:
+    """Return the input of a script: the payload, or a line for each member."""
+    if isinstance(event, MemberEvent):
+        return b"".join(_member_line(member) for member in event.members)
+    if event.payload and not event.payload.endswith(b"\n"):
+        return event.payload + b"\n"
+    return event.payload
+
+
+def _member_line(member: Member) -> bytes:
+    address = "<nil>"
+    if member.address is not None:
+        address = str(member.address)
+    role = member.tags.get("role", "")
+    tags = ",".join(f"{tag}={value}" for tag, value in member.tags.items())
+
+    fields = [_escape(member.name), address, _escape(role), _escape(tags)]
+    return as_bytes("\t".join(fields) + "\n")
+
+
+def _escape(text: str) -> str:
+    return text.replace("\t", "\\t").replace("\n", "\\n")
 
 
 def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
@@ -36,8 +133,12 @@ def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
         raise InvalidRequest(
             f"it must be text such as 'user:deploy=./deploy.sh', not {type(spec).__name__}"
         )
-    first, equals, rest = spec.partition("=")
-    filters, command = (first, rest) if equals else ("", first)
+
+    filters = ""
+    command = spec
+    if "=" in spec:
+        filters, command = spec.split("=", 1)
+
     if not command.strip():
         raise InvalidRequest("the script is missing; write FILTER=SCRIPT")
     if "\0" in command:
@@ -45,120 +146,21 @@ def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
     return parse_filter(filters or "*"), command
 
 
-def what_is_wrong(command: str, folder: str = ".") -> str | None:
+def check_executable(command: str, directory: str = ".") -> None:
     """
-    Check whether a script can run, if its first word is a path.
+    Check that a script can run, if its first word is a path.
 
-    :param folder: the working directory of the script.
-    :returns: the reason why it cannot run, or None.
+    :param command: a shell command, which is not blank.
+    :param directory: the working directory of the script.
+    :raises InvalidRequest: if the file is missing or not executable.
     """
-    words = command.split()
-    if not words or "/" not in words[0] or set(words[0]) & set("'\"\\$`;&|<>(){}*?[~="):
-        return None  # only a shell can interpret this
-    path = os.path.join(folder, words[0])
+    program = command.split()[0]
+    is_plain_path = "/" in program and _SHELL_CHARACTERS.isdisjoint(program)
+    if not is_plain_path:
+        return  # only a shell can interpret this
+
+    path = os.path.join(directory, program)
     if not os.path.exists(path):
-        return f"{words[0]} does not exist"
+        raise InvalidRequest(f"{program} does not exist")
     if os.path.isdir(path) or not os.access(path, os.X_OK):
-        return f"{words[0]} is not executable"
-    return None
-
-
-# -- the input of a script
-
-
-@attrs.frozen
-class LocalNode:
-    """The name and tags of the agent's own node, and the address of its RPC."""
-
-    name: str
-    tags: Mapping[str, str]
-    agent: Host | None = attrs.field(default=None, eq=False)
-
-    @classmethod
-    def from_stats(
-        cls, stats: Mapping[str, Mapping[str, str]], agent: Host | None = None
-    ) -> LocalNode:
-        """Create it from the reply to ``stats``."""
-        return cls(stats.get("agent", {}).get("name", ""), stats.get("tags", {}), agent)
-
-
-def _variable(tag: str) -> str:
-    # Like Go, convert each letter separately. One whose upper case has two letters, such as ß, becomes an underscore.
-    letters = (letter.upper() for letter in tag)
-    return "".join(
-        c if len(c) == 1 and ((c.isascii() and c.isalnum()) or c == "_") else "_" for c in letters
-    )
-
-
-def variables(event: Event, myself: LocalNode, *, rpc_auth: bool = False) -> dict[bytes, bytes]:
-    """
-    Return the environment variables that describe an event and the agent.
-
-    :param rpc_auth: whether to include the key of the agent.
-    :raises ScriptFailed: if a value contains a NUL character, which is impossible in an environment variable.
-    """
-    found = {
-        "SERF_EVENT": event.type,
-        "SERF_SELF_NAME": myself.name,
-        "SERF_SELF_ROLE": myself.tags.get("role", ""),
-    }
-    agent = myself.agent
-    if agent is not None and agent.endpoint is not None:
-        # Other programs cannot use the endpoint, and an inherited value names another agent.
-        found["SERF_RPC_ADDR"] = ""
-    elif agent is not None:
-        found["SERF_RPC_ADDR"] = agent.label
-        if rpc_auth and agent.auth_key is not None:
-            found["SERF_RPC_AUTH"] = agent.auth_key
-    for tag, value in myself.tags.items():
-        found[f"SERF_TAG_{_variable(tag)}"] = value
-    if isinstance(event, UserEvent):
-        found |= {"SERF_USER_EVENT": event.name, "SERF_USER_LTIME": str(event.ltime)}
-    elif isinstance(event, QueryEvent):
-        found |= {"SERF_QUERY_NAME": event.name, "SERF_QUERY_LTIME": str(event.ltime)}
-    for variable, value in found.items():
-        if "\0" in value:
-            raise ScriptFailed(f"not started: {variable} would contain a NUL character")
-    return {as_bytes(variable): as_bytes(value) for variable, value in found.items()}
-
-
-def standard_input(event: Event) -> bytes:
-    """Return the input of a script: the payload, or a line for each member."""
-    if isinstance(event, MemberEvent):
-        return b"".join(
-            _line(member.name, member.address, member.tags.get("role", ""), member.tags)
-            for member in event.members
-        )
-    payload = event.payload
-    return payload + b"\n" if payload and not payload.endswith(b"\n") else payload
-
-
-def _line(name: str, address: IPAddress | None, role: str, tags: Mapping[str, str]) -> bytes:
-    def clean(text: str) -> str:
-        return text.replace("\t", "\\t").replace("\n", "\\n")
-
-    pairs = ",".join(f"{tag}={value}" for tag, value in tags.items())
-    fields = (clean(name), "<nil>" if address is None else str(address), clean(role), clean(pairs))
-    return as_bytes("\t".join(fields) + "\n")
-
-
-def run(
-    reactor: Any, command: str, event: Event, myself: LocalNode, *, rpc_auth: bool = False
-) -> Deferred[bytes]:
-    """
-    Run a script for an event.
-
-    :param command: a shell command.
-    :param rpc_auth: whether the script may see the key of the agents. See `Router.add_script`.
-    :returns: a Deferred of the last 8,192 bytes of the output. It fires when the script has exited and its output is
-        closed. It fails with `ScriptFailed` if the exit code is not 0. Cancelling it kills the script and its process
-        group.
-    :raises ScriptFailed: at the call, if the script cannot be started.
-    """
-    environment = processes.inherited_environment(rpc_auth) | variables(
-        event, myself, rpc_auth=rpc_auth
-    )
-    if environment.get(b"SERF_RPC_ADDR"):
-        # The command txserf would prefer this variable, and change the tags of another node.
-        environment.pop(b"TXSERF_CLUSTER", None)
-    return processes.run_shell(reactor, command, standard_input(event), environment)
+        raise InvalidRequest(f"{program} is not executable")

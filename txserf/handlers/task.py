@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import types
 from collections.abc import Callable, Coroutine, Generator
 from inspect import iscoroutine
-from types import coroutine
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
 from txserf.callbacks import as_deferred
 from txserf.errors import SerfError, reason_text
+from txserf.handlers.handler import RESPONSE_TYPES, Context, Handler, is_generator
 from txserf.handlers.observer import Outcome
-from txserf.handlers.routes import RESPONSES, Context, Handler, never_ran
 from txserf.log import Logger
 from txserf.rpc.model import Event, MemberEvent, QueryEvent
 from txserf.system.processes import ScriptFailed
@@ -22,10 +23,10 @@ from txserf.system.processes import ScriptFailed
 _log = Logger(namespace="txserf.handlers")
 
 # How many members of a member event are named in a log line.
-_NAMED = 5
+_MAX_LOGGED_MEMBERS = 5
 
 # Seconds for which a handler may block the reactor without a warning.
-_BLOCKING = 1.0
+_BLOCKING_THRESHOLD = 1.0
 
 
 class HandlerFailed(SerfError):
@@ -39,9 +40,10 @@ class ResponseFailed(SerfError):
 def describe(event: Event) -> str:
     """Return text that identifies an event in the log, without its payload."""
     if isinstance(event, MemberEvent):
-        names = [repr(member.name) for member in event.members[:_NAMED]]
-        if (more := len(event.members) - len(names)) > 0:
-            names.append(f"{more} more")
+        names = [repr(member.name) for member in event.members[:_MAX_LOGGED_MEMBERS]]
+        omitted = len(event.members) - len(names)
+        if omitted:
+            names.append(f"{omitted} more")
         return f"{event.type} of {', '.join(names)}"
     return f"{event.type} {event.name!r} (LTime {event.ltime})"
 
@@ -50,10 +52,12 @@ class HandlerTask:
     """A handler that runs for an event."""
 
     def __init__(self, handler: Handler, event: Event, context: Context) -> None:
-        self._handler, self._event, self._context = handler, event, context
+        self._handler = handler
+        self._event = event
+        self._context = context
         self._failure: Failure | None = None
-        self._early: Outcome | None = None  # why the handler was cancelled
-        self._over: Deferred[None] = Deferred()
+        self._cancel_outcome: Outcome | None = None
+        self._finished: Deferred[None] = Deferred()
 
     async def run(self, timeout: float | None) -> tuple[Outcome, float]:
         """
@@ -63,83 +67,85 @@ class HandlerTask:
         :returns: the result, and the duration in seconds.
         """
         clock = self._context.clock
-        began_at = clock.seconds()
-        self._handling = Deferred.fromCoroutine(self._handle())
-        self._handling.addBoth(self._ended)
-        if not self._over.called:
-            timer = (
-                None if timeout is None else clock.callLater(timeout, self.cancel, Outcome.TIMEOUT)
-            )
-            await self._over
-            if timer is not None and timer.active():
-                timer.cancel()
-        duration = clock.seconds() - began_at
-        outcome = self._early or (Outcome.OK if self._failure is None else Outcome.FAILED)
-        if outcome is not Outcome.OK:
-            self._log(outcome, duration)
-        return outcome, duration
+        started_at = clock.seconds()
+        self._call = Deferred.fromCoroutine(self._call_handler())
+        self._call.addBoth(self._call_ended)
+        if not self._finished.called:
+            await self._wait(timeout)
+        duration = clock.seconds() - started_at
 
-    async def _handle(self) -> None:
-        """Call the handler, wait for its result, and answer a query with it."""
-        handler, event, clock = self._handler, self._event, self._context.clock
-        began_at = clock.seconds()
-        value = handler.start(event, self._context)
-        _check_blocking(handler, clock.seconds() - began_at)
-        if iscoroutine(value):
-            value = _checked(value, handler, clock)
-        waiting = as_deferred(value)
-        if waiting is not None:
-            value = await waiting
-        if value is None or self._early is not None:
-            return
-        if not isinstance(event, QueryEvent):
-            if never_ran(value):
-                raise HandlerFailed(
-                    "returned a generator, which did not run; use 'await', not 'yield'"
-                )
-        elif isinstance(value, RESPONSES):
-            try:
-                await event.respond(value)
-            except SerfError as error:
-                raise ResponseFailed(f"not answered: {reason_text(error)}") from None
-        else:
-            raise HandlerFailed(
-                f"returned {type(value).__name__}; an answer must be bytes, str or None"
-            )
-
-    def _ended(self, result: object) -> None:
-        if (
-            not self._over.called
-        ):  # otherwise, the handler was cancelled, but has continued until now
-            self._failure = result if isinstance(result, Failure) else None
-            self._over.callback(None)
+        if self._cancel_outcome is not None:
+            self._log_cancellation(duration)
+            return self._cancel_outcome, duration
+        if self._failure is not None:
+            self._log_failure(self._failure, duration)
+            return Outcome.FAILED, duration
+        return Outcome.OK, duration
 
     def cancel(self, outcome: Outcome) -> None:
         """Cancel the handler. If it continues anyway, ignore its result."""
-        self._early = outcome
-        self._handling.cancel()
-        if not self._over.called:
-            self._over.callback(None)
+        self._cancel_outcome = outcome
+        self._call.cancel()
+        if not self._finished.called:
+            self._finished.callback(None)
 
-    def _log(self, outcome: Outcome, duration: float) -> None:
-        failure = self._failure
-        fields: dict[str, Any] = {
-            "event": describe(self._event),
-            "handler": self._handler.label,
-            "duration": duration,
-        }
-        if outcome is not Outcome.FAILED:
-            why = "" if failure is None else safe_str(failure.value)
-            _log.error(
-                "{event}: {handler} {what} after {duration:.3f} s{why}",
-                what=_WHAT[outcome],
-                why=why and f": {why}",
-                **fields,
-            )
+    async def _call_handler(self) -> None:
+        """Call the handler, wait for its result, and answer a query with it."""
+        clock = self._context.clock
+        started_at = clock.seconds()
+        result = self._handler.handle(self._event, self._context)
+        _warn_if_blocked(self._handler, clock.seconds() - started_at)
+
+        if iscoroutine(result):
+            result = _detect_blocking(result, self._handler, clock)
+        deferred = as_deferred(result)
+        if deferred is not None:
+            result = await deferred
+
+        if result is None or self._cancel_outcome is not None:
             return
-        assert failure is not None
+        if isinstance(self._event, QueryEvent):
+            await _respond(self._event, result)
+        elif is_generator(result):
+            raise HandlerFailed("returned a generator, which did not run; use 'await', not 'yield'")
+
+    def _call_ended(self, result: object) -> None:
+        if self._finished.called:
+            return  # the handler was cancelled, but has continued until now
+        if isinstance(result, Failure):
+            self._failure = result
+        self._finished.callback(None)
+
+    async def _wait(self, timeout: float | None) -> None:
+        if timeout is None:
+            await self._finished
+            return
+
+        timer = self._context.clock.callLater(timeout, self.cancel, Outcome.TIMEOUT)
+        await self._finished
+        if timer.active():
+            timer.cancel()
+
+    def _log_cancellation(self, duration: float) -> None:
+        fields = self._log_fields(duration)
+        if self._cancel_outcome is Outcome.TIMEOUT:
+            what = "took too long and was cancelled"
+        else:
+            what = "was cancelled"
+
+        why = ""
+        if self._failure is not None:
+            reason = safe_str(self._failure.value)
+            if reason:
+                why = f": {reason}"
+
+        message = "{event}: {handler} {what} after {duration:.3f} s{why}"
+        _log.error(message, what=what, why=why, **fields)
+
+    def _log_failure(self, failure: Failure, duration: float) -> None:
+        fields = self._log_fields(duration)
         if isinstance(failure.value, ScriptFailed | ResponseFailed):
-            # No Python code of the user has failed, so a traceback would not help.
+            # None of the user's Python code has failed, so a traceback would not help.
             _log.error("{event}: {handler}: {reason}", reason=reason_text(failure), **fields)
         elif isinstance(failure.value, SerfError):
             fields["reason"] = reason_text(failure)
@@ -147,39 +153,56 @@ class HandlerTask:
         else:
             _log.failure("{event}: {handler} failed", failure, **fields)
 
+    def _log_fields(self, duration: float) -> dict[str, Any]:
+        return {
+            "event": describe(self._event),
+            "handler": self._handler.label,
+            "duration": duration,
+        }
 
-def _check_blocking(handler: Handler, duration: float) -> None:
-    """Log a warning if a handler has blocked the reactor for too long."""
-    if duration > _BLOCKING:
+
+async def _respond(query: QueryEvent, response: object) -> None:
+    if not isinstance(response, RESPONSE_TYPES):
+        type_name = type(response).__name__
+        raise HandlerFailed(f"returned {type_name}; an answer must be bytes, str or None")
+    try:
+        await query.respond(response)
+    except SerfError as error:
+        raise ResponseFailed(f"not answered: {reason_text(error)}") from None
+
+
+def _warn_if_blocked(handler: Handler, duration: float) -> None:
+    if duration > _BLOCKING_THRESHOLD:
         _log.warn(
-            "{handler} blocked the reactor for {duration:.1f} s; use deferToThread() for slow calls",
+            "{handler} blocked the reactor for {duration:.1f} s; "
+            "use deferToThread() for slow calls",
             handler=handler.label,
             duration=duration,
         )
 
 
-@coroutine
-def _checked(
-    steps: Coroutine[Any, Any, Any], handler: Handler, clock: Any
+@types.coroutine
+def _detect_blocking(
+    coroutine: Coroutine[Any, Any, Any], handler: Handler, clock: IReactorTime
 ) -> Generator[Any, Any, Any]:
     """Run a handler's coroutine, and check how long it blocks between two awaits."""
-    step: Callable[[Any], Any] = steps.send
-    given: Any = None
+    resume: Callable[[Any], Any] = coroutine.send
+    value: Any = None
     while True:
-        began_at = clock.seconds()
+        started_at = clock.seconds()
         try:
-            awaited = step(given)
-        except StopIteration as end:
-            return end.value
+            awaited = resume(value)
+        except StopIteration as stop:
+            return stop.value
         finally:
-            _check_blocking(handler, clock.seconds() - began_at)
+            _warn_if_blocked(handler, clock.seconds() - started_at)
+
         try:
-            step, given = steps.send, (yield awaited)
+            value = yield awaited
+            resume = coroutine.send
         except GeneratorExit:  # nothing will ever resume the handler
-            steps.close()
+            coroutine.close()
             raise
         except BaseException as error:
-            step, given = steps.throw, error
-
-
-_WHAT = {Outcome.TIMEOUT: "took too long and was cancelled", Outcome.CANCELLED: "was cancelled"}
+            value = error
+            resume = coroutine.throw

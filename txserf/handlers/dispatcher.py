@@ -1,0 +1,207 @@
+"""Queues events, and runs their handlers within the concurrency limit."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from txserf.handlers.deduplication import Deduplicator
+from txserf.handlers.event_queue import EventQueue
+from txserf.handlers.handler import Audience, Context, Handler
+from txserf.handlers.observer import Observer, Outcome, notify
+from txserf.handlers.routes import Routes
+from txserf.handlers.task import HandlerTask, describe
+from txserf.log import Logger
+from txserf.rpc.model import Event, QueryEvent, UserEvent
+
+_log = Logger(namespace="txserf.handlers")
+
+_OUTCOMES_BY_SEVERITY = list(Outcome)
+
+_T = TypeVar("_T")
+
+
+class Dispatcher:
+    """
+    Passes events to their handlers. See `Router.bind` for the limits.
+
+    :param on_progress: called whenever `queued` or `in_progress` may have decreased.
+    """
+
+    def __init__(
+        self,
+        routes: Routes,
+        context: Context,
+        deduplicator: Deduplicator,
+        *,
+        concurrency: int,
+        timeout: float | None,
+        buffer: int,
+        observer: Observer,
+        on_progress: Callable[[], None],
+    ) -> None:
+        self.routes = routes
+        self.concurrency = concurrency
+        self.timeout = timeout
+        self.observer = observer
+        self._context = context
+        self._deduplicator = deduplicator
+        self._on_progress = on_progress
+
+        self._event_queue = EventQueue(buffer)
+        # Queries have a queue for every set of handlers, so that "load" does not wait for "deploy".
+        self._query_queues: dict[Hashable, EventQueue] = defaultdict(partial(EventQueue, buffer))
+        # Several of these queues can share a handler, to which the concurrency limit still applies.
+        self._running_queries: Counter[Hashable] = Counter()
+        self._blocked_queries: dict[Hashable, deque[Deferred[None]]] = defaultdict(deque)
+
+        self._tasks: set[HandlerTask] = set()
+        self._waiting: set[Deferred[Any]] = set()  # what events wait for before a handler starts
+
+    @property
+    def _queues(self) -> list[EventQueue]:
+        return [self._event_queue, *self._query_queues.values()]
+
+    @property
+    def queued(self) -> int:
+        return sum(len(queue) for queue in self._queues)
+
+    @property
+    def in_progress(self) -> int:
+        return sum(queue.in_progress for queue in self._queues)
+
+    @property
+    def dropped(self) -> int:
+        return sum(queue.dropped for queue in self._queues)
+
+    def dispatch(self, event: Event, audience: Audience) -> None:
+        """Queue an event, and start its handlers if the concurrency limit allows it."""
+        handlers = self.routes.matching(event)
+        if not handlers:
+            return
+
+        if isinstance(event, QueryEvent):
+            keys = tuple(handler.key for handler in handlers)
+            queue = self._query_queues[keys]
+        else:
+            queue = self._event_queue
+        queue.put(event, audience)
+        self._process_queue(queue)
+
+    def process_queues(self) -> None:
+        """Start the handlers of as many waiting events as the concurrency limit allows."""
+        for queue in self._queues:
+            self._process_queue(queue)
+
+    def abort(self) -> None:
+        """Drop all waiting events, and cancel the running handlers."""
+        for queue in self._queues:
+            queue.drop_all()
+        for deferred in list(self._waiting):
+            deferred.cancel()
+        for task in list(self._tasks):
+            task.cancel(Outcome.CANCELLED)
+
+    def _process_queue(self, queue: EventQueue) -> None:
+        if queue.is_starting:
+            return  # a handler has ended inside the loop below, which continues anyway
+
+        queue.is_starting = True
+        try:
+            while queue and queue.in_progress < self.concurrency:
+                event, audience = queue.get()
+                handlers = self.routes.handlers(event, audience)
+                if handlers:
+                    Deferred.fromCoroutine(self._handle(event, handlers, queue))
+        finally:
+            queue.is_starting = False
+        self._on_progress()
+
+    async def _handle(self, event: Event, handlers: Sequence[Handler], queue: EventQueue) -> None:
+        queue.in_progress += 1
+        try:
+            if isinstance(event, UserEvent):
+                await self._run_unless_duplicate(event, handlers)
+            else:
+                await self._run_handlers(event, handlers)
+        except CancelledError:
+            queue.dropped += 1
+            _log.error("time ran out while stopping; dropped {event}", event=describe(event))
+        queue.in_progress -= 1
+        self._process_queue(queue)
+
+    async def _run_unless_duplicate(self, event: UserEvent, handlers: Sequence[Handler]) -> None:
+        is_duplicate = Deferred.fromCoroutine(self._deduplicator.is_duplicate(event))
+        if await self._wait_unless_aborted(is_duplicate):
+            notify(self.observer.duplicate, event.type)
+            _log.warn(
+                "{event} was already handled and is skipped; if it is new, change its payload",
+                event=describe(event),
+            )
+            return
+
+        self._deduplicator.mark_started(event)
+        await self._run_handlers(event, handlers)
+
+    async def _run_handlers(self, event: Event, handlers: Sequence[Handler]) -> None:
+        """Run the handlers of an event, one after the other, and record the worst result."""
+        notify(self.observer.arrived, event.type)
+        started_at = self._context.clock.seconds()
+
+        result = Outcome.OK
+        for handler in handlers:
+            if isinstance(event, QueryEvent):
+                outcome = await self._run_query_handler(event, handler)
+            else:
+                outcome = await self._run_handler(event, handler)
+            result = max(result, outcome, key=_OUTCOMES_BY_SEVERITY.index)
+            if outcome is Outcome.CANCELLED:
+                break
+
+        if isinstance(event, UserEvent):
+            if result is Outcome.CANCELLED:
+                self._deduplicator.discard(event)
+            else:
+                self._deduplicator.mark_finished(event)
+        _log.info(
+            "{event} handled in {duration:.6f} s: {result}",
+            event=describe(event),
+            type=event.type,
+            duration=self._context.clock.seconds() - started_at,
+            result=result.value,
+        )
+
+    async def _run_query_handler(self, event: QueryEvent, handler: Handler) -> Outcome:
+        """Run a handler as soon as it is handling fewer queries than *concurrency*."""
+        blocked = self._blocked_queries[handler.key]
+        if self._running_queries[handler.key] >= self.concurrency:
+            slot_is_free: Deferred[None] = Deferred(canceller=blocked.remove)
+            blocked.append(slot_is_free)
+            await self._wait_unless_aborted(slot_is_free)
+
+        self._running_queries[handler.key] += 1
+        outcome = await self._run_handler(event, handler)
+        self._running_queries[handler.key] -= 1
+
+        if blocked:
+            blocked.popleft().callback(None)
+        return outcome
+
+    async def _run_handler(self, event: Event, handler: Handler) -> Outcome:
+        task = HandlerTask(handler, event, self._context)
+        self._tasks.add(task)
+        outcome, duration = await task.run(self.timeout)
+        self._tasks.remove(task)
+        notify(self.observer.ended, event.type, handler.label, outcome, duration)
+        return outcome
+
+    async def _wait_unless_aborted(self, deferred: Deferred[_T]) -> _T:
+        self._waiting.add(deferred)
+        try:
+            return await deferred
+        finally:
+            self._waiting.remove(deferred)
