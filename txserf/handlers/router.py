@@ -23,7 +23,8 @@ from txserf.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserE
 from txserf.serf.serf import RestrictedSerf, Serf
 from txserf.system.processes import require_posix
 
-# What handlers may return. Only a query has an answer, so the value of an awaitable does not matter for other events.
+# What handlers may return. Only a query has an answer, so the value of an awaitable does not matter
+# for other events.
 _EventResult = Awaitable[object] | None
 _Response = bytes | str | None
 _QueryResult = _Response | Awaitable[_Response]
@@ -50,11 +51,11 @@ class Router:
 
         service = router.bind(serf)
 
-    A function receives a `UserEvent`, `QueryEvent` or `MemberEvent`. It may be a coroutine function, or return an
-    awaitable such as a Deferred.
+    A function receives a `UserEvent`, `QueryEvent` or `MemberEvent`. It may be a coroutine
+    function, or return an awaitable such as a Deferred.
 
-    If an event has several handlers, they run one after the other, in the order in which you added them. If one fails,
-    the error is logged, and the next one runs.
+    If an event has several handlers, they run one after the other, in the order in which you added
+    them. If one fails, the error is logged, and the next one runs.
     """
 
     def __init__(self) -> None:
@@ -68,11 +69,12 @@ class Router:
     @property
     def serf(self) -> Serf:
         """
-        The connection to the agent, with which a handler can set tags, send events and ask other nodes.
+        The connection to the agent, with which a handler can set tags, send events and ask other
+        nodes.
 
-        `bind` sets it, also for the routers that this one includes. Before that, it raises `Disconnected`.
-        With several hosts, ``set_tags()``, ``join()`` and ``leave()`` raise `InvalidRequest`, unless
-        you have passed *any_node* to `bind`.
+        `bind` sets it, also for the routers that this one includes. Before that, it raises
+        `Disconnected`. With several hosts, ``set_tags()``, ``join()`` and ``leave()`` raise
+        `InvalidRequest`, unless you have passed *any_node* to `bind`.
         """
         if self._serf is None:
             raise Disconnected(
@@ -90,12 +92,14 @@ class Router:
         """
         Decorate a function that handles user events.
 
-        The function returns None or an awaitable. Any other value is ignored, and logged once as a warning.
+        The function returns None or an awaitable. Any other value is ignored, and logged once as a
+        warning.
 
-        :param names: the names of the events, which may contain the wildcards ``*``, ``?`` and ``[...]``. Write ``[*]``
-            for a star. Without names, the function handles all user events.
-        :raises InvalidRequest: if a name is not text. The decorator raises it if the function is not callable, or is a
-            generator function.
+        :param names: the names of the events, which may contain the wildcards ``*``, ``?`` and
+            ``[...]``. Write ``[*]`` for a star. Without names, the function handles all user
+            events.
+        :raises InvalidRequest: if a name is not text. The decorator raises it if the function is
+            not callable, or is a generator function.
         """
         return self._make_decorator("user_event", "user", names)
 
@@ -103,8 +107,9 @@ class Router:
         """
         Decorate a function that answers queries.
 
-        The function returns the answer, or an awaitable of it: bytes, text (sent as UTF-8), or None for no answer. An
-        answer can have about 980 bytes. An agent sends only the first answer to a query.
+        The function returns the answer, or an awaitable of it: bytes, text (sent as UTF-8), or None
+        for no answer. An answer can have about 980 bytes. An agent sends only the first answer to a
+        query.
 
         :param names: the names of the queries, as for `user_event`.
         :raises InvalidRequest: as for `user_event`.
@@ -120,9 +125,10 @@ class Router:
         The function returns None or an awaitable, as for `user_event`. It also receives the changes
         for which no event has arrived, for example because the agent was unreachable.
 
-        :param kinds: ``join``, ``leave``, ``failed``, ``update`` or ``reap``. Without kinds, the function handles all.
-        :param tags: handle only members with these tags, as for `ClusterView.select`. The event then contains only the
-            members that match. If none match, the function is not called.
+        :param kinds: ``join``, ``leave``, ``failed``, ``update`` or ``reap``. Without kinds, the
+            function handles all.
+        :param tags: handle only members with these tags, as for `ClusterView.select`. The event
+            then contains only the members that match. If none match, the function is not called.
         :param existing: whether the function receives all living members as one ``join`` at the
             start, as scripts do.
         :raises InvalidRequest: for an invalid kind or tag, for *existing* without ``join``,
@@ -162,7 +168,8 @@ class Router:
         """
         Decorate a function that handles all events and queries.
 
-        You can write ``@router.any`` or ``@router.any()``. The function may answer queries, as for `query`.
+        You can write ``@router.any`` or ``@router.any()``. The function may answer queries, as for
+        `query`.
         """
         if function is None:
             return self.any
@@ -174,11 +181,13 @@ class Router:
         """
         Add a script, in the syntax of ``serf agent -event-handler``.
 
-        :param spec: ``SCRIPT``, or ``FILTER=SCRIPT`` such as ``user:deploy,member-failed=./deploy.sh``. The script is a
-            shell command. It runs once for each element of the filter that matches.
-        :param rpc_auth: whether the script receives the key of the agent in ``$SERF_RPC_AUTH``. The agent's address is always
-            in ``$SERF_RPC_ADDR``.
-        :raises InvalidRequest: if the filter contains an unknown event type, or the script is missing.
+        :param spec: ``SCRIPT``, or ``FILTER=SCRIPT`` such as
+            ``user:deploy,member-failed=./deploy.sh``. The script is a shell command. It runs once
+            for each element of the filter that matches.
+        :param rpc_auth: whether the script receives the key of the agent in ``$SERF_RPC_AUTH``. The
+            agent's address is always in ``$SERF_RPC_ADDR``.
+        :raises InvalidRequest: if the filter contains an unknown event type, or the script is
+            missing.
         """
         try:
             require_posix()
@@ -224,19 +233,23 @@ class Router:
 
         If you add handlers later, call its ``replace(router.routes())``.
 
-        :param serf: the connection to the agent. If it is not running yet, the service starts it, and closes it after
-            the last handler.
+        :param serf: the connection to the agent. If it is not running yet, the service starts it,
+            and closes it after the last handler.
         :param any_node: allow scripts, query handlers and changes of the agent's node although
             *serf* has several hosts. See :ref:`any-node`.
-        :param concurrency: how many events may be handled at the same time. With 1, they are handled in order. Queries do not
-            wait for events. For each handler of queries, this is the number of queries at the same time.
-        :param timeout: seconds for each handler. After that it is cancelled, and a script is killed. None: no limit.
+        :param concurrency: how many events may be handled at the same time. With 1, they are
+            handled in order. Queries do not wait for events. For each handler of queries, this is
+            the number of queries at the same time.
+        :param timeout: seconds for each handler. After that it is cancelled, and a script is
+            killed. None: no limit.
         :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
-        :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in ``dropped``.
+        :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in
+            ``dropped``.
         :param resync: seconds after which all members are read again, to find the changes that Serf
             does not report. ``"auto"``: as for `ClusterView`.
-        :param state: a file in which handled events are remembered, so that they are recognized after a restart.
-            ``startService()`` locks it, and raises `SerfError` if it is in use or not writable.
+        :param state: a file in which handled events are remembered, so that they are recognized
+            after a restart. ``startService()`` locks it, and raises `SerfError` if it is in use or
+            not writable.
         :param observer: receives reports about events and handlers, for example for metrics.
         :raises InvalidRequest: for an invalid argument, or if the handlers need *any_node*.
         """

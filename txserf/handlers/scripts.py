@@ -1,8 +1,8 @@
 """
 Runs event handler scripts in the same way as ``serf agent -event-handler``.
 
-Scripts get the same environment and input as from Serf's agent, and their output has the same effect. Names and
-payloads of events are never part of a command line, because strangers write them.
+Scripts get the same environment and input as from Serf's agent, and their output has the same
+effect. Names and payloads of events are never part of a command line, because strangers write them.
 
 The rules are from Serf's files ``cmd/serf/command/agent/invoke.go`` and ``event_handler.go``.
 """
@@ -35,9 +35,9 @@ def run_script(
 
     :param command: a shell command.
     :param rpc_auth: whether the script may see the key of the agents. See `Router.add_script`.
-    :returns: a Deferred of the last 8,192 bytes of the output. It fires when the script has exited and its output is
-        closed. It fails with `ScriptFailed` if the exit code is not 0. Cancelling it kills the script and its process
-        group.
+    :returns: a Deferred of the last 8,192 bytes of the output. It fires when the script has exited
+        and its output is closed. It fails with `ScriptFailed` if the exit code is not 0. Cancelling
+        it kills the script and its process group.
     :raises ScriptFailed: at the call, if the script cannot be started.
     """
     environment = processes.inherited_environment(rpc_auth)
@@ -55,7 +55,8 @@ def environment_variables(
     Return the environment variables that describe an event and the agent.
 
     :param rpc_auth: whether to include the key of the agent.
-    :raises ScriptFailed: if a value contains a NUL character, which is impossible in an environment variable.
+    :raises ScriptFailed: if a value contains a NUL character, which is impossible in an environment
+        variable.
     """
     variables = {
         "SERF_EVENT": event.type,
@@ -127,7 +128,8 @@ def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
     Split ``SCRIPT`` or ``FILTER=SCRIPT`` at the first ``=``.
 
     :returns: the elements of the filter, and the script, which is a shell command.
-    :raises InvalidRequest: for an unknown event type or a missing script. The message does not repeat *spec*.
+    :raises InvalidRequest: for an unknown event type or a missing script. The message does not
+        repeat *spec*.
     """
     if not isinstance(spec, str):
         raise InvalidRequest(

@@ -309,9 +309,11 @@ class RouterService(Service):
         """
         Wait until the service receives every event that is sent.
 
-        :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no limit.
-        :returns: a Deferred, which you can cancel. It fails with `RequestTimeout` if no agent answers in time, with
-            `RpcError` if the agent refuses the stream, and with `Disconnected` if the service is not running.
+        :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
+            limit.
+        :returns: a Deferred, which you can cancel. It fails with `RequestTimeout` if no agent
+            answers in time, with `RpcError` if the agent refuses the stream, and with
+            `Disconnected` if the service is not running.
         """
         if self._stream is None:
             message = "the service of the router is not running; call startService() first"
