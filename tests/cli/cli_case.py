@@ -14,9 +14,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import constant
 from txserf.cli import runner
-from txserf.cli.context import Command, Invocation
+from txserf.cli.context import Command, CommandContext
 from txserf.cli.main import main
-from txserf.cli.runner import StderrLog
+from txserf.cli.output import CommandOutput, StderrLog
 from txserf.embedded import EmbeddedCluster
 
 
@@ -107,10 +107,10 @@ class CliCase(SynchronousTestCase):
         out, err = Output() if out is None else out, io.StringIO()
 
         def start(command: Command, options: Mapping[str, Any]) -> Deferred[int]:
-            run = Invocation(
-                options, self.hosts, self.clock, out, log or StderrLog(self.clock, err)
-            )
-            return Deferred.fromCoroutine(run.exit_code(command))
+            output = CommandOutput(self.clock, out, options["output"])
+            stderr_log = log or StderrLog(self.clock, err)
+            context = CommandContext(self.clock, self.hosts, options["timeout"], output, stderr_log)
+            return Deferred.fromCoroutine(context.execute(command))
 
         self.patch(runner, "run_in_reactor", start)
         done: Any = main(argv)

@@ -11,7 +11,7 @@ from twisted.logger import Logger, LogLevel
 
 from tests.cli.cli_case import CliCase, Terminal
 from tests.fakes import Endpoint, new_folder
-from txserf.cli.runner import StderrLog
+from txserf.cli.output import StderrLog
 from txserf.rpc.model import QueryEvent
 
 

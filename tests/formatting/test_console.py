@@ -8,7 +8,8 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.formatting.console import STYLES, Console, printable
+from txserf.errors import printable
+from txserf.formatting.console import STYLES, Console
 
 GREEN, RESET = "\x1b[32m", "\x1b[0m"
 
@@ -60,7 +61,7 @@ class LookTests(SynchronousTestCase):
     def test_columns_stand_below_each_other(self) -> None:
         rows = [["n1", "alive", "role=web"], ["database-1", "left"]]
         self.assertEqual(
-            self.plain.columns(rows, ["NAME", "STATUS", "TAGS"]),
+            self.plain.format_table(rows, ["NAME", "STATUS", "TAGS"]),
             [
                 "NAME        STATUS  TAGS",
                 "n1          alive   role=web",
@@ -71,13 +72,15 @@ class LookTests(SynchronousTestCase):
     def test_the_last_column_is_cut_so_that_no_line_is_wider_than_the_terminal(self) -> None:
         for width, first in ((10, "n1  rol..."), (5, "n1  ."), (2, "n1")):
             with mock.patch.object(Console, "size", os.terminal_size((width, 4))):
-                shown = Console(Screen(), {}).columns([["n1", "role=web"], ["n2", ""]], cut=True)
+                shown = Console(Screen(), {}).format_table(
+                    [["n1", "role=web"], ["n2", ""]], truncate=True
+                )
             self.assertEqual(shown, [first, "n2"])
 
     def test_what_is_redrawn_ends_above_the_last_line(self) -> None:
         with mock.patch.object(Console, "size", os.terminal_size((80, 4))):
-            drawn = self.plain.redrawn(["1", "2", "3", "4"])
-            fits = self.plain.redrawn(["1", "2", "3"])
+            drawn = self.plain.format_screen(["1", "2", "3", "4"])
+            fits = self.plain.format_screen(["1", "2", "3"])
         shown = drawn.removeprefix("\x1b[?7l\x1b[H").removesuffix("\x1b[J\x1b[?7h")
         self.assertEqual(shown.split("\x1b[K\r\n"), ["1", "2", "and 2 more", ""])
         self.assertNotIn("more", fits)
@@ -96,4 +99,4 @@ class LookTests(SynchronousTestCase):
             "\U0001f44d\U0001f3fd": 2,  # a thumb with a skin tone
         }
         expected = [f"{name}{' ' * (4 - width)}  |" for name, width in names.items()]
-        self.assertEqual(self.plain.columns([name, "|"] for name in names), expected)
+        self.assertEqual(self.plain.format_table([name, "|"] for name in names), expected)

@@ -8,23 +8,30 @@ import os
 import signal
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from itertools import chain
+from typing import Any, TextIO
 
 import click
 from click import Context, HelpFormatter
 
 from txserf import __version__
-from txserf.cli.commands.agent import force_leave, info, join, keys, leave, tags
-from txserf.cli.commands.events import event, events, monitor, query
+from txserf.cli.commands.agent import force_leave, info, join, leave, monitor, tags
+from txserf.cli.commands.base import format_examples
+from txserf.cli.commands.completion import completion
+from txserf.cli.commands.events import event, events
+from txserf.cli.commands.keys import keys
 from txserf.cli.commands.members import members, nearest, rtt, show, wait
-from txserf.cli.commands.service import COMPLETE, complete, completion, demo, run, template
-from txserf.cli.options import OUTPUTS, common_options, end_with_examples
-from txserf.errors import hides_arguments
+from txserf.cli.commands.query import query
+from txserf.cli.commands.service import demo, run
+from txserf.cli.commands.template import template
+from txserf.cli.completion import COMPLETION_VARIABLE, print_completion
+from txserf.cli.options import ALL_FORMATS, common_options
+from txserf.errors import hides_arguments, printable
 
 
-class Program(click.Group):
+class SectionedGroup(click.Group):
     """
-    The group of all commands.
+    The group of all commands, whose help lists them in sections.
 
     :param sections: the commands by their headings in ``--help``.
     """
@@ -32,40 +39,43 @@ class Program(click.Group):
     def __init__(self, sections: Mapping[str, Sequence[click.Command]]) -> None:
         super().__init__(
             "txserf",
-            [row for section in sections.values() for row in section],
-            params=common_options(OUTPUTS),
+            commands=list(chain.from_iterable(sections.values())),
+            params=common_options(ALL_FORMATS),
             help="Show, follow and control a Serf cluster through one of its agents.",
-            epilog=end_with_examples(["members role=web", "query deploy role=web", "query --help"]),
+            epilog=format_examples(["members role=web", "query deploy role=web", "query --help"]),
             context_settings={"help_option_names": ["-h", "--help"]},
         )
         self._sections = sections
 
     def invoke(self, ctx: Context) -> Any:
         """Use the options before the command as defaults for those after it."""
-        given = {name: value for name, value in ctx.params.items() if value is not None}
-        ctx.default_map = dict.fromkeys(self.commands, given)
+        defaults = {name: value for name, value in ctx.params.items() if value is not None}
+        ctx.default_map = dict.fromkeys(self.commands, defaults)
         return super().invoke(ctx)
 
     def resolve_command(self, ctx: Context, args: list[str]) -> Any:
         """Return the command. If it is unknown, suggest a similar name."""
-        if args[0] not in self.commands and not ctx.resilient_parsing:
+        name = args[0]
+        if name not in self.commands and not ctx.resilient_parsing:
             from txserf.rpc.arguments import did_you_mean
 
-            ctx.fail(f"there is no command {args[0]!r}{did_you_mean(args[0], self.commands)}")
+            ctx.fail(f"there is no command {name!r}{did_you_mean(name, self.commands)}")
         return super().resolve_command(ctx, args)
 
     def format_options(self, ctx: Context, formatter: HelpFormatter) -> None:
         """List the commands under their headings, then the options."""
-        width = max(map(len, self.commands))
-        for heading, rows in self._sections.items():
+        width = max(len(name) for name in self.commands)
+        for heading, commands in self._sections.items():
+            rows = []
+            for command in commands:
+                rows.append((f"{command.name:{width}}", command.get_short_help_str(limit=100)))
             with formatter.section(heading):
-                formatter.write_dl(
-                    [(f"{row.name:{width}}", row.get_short_help_str(100)) for row in rows]
-                )
+                formatter.write_dl(rows)
+
         click.Command.format_options(self, ctx, formatter)
 
 
-PROGRAM = Program(
+PROGRAM = SectionedGroup(
     {
         "Members": [members, show, wait, nearest, rtt],
         "Events and queries": [event, query, events, monitor],
@@ -83,80 +93,99 @@ def main(argv: Sequence[str] | None = None) -> int:
 
     :param argv: the arguments without the program's name. None means ``sys.argv``.
     """
-    sys.stdout, sys.stderr = _safe(sys.stdout), _safe(sys.stderr)
+    if argv is None:
+        argv = sys.argv[1:]
+    sys.stdout = _make_reliable(sys.stdout)
+    sys.stderr = _make_reliable(sys.stderr)
+
     try:
-        try:
-            words = list(sys.argv[1:] if argv is None else argv) or ["--help"]
-            instruction = os.environ.pop(COMPLETE, None)
-            if instruction is not None:
-                return complete(PROGRAM, instruction)
-            # PROGRAM.main() handles closed pipes and Ctrl-C in another way.
-            with PROGRAM.make_context("txserf", words) as context:
-                code: int = PROGRAM.invoke(context)
-            return code
-        finally:
-            if sys.stdout is not None:
-                sys.stdout.flush()  # raises an error if the disk is full
-    except click.exceptions.Exit as end:  # after --help
-        return end.exit_code
+        return _dispatch(list(argv) or ["--help"])
+    except click.exceptions.Exit as exit:  # after --help
+        return exit.exit_code
     except click.UsageError as error:
-        return _failed(2, _sentence(error))
+        _print_error(_format_usage_error(error))
+        return 2
     except BrokenPipeError:
-        _forget_output()
+        _discard_output()
         return 141  # 128 + SIGPIPE, which Windows does not define
     except OSError as error:
-        _forget_output()
-        return _failed(1, f"cannot write the output: {error.strerror}")
+        _discard_output()
+        _print_error(f"cannot write the output: {error.strerror}")
+        return 1
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
 
 
-def _sentence(error: click.UsageError) -> str:
+def _dispatch(arguments: list[str]) -> int:
+    """Do what click's own ``main()`` does, but leave closed pipes and Ctrl-C to the caller."""
+    try:
+        instruction = os.environ.pop(COMPLETION_VARIABLE, None)
+        if instruction is not None:
+            return print_completion(PROGRAM, instruction)
+
+        with PROGRAM.make_context("txserf", arguments) as ctx:
+            exit_code: int = PROGRAM.invoke(ctx)
+        return exit_code
+    finally:
+        if sys.stdout is not None:
+            sys.stdout.flush()  # raises an error if the disk is full
+
+
+def _format_usage_error(error: click.UsageError) -> str:
     """Say in one line what is wrong with a command line, and what to do."""
-    context, parameter = error.ctx, getattr(error, "param", None)
-    text = " ".join(error.format_message().split()).rstrip(".")
+    ctx = error.ctx
+    message = " ".join(error.format_message().split()).rstrip(".")
+
     if isinstance(error, click.NoSuchOption):
-        near = f" (did you mean {error.possibilities[0]}?)" if error.possibilities else ""
-        text = f"there is no option {error.option_name!r}{near}"
+        message = f"there is no option {error.option_name!r}"
+        if error.possibilities:
+            message += f" (did you mean {error.possibilities[0]}?)"
     elif isinstance(error, click.MissingParameter):
-        text = text.partition(". ")[0]  # click repeats the choices after that
-    elif context and parameter:
-        name = (
-            max(parameter.opts, key=len)
-            if isinstance(parameter, click.Option)
-            else context.info_name
+        message = message.partition(". ")[0]  # click repeats the choices after that
+    elif isinstance(error, click.BadParameter) and ctx and error.param:
+        subject = ctx.info_name
+        if isinstance(error.param, click.Option):
+            subject = max(error.param.opts, key=len)
+        return f"{subject}: {error.message.rstrip('.')}"
+
+    message = message[0].lower() + message[1:]
+    has_suggestion = message.endswith("?)")
+    if ctx is None or has_suggestion:
+        return message
+    if isinstance(error, click.NoSuchOption) or isinstance(ctx.command, click.Group):
+        return f"{message}; run '{ctx.command_path} --help' for a list"
+    return f"{message}; see '{ctx.command_path} --help'"
+
+
+def _print_error(message: str) -> None:
+    if sys.stderr is not None:
+        with contextlib.suppress(OSError, ValueError):
+            sys.stderr.write(f"txserf: {printable(message)}\n")
+
+
+def _make_reliable(stream: TextIO) -> TextIO:
+    """Return a stream that writes everything or raises `OSError`."""
+    if not isinstance(stream, io.TextIOWrapper):
+        return stream
+
+    # The names of members may contain characters that the stream's encoding lacks.
+    stream.reconfigure(errors="backslashreplace")
+
+    # With PYTHONUNBUFFERED, Python does not notice that a full disk accepted only part of a text.
+    if isinstance(stream.buffer, io.RawIOBase):
+        return open(
+            stream.fileno(),
+            "w",
+            buffering=1,
+            encoding=stream.encoding,
+            errors=stream.errors,
+            closefd=False,
         )
-        return f"{name}: {error.message.rstrip('.')}"
-    text = f"{text[0].lower()}{text[1:]}"
-    if not context or text.endswith("?)"):
-        return text
-    if isinstance(error, click.NoSuchOption) or isinstance(context.command, click.Group):
-        return f"{text}; run '{context.command_path} --help' for a list"
-    return f"{text}; see '{context.command_path} --help'"
-
-
-def _failed(code: int, text: str) -> int:
-    with contextlib.suppress(OSError, ValueError):
-        if sys.stderr is not None:
-            sys.stderr.write(f"txserf: {text if text.isprintable() else repr(text)[1:-1]}\n")
-    return code
-
-
-def _safe(stream: Any) -> Any:
-    """
-    Return a stream that writes everything or raises an error.
-
-    Members' names may contain characters that the stream's encoding lacks, so they are escaped. With ``PYTHONUNBUFFERED``,
-    Python's own stream does not notice that a full disk accepted only part of a text.
-    """
-    if isinstance(stream, io.TextIOWrapper):
-        stream.reconfigure(errors="backslashreplace")
-        if isinstance(stream.buffer, io.RawIOBase):
-            return open(stream.fileno(), "w", 1, stream.encoding, stream.errors, closefd=False)
     return stream
 
 
-def _forget_output() -> None:
+def _discard_output() -> None:
     """Discard the rest of the output, so that it causes no further errors at exit."""
     with contextlib.suppress(OSError, ValueError, AttributeError):
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, sys.stdout.fileno())

@@ -3,12 +3,36 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import Any, NamedTuple
 
 from txserf.connection.hosts import address_label
+from txserf.formatting.console import Styled
 from txserf.rpc.model import Member
 
-_NO_LABEL = re.compile("[^A-Za-z0-9_]")
+_INVALID_IN_LABEL = re.compile("[^A-Za-z0-9_]")
+
+
+class MemberRow(NamedTuple):
+    """The columns of a member. All tables and lines that show members use these."""
+
+    name: Styled
+    address: str
+    status: Styled
+    tags: str
+
+
+MEMBER_HEADER = tuple(column.upper() for column in MemberRow._fields)
+
+
+def member_row(member: Member) -> MemberRow:
+    """Return the columns of a member."""
+    status = str(member.status)
+    return MemberRow(
+        name=Styled(member.name, "member"),
+        address=format_address(member) or "-",
+        status=Styled(status, status),
+        tags=",".join(tag_pairs(member)),
+    )
 
 
 def name_order(member: Member) -> str:
@@ -18,12 +42,14 @@ def name_order(member: Member) -> str:
 
 def format_address(member: Member) -> str:
     """Return the address and port of a member, or an empty text if it has no address."""
-    return "" if member.address is None else address_label(str(member.address), member.port)
+    if member.address is None:
+        return ""
+    return address_label(str(member.address), member.port)
 
 
-def format_tags(member: Member) -> str:
-    """Return the tags of a member, such as ``role=web,zone=a``."""
-    return ",".join(f"{key}={value}" for key, value in sorted(member.tags.items()))
+def tag_pairs(member: Member) -> list[str]:
+    """Return the sorted tags of a member, such as ``["role=web", "zone=a"]``."""
+    return [f"{key}={value}" for key, value in sorted(member.tags.items())]
 
 
 def prometheus_target(member: Member, port: int | None) -> dict[str, Any] | None:
@@ -35,7 +61,9 @@ def prometheus_target(member: Member, port: int | None) -> dict[str, Any] | None
     """
     if member.address is None or port is None:
         return None
+
     labels = {"__meta_serf_name": member.name, "__meta_serf_status": str(member.status)}
     for tag, value in sorted(member.tags.items()):
-        labels[f"__meta_serf_tag_{_NO_LABEL.sub('_', tag)}"] = value
+        suffix = _INVALID_IN_LABEL.sub("_", tag)
+        labels[f"__meta_serf_tag_{suffix}"] = value
     return {"targets": [address_label(str(member.address), port)], "labels": labels}

@@ -1,33 +1,33 @@
-"""The commands that show members."""
+"""The commands that show members, and the round trips between them."""
 
 from __future__ import annotations
 
-import json
 import math
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
 
+from txserf.cli.commands.base import IncompleteResult, command
+from txserf.cli.completion import complete_member
 from txserf.cli.options import (
-    ABOVE_0,
-    OUTPUTS,
-    PLAIN,
+    ALL_FORMATS,
+    BASIC_FORMATS,
     PORT,
+    POSITIVE_INT,
     SECONDS,
-    IncompleteResult,
-    command,
-    member_names,
-    select,
+    select_argument,
 )
-from txserf.errors import RequestTimeout, RpcError
-from txserf.formatting.console import printable
+from txserf.errors import RequestTimeout, RpcError, printable
 
 if TYPE_CHECKING:
-    from txserf.cli.context import Invocation
+    from txserf.cli.context import CommandContext
+    from txserf.cli.output import CommandOutput
+    from txserf.rpc.model import Member
 
 
-@command("members role=web", "members failed -o json", outputs=OUTPUTS)
-@select
+@command("members role=web", "members failed -o json", formats=ALL_FORMATS)
+@select_argument
 @click.option("--watch", is_flag=True, help="Keep running, and show every change.")
 @click.option(
     "--port",
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--list",
-    "listed",
+    "ansible_list",
     is_flag=True,
     help="Do nothing. Ansible passes this option to inventory programs.",
 )
@@ -48,116 +48,164 @@ if TYPE_CHECKING:
     "--host", metavar="NAME", help="With -o ansible, print only the variables of this host."
 )
 async def members(
-    run: Invocation,
+    context: CommandContext,
     select: tuple[str, ...],
     watch: bool,
     port: int | None,
     port_tag: str | None,
-    listed: bool,
+    ansible_list: bool,
     host: str | None,
 ) -> None:
-    """Show the members of the cluster. -o hosts, ansible and prometheus show living members by default."""
+    """
+    Show the members of the cluster. -o hosts, ansible and prometheus show living members by
+    default.
+    """
     from txserf.cli.commands.members_watch import watch_members
-    from txserf.cli.selector import Selection
-    from txserf.formatting import inventories
+    from txserf.formatting.inventories import ansible_inventory, prometheus_targets
 
-    for name, value, output in (
-        ("--port", port, "prometheus"),
-        ("--port-tag", port_tag, "prometheus"),
-        ("--list", listed, "ansible"),
-        ("--host", host, "ansible"),
-    ):
-        if value and run.output != output:
-            raise click.UsageError(f"{name} needs -o {output}")
+    output = context.output
+    _check_format(output, "prometheus", {"--port": port, "--port-tag": port_tag})
+    _check_format(output, "ansible", {"--list": ansible_list, "--host": host})
     if watch:
-        await watch_members(run, Selection(select))
+        await watch_members(context, select)
         return
-    # Programs connect to the members in these outputs.
-    status = "alive" if run.output in ("hosts", "ansible", "prometheus") else None
-    found = await Selection(select, status).ask(run)
-    if run.output == "ansible":
-        inventory = inventories.inventory(found, run.left_out)
-        shown = inventory if host is None else inventory["_meta"]["hostvars"].get(host, {})
-        run.write(json.dumps(shown, indent=2))
-    elif run.output == "prometheus":
-        run.write(json.dumps(inventories.targets(found, port, port_tag), indent=2))
+
+    default_status = None
+    if output.format in ("hosts", "ansible", "prometheus"):
+        default_status = "alive"  # because other programs connect to these members
+    selected = await _select_members(context, select, default_status)
+
+    if output.format == "ansible":
+        inventory = ansible_inventory(selected, output.skipped)
+        if host is None:
+            output.write_json(inventory)
+        else:
+            output.write_json(inventory["_meta"]["hostvars"].get(host, {}))
+    elif output.format == "prometheus":
+        output.write_json(prometheus_targets(selected, port, port_tag))
     else:
-        run.show_members(found)
+        output.write_members(selected)
+
+
+def _check_format(output: CommandOutput, format: str, options: dict[str, object]) -> None:
+    """Refuse these options unless the output has this format."""
+    for name, value in options.items():
+        if value and output.format != format:
+            raise click.UsageError(f"{name} needs -o {format}")
+
+
+async def _select_members(
+    context: CommandContext, select: Sequence[str], default_status: str | None
+) -> list[Member]:
+    """Ask the agent for the members that match. If there are none, explain that to the user."""
+    from txserf.cli.selector import Selector
+
+    selector = Selector(select, default_status)
+    all_members = await context.serf.members()
+    selected = selector.filter(all_members)
+    if not selected:
+        context.log.write(selector.explain_no_match(all_members))
+    return selected
 
 
 @command("show", "show n2 -o json")
-@click.argument("node", required=False, shell_complete=member_names)
-async def show(run: Invocation, node: str | None) -> None:
+@click.argument("node", required=False, shell_complete=complete_member)
+async def show(context: CommandContext, node: str | None) -> None:
     """Show all details of a member. Without NODE, show the agent's own node."""
-    from txserf.formatting.members import format_address
+    from txserf.formatting.members import member_row
 
-    own = await run.serf.me()
-    member = own if node is None else await run.member(node)
+    local_node = await context.serf.me()
+    if node is None:
+        member = local_node
+    else:
+        member = await context.get_member(node)
+
     try:
-        seconds = await run.serf.rtt(own.name, member.name)
+        seconds = await context.serf.rtt(local_node.name, member.name)
     except RpcError:  # the agent has no coordinates
         seconds = None
-    if run.is_json:
-        run.show({**member.as_dict(), "seconds": seconds})
+
+    if context.output.is_json:
+        context.output.write_json({**member.as_dict(), "seconds": seconds})
         return
-    run.show_rows(
+
+    row = member_row(member)
+    tag_rows = [(f"tag {key}", value) for key, value in sorted(member.tags.items())]
+    context.output.write_table(
         [
-            ("name", (member.name, "member")),
-            ("address", format_address(member) or "-"),
-            ("status", (str(member.status), str(member.status))),
-            ("round trip", "-" if seconds is None else _milliseconds(seconds)),
-            ("protocol", "{2} (from {0} to {1})".format(*member.protocol)),
-            ("delegate", "{2} (from {0} to {1})".format(*member.delegate)),
-            *((f"tag {key}", value) for key, value in sorted(member.tags.items())),
+            ("name", row.name),
+            ("address", row.address),
+            ("status", row.status),
+            ("round trip", _format_rtt(seconds)),
+            ("protocol", _format_versions(*member.protocol)),
+            ("delegate", _format_versions(*member.delegate)),
+            *tag_rows,
         ]
     )
 
 
-@command("wait 3", "wait 1 role=db --timeout 60", outputs=(*PLAIN, "names", "hosts"))
-@click.argument("number", type=ABOVE_0)
-@select
-async def wait(run: Invocation, number: int, select: tuple[str, ...]) -> None:
+def _format_versions(minimum: int, maximum: int, current: int) -> str:
+    return f"{current} (from {minimum} to {maximum})"
+
+
+@command("wait 3", "wait 1 role=db --timeout 60", formats=(*BASIC_FORMATS, "names", "hosts"))
+@click.argument("number", type=POSITIVE_INT)
+@select_argument
+async def wait(context: CommandContext, number: int, select: tuple[str, ...]) -> None:
     """
-    Wait until at least NUMBER members are alive, and show them. If --timeout passes first, the exit code is 3.
+    Wait until at least NUMBER members are alive, and show them. If --timeout passes first, the exit
+    code is 3.
     """
-    from txserf.cli.selector import Selection
+    from txserf.cli.selector import Selector
     from txserf.cluster.view import ClusterView
 
-    run.keep_connecting()  # because the agent may start later
-    selection = Selection(select, "alive")
-    view = ClusterView(run.serf)
+    context.enable_retries()  # because the agent may start later
+    selector = Selector(select, default_status="alive")
+    timeout = context.timeout
+    if timeout is None:
+        timeout = math.inf
+
+    def has_enough(candidates: Sequence[Member]) -> bool:
+        return len(selector.filter(candidates)) >= number
+
+    view = ClusterView(context.serf)
     try:
-        await view.wait_for(
-            lambda members: len(selection.of(members)) >= number,
-            status=None,
-            timeout=math.inf if run.timeout is None else run.timeout,
-        )
+        await view.wait_for(has_enough, status=None, timeout=timeout)
     except RequestTimeout:
-        run.check_agent()
-        found = selection.of(view.members.values())
-        others = Selection(select).of(view.members.values())
-        missing = [f"{each.name} ({each.status})" for each in others if each not in found]
-        message = f"wait: found {len(found)} of {number} members"
-        message += f" ({', '.join(each.name for each in found)})" if found else ""
-        raise IncompleteResult(
-            f"{message}; missing: {', '.join(missing)}" if missing else message
-        ) from None
+        context.check_agent_answered()
+        found = selector.filter(view.members.values())
+        with_any_status = Selector(select).filter(view.members.values())
+        missing = [member for member in with_any_status if member not in found]
+        raise IncompleteResult(_format_wait_timeout(number, found, missing)) from None
     else:
-        run.show_members(selection.of(view.members.values()))
+        context.output.write_members(selector.filter(view.members.values()))
     finally:
         await view.stopService()
 
 
-@command("nearest role=db -n 1", "nearest --from n2 --within 0.05", outputs=(*PLAIN, "names"))
-@select
+def _format_wait_timeout(expected: int, found: list[Member], missing: list[Member]) -> str:
+    message = f"wait: found {len(found)} of {expected} members"
+    if found:
+        names = ", ".join(member.name for member in found)
+        message += f" ({names})"
+    if missing:
+        names = ", ".join(f"{member.name} ({member.status})" for member in missing)
+        message += f"; missing: {names}"
+    return message
+
+
+@command(
+    "nearest role=db -n 1", "nearest --from n2 --within 0.05", formats=(*BASIC_FORMATS, "names")
+)
+@select_argument
 @click.option(
     "--from",
     "origin",
     metavar="NODE",
-    shell_complete=member_names,
+    shell_complete=complete_member,
     help="Measure from this node, and leave it out. The default is the agent's own.",
 )
-@click.option("-n", "--count", metavar="N", type=ABOVE_0, help="Show at most N members.")
+@click.option("-n", "--count", metavar="N", type=POSITIVE_INT, help="Show at most N members.")
 @click.option(
     "--within",
     metavar="SECONDS",
@@ -165,43 +213,49 @@ async def wait(run: Invocation, number: int, select: tuple[str, ...]) -> None:
     help="Show only members with a round trip up to this.",
 )
 async def nearest(
-    run: Invocation,
+    context: CommandContext,
     select: tuple[str, ...],
     origin: str | None,
     count: int | None,
     within: float | None,
 ) -> None:
     """Show the living members with the shortest round trip."""
-    from txserf.cli.selector import Selection
     from txserf.cluster.coordinates import CoordinateCache
-    from txserf.formatting import inventories
+    from txserf.formatting.members import member_row
 
-    members = [each for each in await Selection(select, "alive").ask(run) if each.name != origin]
-    near = (await CoordinateCache(run.serf).nearest(origin, members, within))[:count]
-    if run.output == "names":
-        run.show_members([member for member, _ in near])
+    selected = await _select_members(context, select, default_status="alive")
+    candidates = [member for member in selected if member.name != origin]
+    ranking = await CoordinateCache(context.serf).nearest(origin, candidates, within)
+    ranking = ranking[:count]
+
+    if context.output.format == "names":
+        context.output.write_names(member.name for member, _ in ranking)
         return
-    run.show_list(
-        [{**member.as_dict(), "seconds": seconds} for member, seconds in near],
-        [
-            [*inventories.member_cells(member)[:2], _milliseconds(seconds)]
-            for member, seconds in near
-        ],
-        (*inventories.MEMBER_HEADER[:2], "RTT"),
-    )
+
+    items = []
+    rows = []
+    for member, seconds in ranking:
+        items.append({**member.as_dict(), "seconds": seconds})
+        row = member_row(member)
+        rows.append((row.name, row.address, _format_rtt(seconds)))
+    context.output.write_list(items, rows, ("NAME", "ADDRESS", "RTT"))
 
 
 @command("rtt n2", "rtt n2 n3")
-@click.argument("node", shell_complete=member_names)
-@click.argument("other", required=False, shell_complete=member_names)
-async def rtt(run: Invocation, node: str, other: str | None) -> None:
+@click.argument("node", shell_complete=complete_member)
+@click.argument("other", required=False, shell_complete=complete_member)
+async def rtt(context: CommandContext, node: str, other: str | None) -> None:
     """Estimate the round trip between two nodes. The default for OTHER is the agent's own node."""
     if other is None:
-        other = (await run.serf.me()).name
-    seconds = await run.serf.rtt(node, other)
-    record = {"node": node, "other": other, "seconds": seconds}
-    run.show(record, f"{printable(node)} {printable(other)} {_milliseconds(seconds)}")
+        other = (await context.serf.me()).name
+    seconds = await context.serf.rtt(node, other)
+
+    result = {"node": node, "other": other, "seconds": seconds}
+    line = f"{printable(node)} {printable(other)} {_format_rtt(seconds)}"
+    context.output.write_result(result, line)
 
 
-def _milliseconds(seconds: float) -> str:
+def _format_rtt(seconds: float | None) -> str:
+    if seconds is None:
+        return "-"
     return f"{seconds * 1000:.3f} ms"

@@ -1,29 +1,29 @@
-"""``txserf members --watch``: the members, and every change."""
+"""``txserf members --watch``: show the members, and then every change."""
 
 from __future__ import annotations
 
 import json
 import math
 from collections import Counter
+from collections.abc import Sequence
 
 import click
 from twisted.internet.task import deferLater
 from twisted.logger import LogLevel
 
-from txserf.cli.context import Invocation
-from txserf.cli.options import PLAIN
-from txserf.cli.selector import Selection
+from txserf.cli.context import CommandContext
+from txserf.cli.options import BASIC_FORMATS
+from txserf.cli.output import CommandOutput
+from txserf.cli.selector import Selector
 from txserf.cluster.view import ClusterView
-from txserf.formatting import inventories
+from txserf.formatting.console import CLEAR_SCREEN, Console, Styled
+from txserf.formatting.members import MEMBER_HEADER, member_row
 from txserf.rpc.model import Member
 
-# Seconds between two checks whether the table on a terminal has changed.
-_REDRAW_EVERY = 0.25
+# The table on a terminal is redrawn at most once in this many seconds.
+_REDRAW_INTERVAL = 0.25
 
-_CLEAR = "\x1b[2J"
-
-# The style of each kind of change.
-_KINDS = {
+_CHANGE_STYLES = {
     "member": "member",
     "added": "member-join",
     "changed": "member-update",
@@ -31,84 +31,94 @@ _KINDS = {
 }
 
 
-async def watch_members(run: Invocation, selection: Selection) -> None:
+async def watch_members(context: CommandContext, select: Sequence[str]) -> None:
     """Show the members that match, and follow them until ``--timeout``."""
-    if run.output not in PLAIN:
+    selector = Selector(select)
+    output = context.output
+    if output.format not in BASIC_FORMATS:
         raise click.UsageError(
-            f"--watch does not work with -o {run.output}; use table, text, json or jsonl"
+            f"--watch does not work with -o {output.format}; use table, text, json or jsonl"
         )
-    view = ClusterView(run.serf)
-    redraws = run.output == "table" and run.look.can_redraw
-    work = _redraw(run, view, selection) if redraws else _write_changes(run, view, selection)
+
+    view = ClusterView(context.serf)
     try:
-        await run.limited(work)
+        if output.format == "table" and output.console.can_redraw:
+            await context.run_until_timeout(_redraw_table(context, view, selector))
+        else:
+            await context.run_until_timeout(_print_changes(output, view, selector))
     finally:
         await view.stopService()
 
 
-async def _write_changes(run: Invocation, view: ClusterView, selection: Selection) -> None:
+async def _print_changes(output: CommandOutput, view: ClusterView, selector: Selector) -> None:
+    """Print a line for every member, and then a line for every change."""
     await view.when_ready(math.inf)
     changes = view.changes()
-    for member in selection.of(view.members.values()):
-        _write_change(run, "member", member)
+    for member in selector.filter(view.members.values()):
+        _print_change(output, "member", member)
+
     async for change in changes:
-        old, new = (
-            member if member is not None and selection.has(member) else None
-            for member in (change.old, change.new)
-        )
-        if new is not None and new != old:
-            _write_change(run, "added" if old is None else "changed", new)
-        elif old is not None and new is None:
-            _write_change(run, "removed", change.new or old)
+        was_selected = change.old is not None and selector.matches(change.old)
+        is_selected = change.new is not None and selector.matches(change.new)
+        latest = change.new or change.old
+        assert latest is not None
+
+        if is_selected and not was_selected:
+            _print_change(output, "added", latest)
+        elif was_selected and not is_selected:
+            _print_change(output, "removed", latest)
+        elif is_selected and change.new != change.old:
+            _print_change(output, "changed", latest)
 
 
-def _write_change(run: Invocation, kind: str, member: Member) -> None:
-    if run.is_json:
-        run.write(json.dumps({**member.as_dict(), "type": kind}))
+def _print_change(output: CommandOutput, kind: str, member: Member) -> None:
+    if output.is_json:
+        output.write_line(json.dumps({**member.as_dict(), "type": kind}))
     else:
-        run.write(*run.look.columns([[(kind, _KINDS[kind]), *inventories.member_cells(member)]]))
+        row = (Styled(kind, _CHANGE_STYLES[kind]), *member_row(member))
+        output.write_table([row])
 
 
-async def _redraw(run: Invocation, view: ClusterView, selection: Selection) -> None:
-    """Draw the table, and draw it again after every change."""
-    changes = 0
+async def _redraw_table(context: CommandContext, view: ClusterView, selector: Selector) -> None:
+    """Draw the table, and draw it again whenever it would look different."""
+    console = context.output.console
+    change_count = 0
 
-    def changed(old: Member | None, new: Member | None) -> None:
-        nonlocal changes
-        changes += 1
+    def member_changed(old: Member | None, new: Member | None) -> None:
+        nonlocal change_count
+        change_count += 1
 
     await view.when_ready(math.inf)
-    run.log.level = LogLevel.error  # because other lines would appear in the middle of the table
-    forget = view.on_change(changed)
-    run.draw(_CLEAR)
-    drawn: object = None
+    context.log.level = LogLevel.error  # because warnings would appear in the middle of the table
+    unsubscribe = view.on_change(member_changed)
+    context.output.write(CLEAR_SCREEN)
+
+    drawn_state = None
     try:
         while True:
-            state = (changes, run.look.size, run.serf.why_disconnected)
-            if state != drawn:
-                run.draw(run.look.redrawn(_frame(run, view, selection)))
-                drawn = state
-            await deferLater(run.serf.clock, _REDRAW_EVERY)
+            connection_error = context.serf.why_disconnected
+            state = (change_count, console.size, connection_error)
+            if state != drawn_state:
+                members = selector.filter(view.members.values())
+                context.output.write(_format_screen(console, members, connection_error))
+                drawn_state = state
+
+            await deferLater(context.serf.clock, _REDRAW_INTERVAL)
             await view.when_ready(math.inf)  # raises an error if the view has failed
     finally:
-        forget()
+        unsubscribe()
 
 
-def _frame(run: Invocation, view: ClusterView, selection: Selection) -> list[str]:
-    # Failed members come first, because the others may not fit on the screen.
-    members = sorted(
-        selection.of(view.members.values()), key=lambda member: member.status != "failed"
-    )
-    why = run.serf.why_disconnected
-    lines = run.look.columns(map(inventories.member_cells, members), inventories.MEMBER_HEADER)
+def _format_screen(console: Console, members: list[Member], connection_error: str | None) -> str:
     counts = Counter(str(member.status) for member in members)
-    summary = (
-        ", ".join(f"{count} {status}" for status, count in sorted(counts.items())) or "no members"
-    )
-    return [
-        run.look.styled(summary, "hint")
-        if why is None
-        else run.look.styled(f"{summary}; {why}", "error"),
-        "",
-        *lines,
-    ]
+    totals = [f"{count} {status}" for status, count in sorted(counts.items())]
+    summary = ", ".join(totals) or "no members"
+    if connection_error is None:
+        status_line = console.styled(summary, "hint")
+    else:
+        status_line = console.styled(f"{summary}; {connection_error}", "error")
+
+    # Failed members come first, because the others may not fit on the screen.
+    members = sorted(members, key=lambda member: member.status != "failed")
+    table = console.format_table(map(member_row, members), MEMBER_HEADER)
+    return console.format_screen([status_line, "", *table])

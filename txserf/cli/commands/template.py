@@ -1,0 +1,74 @@
+"""``txserf template``: write the members to a file."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import TYPE_CHECKING
+
+import click
+
+from txserf.cli.commands.base import command
+
+if TYPE_CHECKING:
+    from txserf.cli.context import CommandContext
+
+
+@command("template hosts.j2 hosts.serf", "template web.j2 web.cfg --reload ./reload.sh --watch")
+@click.argument("source", type=click.Path())
+@click.argument("destination", type=click.Path())
+@click.option(
+    "--check",
+    metavar="COMMAND",
+    help="Test the new file with this command before using it. %s is the file's name.",
+)
+@click.option("--reload", metavar="COMMAND", help="Run this command after the file has changed.")
+@click.option("--mode", metavar="MODE", help="Set the permissions of the file, such as 0640.")
+@click.option(
+    "--watch", is_flag=True, help="Keep running, and update the file whenever a member changes."
+)
+async def template(
+    context: CommandContext,
+    source: str,
+    destination: str,
+    check: str | None,
+    reload: str | None,
+    mode: str | None,
+    watch: bool,
+) -> None:
+    """Write the members to a file, using a Jinja2 template. First run: pip install jinja2"""
+    from twisted.internet.defer import Deferred
+
+    from txserf.cluster.template import Template
+    from txserf.cluster.view import ClusterView
+
+    permissions = _parse_mode(mode)
+    view = ClusterView(context.serf)
+    service = Template(
+        view,
+        os.path.abspath(source),
+        os.path.abspath(destination),
+        check=check,
+        reload=reload,
+        mode=permissions,
+    )
+
+    try:
+        if watch:
+            service.startService()
+            forever: Deferred[None] = Deferred()
+            await context.run_until_timeout(forever)
+        else:
+            await view.when_ready()
+            await service.write_once()
+    finally:
+        await service.stopService()
+        await view.stopService()
+
+
+def _parse_mode(mode: str | None) -> int | None:
+    if mode is None:
+        return None
+    if not re.fullmatch("0?[0-7]{3}", mode):
+        raise click.UsageError(f"--mode must be octal digits such as 0640, not {mode!r}")
+    return int(mode, 8)
