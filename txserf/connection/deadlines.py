@@ -15,15 +15,16 @@ from typing import Any, Protocol, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-# A heap with at most this many forgotten entries is not cleaned up.
-_FEW = 128
+# The heap is not compacted for fewer discarded entries than this.
+_COMPACTION_THRESHOLD = 128
 
-# The time, a counter that orders equal times, and the `Due`, or None once it is forgotten. Lists are compared in C.
+# An entry of the heap is [deadline, tie breaker, item]. The item is None once it is discarded.
 _Entry: TypeAlias = "list[Any]"
-_AT, _ORDER, _WHAT = range(3)
+_DEADLINE = 0
+_ITEM = 2
 
 
-class Due(Protocol):
+class Expirable(Protocol):
     """
     Something with a deadline.
 
@@ -39,78 +40,90 @@ class Due(Protocol):
 
 class Deadlines:
     """
-    Calls `Due.expired` at every deadline, in the order of time.
+    Calls `Expirable.expired` at every deadline, in the order of time.
 
-    :param time: returns the clock. It is called when the first deadline is set.
+    :param get_clock: returns the clock. It is called when the first deadline is set.
     """
 
-    def __init__(self, time: Callable[[], IReactorTime]) -> None:
-        self._time = time
-        self._seconds = self._first_seconds
-        self._new: dict[
-            Due, None
-        ] = {}  # not sorted yet, because the timer fires before any of them is due
-        self._sorted: dict[Due, _Entry] = {}  # the entries in the heap
+    def __init__(self, get_clock: Callable[[], IReactorTime]) -> None:
+        self._get_clock = get_clock
+        self._seconds = self._bind_clock
+        self._unsorted: dict[
+            Expirable, None
+        ] = {}  # an ordered set of the items that are not in the heap yet
+        self._sorted: dict[Expirable, _Entry] = {}  # the entries in the heap
         self._heap: list[_Entry] = []
-        self._count = itertools.count().__next__
+        self._tie_breakers = itertools.count()
         self._timer: IDelayedCall | None = None
-        self._timer_at = math.inf  # infinite if there is no timer
+        self._timer_deadline = math.inf  # infinite if there is no timer
 
-    def add(self, delay: float, due: Due) -> None:
-        """Call ``due.expired`` after *delay* seconds. *due* must not be watched already."""
-        due.deadline = at = self._seconds() + delay
-        self._new[due] = None
-        if at < self._timer_at:
-            self._arm(at)
+    def add(self, delay: float, item: Expirable) -> None:
+        """Call ``item.expired`` after *delay* seconds. The item must not have a deadline yet."""
+        deadline = self._seconds() + delay
+        item.deadline = deadline
+        self._unsorted[item] = None
+        if deadline < self._timer_deadline:
+            self._set_timer(deadline)
 
-    def discard(self, due: Due) -> None:
-        """Remove the deadline of *due*, if it has one."""
+    def discard(self, item: Expirable) -> None:
+        """Remove the deadline of *item*, if it has one."""
         try:
-            del self._new[due]
+            del self._unsorted[item]
         except KeyError:
-            entry = self._sorted.pop(due, None)
+            entry = self._sorted.pop(item, None)
             if entry is not None:
-                entry[_WHAT] = None
+                entry[_ITEM] = None
 
     def close(self) -> None:
         """Stop the timer if no deadlines are left, so that the reactor is clean."""
-        if not self._new and not self._sorted:
+        if not self._unsorted and not self._sorted:
             self._heap.clear()
             if self._timer is not None:
                 self._timer.cancel()
-                self._timer, self._timer_at = None, math.inf
+                self._timer = None
+                self._timer_deadline = math.inf
 
-    def _first_seconds(self) -> float:
-        self._seconds = self._time().seconds
+    def _bind_clock(self) -> float:
+        """Return the time, and let later calls of ``_seconds`` go directly to the clock."""
+        self._seconds = self._get_clock().seconds
         return self._seconds()
 
-    def _sort(self) -> None:
+    def _move_to_heap(self) -> None:
         """Move the new deadlines into the heap."""
-        new, self._new = self._new, {}
-        for due in new:
-            assert due not in self._sorted, "already watched"
-            entry = self._sorted[due] = [due.deadline, self._count(), due]
+        unsorted = self._unsorted
+        self._unsorted = {}
+        for item in unsorted:
+            assert item not in self._sorted, "added twice"
+            entry = [item.deadline, next(self._tie_breakers), item]
+            self._sorted[item] = entry
             heappush(self._heap, entry)
-        if len(self._heap) > 2 * len(self._sorted) + _FEW:
+
+        if len(self._heap) > 2 * len(self._sorted) + _COMPACTION_THRESHOLD:
             self._heap = list(self._sorted.values())
             heapify(self._heap)
 
-    def _arm(self, at: float) -> None:
+    def _set_timer(self, deadline: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer_at = at
-        self._timer = self._time().callLater(max(0.0, at - self._seconds()), self._due)
+        self._timer_deadline = deadline
+        delay = max(0.0, deadline - self._seconds())
+        self._timer = self._get_clock().callLater(delay, self._expire_items)
 
-    def _due(self) -> None:
-        self._timer, self._timer_at = None, math.inf
+    def _expire_items(self) -> None:
+        self._timer = None
+        self._timer_deadline = math.inf
         now = self._seconds()
-        self._sort()
+        self._move_to_heap()
         try:
-            while self._heap and (self._heap[0][_AT] <= now or self._heap[0][_WHAT] is None):
-                due = heappop(self._heap)[_WHAT]
-                if due is not None:
-                    del self._sorted[due]
-                    due.expired()
+            while self._heap:
+                deadline, _, item = self._heap[0]
+                if item is not None and deadline > now:
+                    break
+
+                heappop(self._heap)
+                if item is not None:
+                    del self._sorted[item]
+                    item.expired()
         finally:
-            if self._heap and self._heap[0][_AT] < self._timer_at:
-                self._arm(self._heap[0][_AT])
+            if self._heap and self._heap[0][_DEADLINE] < self._timer_deadline:
+                self._set_timer(self._heap[0][_DEADLINE])

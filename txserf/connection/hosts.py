@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 from urllib.parse import unquote
 
 import attrs
-from twisted.internet.interfaces import IStreamClientEndpoint
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.python.reflect import safe_repr
 
 from txserf import constant
@@ -29,7 +29,13 @@ _ENTRY = r"""(?xs)
     (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{2} )* ) )? )
 """
 # The beginning of an invalid entry that cannot belong to a key: its scheme, host and port.
-_SHOWN = r"(?:\w+://)?(?:(?:\[[\w.:%-]+\]|[\w.-]+)(?=[:/?#;&\s]|$)(?::[0-9]{1,5}\b)?)?"
+_SAFE_PREFIX = r"(?:\w+://)?(?:(?:\[[\w.:%-]+\]|[\w.-]+)(?=[:/?#;&\s]|$)(?::[0-9]{1,5}\b)?)?"
+
+
+def _repr_key(key: str | None) -> str:
+    if key is None:
+        return "None"
+    return "'***'"
 
 
 @attrs.frozen
@@ -45,31 +51,25 @@ class Host:
 
     address: str = constant.DEFAULT_HOST
     port: int = constant.DEFAULT_PORT
-    auth_key: str | None = attrs.field(
-        default=None, repr=lambda key: "None" if key is None else "'***'"
-    )
+    auth_key: str | None = attrs.field(default=None, repr=_repr_key)
     endpoint: IStreamClientEndpoint | None = attrs.field(default=None, kw_only=True, repr=safe_repr)
 
     def __attrs_post_init__(self) -> None:
         # These messages hide everything that may be a key in the wrong place.
         if self.endpoint is not None and not IStreamClientEndpoint.providedBy(self.endpoint):
             raise InvalidHostURL(
-                f"{_shown(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
+                f"{_redact(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
             )
         if not isinstance(self.address, str) or not _is_address(self.address):
             raise InvalidHostURL(
-                f"{_shown(self.address)} is not an address; use a host name or IP address"
+                f"{_redact(self.address)} is not an address; use a host name or IP address"
             )
         if type(self.port) is not int or not 1 <= self.port <= 65535:
             raise InvalidHostURL(
                 f"the port of {self.address} is not valid; use a number from 1 to 65535"
             )
-        try:
-            str.encode("" if self.auth_key is None else self.auth_key, "utf-8", "surrogateescape")
-        except (TypeError, UnicodeEncodeError):
-            raise InvalidHostURL(
-                f"the AuthKey of {self.label} is not text; use a valid str"
-            ) from None
+        if self.auth_key is not None and not _is_encodable(self.auth_key):
+            raise InvalidHostURL(f"the AuthKey of {self.label} is not text; use a valid str")
 
     @property
     def label(self) -> str:
@@ -78,7 +78,7 @@ class Host:
             return _endpoint_label(self.endpoint)
         return address_label(self.address, self.port)
 
-    def make_endpoint(self, reactor: Any, timeout: float) -> IStreamClientEndpoint:
+    def make_endpoint(self, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
         """Return an endpoint for this host. Your own endpoint ignores *timeout*."""
         if self.endpoint is not None:
             return self.endpoint
@@ -93,8 +93,9 @@ class Host:
             version = ipaddress.ip_address(self.address).version
         except ValueError:
             return HostnameEndpoint(reactor, self.address, self.port, timeout)
-        kind = TCP4ClientEndpoint if version == 4 else TCP6ClientEndpoint
-        return kind(reactor, self.address, self.port, timeout)
+        if version == 4:
+            return TCP4ClientEndpoint(reactor, self.address, self.port, timeout)
+        return TCP6ClientEndpoint(reactor, self.address, self.port, timeout)
 
 
 # The arguments of an invalid host never appear in a traceback.
@@ -102,7 +103,7 @@ Host.__init__ = hides_arguments(Host.__init__)  # type: ignore[method-assign]
 
 
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the address.
-_ENDPOINTS = {
+_ENDPOINT_FORMATS = {
     "TCP4ClientEndpoint": "tcp:{0._host}:{0._port}",
     "TCP6ClientEndpoint": "tcp:[{0._host}]:{0._port}",
     "HostnameEndpoint": "tcp:{0._hostText}:{0._port}",
@@ -117,7 +118,7 @@ def _endpoint_label(endpoint: object) -> str:
     if wrapped is not None:
         return f"tls:{_endpoint_label(wrapped).removeprefix('tcp:')}"
     try:
-        return _ENDPOINTS[type(endpoint).__name__].format(endpoint)
+        return _ENDPOINT_FORMATS[type(endpoint).__name__].format(endpoint)
     except (KeyError, AttributeError):
         return str(safe_repr(endpoint))
 
@@ -128,10 +129,10 @@ def may_switch_nodes(hosts: Sequence[Host]) -> bool:
     return len(hosts) > 1 and not embedded
 
 
-def several_hosts_error(what: str) -> InvalidRequest:
+def several_hosts_error(feature: str) -> InvalidRequest:
     """Return the error for something that must not follow a failover to another node."""
     return InvalidRequest(
-        f"{what} acts for one node, but there are several hosts; name only the local agent, "
+        f"{feature} acts for one node, but there are several hosts; name only the local agent, "
         "or pass any_node=True (--any-node) if any node will do"
     )
 
@@ -139,13 +140,37 @@ def several_hosts_error(what: str) -> InvalidRequest:
 def port_number(text: str) -> int | None:
     """Return the port number in *text*, or None if *text* is anything else."""
     # int() would also accept blanks, signs, underscores and the digits of other scripts.
-    port = int(text) if re.fullmatch("[0-9]{1,5}", text) else 0
-    return port if 0 < port <= 65535 else None
+    if not re.fullmatch("[0-9]{1,5}", text):
+        return None
+
+    port = int(text)
+    if 0 < port <= 65535:
+        return port
+    return None
 
 
 def address_label(address: str, port: int) -> str:
     """Return ``ADDRESS:PORT``, with an IPv6 address in brackets."""
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+    if ":" in address:
+        return f"[{address}]:{port}"
+    return f"{address}:{port}"
+
+
+def peer_label(address: Any) -> str:
+    """Return one of Twisted's address objects as text."""
+    if hasattr(address, "port"):
+        return address_label(address.host, address.port)
+    return str(address)
+
+
+def _is_encodable(value: object) -> bool:
+    if not isinstance(value, str):
+        return False
+    try:
+        value.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        return False
+    return True
 
 
 def _is_address(text: str) -> bool:
@@ -158,13 +183,19 @@ def _is_address(text: str) -> bool:
     return re.fullmatch(r"[\w.:%-]+", text) is not None  # IPv6Address accepts any text as a zone
 
 
-def _shown(value: object) -> str:
+def _redact(value: object) -> str:
     """Return an invalid value for an error message, with ``***`` for a possible key."""
     if not isinstance(value, str):
         return type(value).__name__
-    found = re.match(_SHOWN, value)
-    start = found[0] if found and "@" not in value else ""
-    return repr(value if start == value or _is_address(value) else f"{start}***")
+
+    prefix = ""
+    match = re.match(_SAFE_PREFIX, value)
+    if match and "@" not in value:
+        prefix = match[0]
+
+    if prefix == value or _is_address(value):
+        return repr(value)
+    return repr(f"{prefix}***")
 
 
 #: One item of a host list, and a host list: see `parse_hosts`.
@@ -183,55 +214,80 @@ def parse_hosts(hosts: Hosts = None, environ: Mapping[str, str] | None = None) -
     :returns: at least one host, in the order of the list.
     :raises InvalidHostURL: if an entry is not valid. The message shows the entry without its key.
     """
-    environ = os.environ if environ is None else environ
+    if environ is None:
+        environ = os.environ
+
     if hosts is not None:
-        found = list(_read(hosts))
+        parsed = list(_parse_items(hosts))
     else:
         try:
-            found = list(_read(environ.get("SERF_RPC_ADDR") or Host()))
+            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host()))
         except InvalidHostURL as error:
             raise InvalidHostURL(f"$SERF_RPC_ADDR: {error}") from None
-    if not found:
+    if not parsed:
         raise InvalidHostURL("the host list is empty; omit it to use the agent on this machine")
-    key = environ.get("SERF_RPC_AUTH") or None
-    return tuple(
-        attrs.evolve(host, auth_key=key) if host.auth_key is None else host for host in found
-    )
+
+    default_key = environ.get("SERF_RPC_AUTH") or None
+    return tuple(_with_default_key(host, default_key) for host in parsed)
 
 
-def _read(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
+def _with_default_key(host: Host, key: str | None) -> Host:
+    if host.auth_key is None:
+        return attrs.evolve(host, auth_key=key)
+    return host
+
+
+def _parse_items(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
     if isinstance(hosts, Host):
         yield hosts
     elif isinstance(hosts, str):
-        yield from _read_text(hosts)
+        yield from _parse_text(hosts)
     elif IStreamClientEndpoint.providedBy(hosts):
-        yield Host(
-            endpoint=hosts, auth_key=getattr(hosts, "auth_key", None)
-        )  # embedded agents have one
+        # The endpoint of an embedded agent knows its key.
+        yield Host(endpoint=hosts, auth_key=getattr(hosts, "auth_key", None))
     elif isinstance(hosts, Iterable):
         for item in hosts:
-            yield from _read(item)
+            yield from _parse_items(item)
     else:
         raise InvalidHostURL(
-            f"{_shown(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint"
+            f"{_redact(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint"
         )
 
 
-def _read_text(text: str) -> Iterator[Host]:
-    with_key = ""
-    for entry in map(str.strip, text.split(",")):
-        found = re.fullmatch(_ENTRY, entry)
-        if found is None:
-            # After an entry with a key, this one may be the rest of that key.
-            what = f"what follows {_shown(with_key)}" if with_key else _shown(entry)
-            forms = "HOST, HOST:PORT, [IPV6]:PORT or serf://HOST:PORT?AuthKey=KEY"
-            if with_key or "?" in entry:
-                forms = "serf://HOST:PORT?AuthKey=KEY, and %25 %26 %23 %2C for % & # , in KEY"
-            raise InvalidHostURL(f"{what} is not a host; use {forms}")
+def _parse_text(text: str) -> Iterator[Host]:
+    last_entry_with_key = ""
+    for part in text.split(","):
+        entry = part.strip()
+        match = re.fullmatch(_ENTRY, entry)
+        if match is None:
+            raise _invalid_entry_error(entry, last_entry_with_key)
         if "?" in entry:
-            with_key = entry
-        address = found["name"] or found["ipv6"]
-        if found["scheme"]:
-            address = address.replace("%25", "%")  # RFC 6874
-        key = None if found["key"] is None else unquote(found["key"], errors="surrogateescape")
-        yield Host(address, int(found["port"] or constant.DEFAULT_PORT), key)
+            last_entry_with_key = entry
+        yield _host_from_match(match)
+
+
+def _host_from_match(match: re.Match[str]) -> Host:
+    address = match["name"] or match["ipv6"]
+    if match["scheme"]:
+        address = address.replace("%25", "%")  # RFC 6874
+
+    key = match["key"]
+    if key is not None:
+        key = unquote(key, errors="surrogateescape")
+
+    port = int(match["port"] or constant.DEFAULT_PORT)
+    return Host(address, port, key)
+
+
+def _invalid_entry_error(entry: str, last_entry_with_key: str) -> InvalidHostURL:
+    if last_entry_with_key:
+        # The entry may be the rest of a key that contains a comma.
+        subject = f"what follows {_redact(last_entry_with_key)}"
+    else:
+        subject = _redact(entry)
+
+    if last_entry_with_key or "?" in entry:
+        forms = "serf://HOST:PORT?AuthKey=KEY, and %25 %26 %23 %2C for % & # , in KEY"
+    else:
+        forms = "HOST, HOST:PORT, [IPV6]:PORT or serf://HOST:PORT?AuthKey=KEY"
+    return InvalidHostURL(f"{subject} is not a host; use {forms}")
