@@ -15,7 +15,7 @@ from twisted.internet.main import installReactor
 from twisted.python.threadpool import ThreadPool
 
 
-def choose_reactor(loop: asyncio.AbstractEventLoop) -> Any:
+def choose_reactor(loop: asyncio.AbstractEventLoop) -> object:
     """Return the global reactor if it runs on *loop*, else a new one."""
     installed = sys.modules.get("twisted.internet.reactor")
     if getattr(installed, "_asyncioEventloop", None) is loop:  # it has no public name

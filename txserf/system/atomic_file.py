@@ -12,11 +12,11 @@ from pathlib import Path
 from txserf.system.files import special_file_type
 
 # The permissions of a file that did not exist before.
-_MODE = 0o644
+_DEFAULT_MODE = 0o644
 
 # Errors for a file that cannot be replaced but may be writable, such as a mount point, a file in a protected folder, or one
 # with another owner.
-_NOT_REPLACED = {errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS}
+_CANNOT_REPLACE = {errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS}
 
 # The extended attributes that decide on Linux who can read a file.
 _POSIX_ACL = "system.posix_acl_access"
@@ -34,7 +34,7 @@ class AtomicWriter:
     :param content: the content of the new file.
     :param mode: the permissions of the new file; None keeps those of the old one.
     :raises OSError: if the new file cannot be written.
-    :ivar differs: whether the old file has another content or does not exist. If false, no new file was written.
+    :ivar differs: whether the old file has different content or does not exist. If false, no new file was written.
     :ivar path: the name of the new file.
     """
 
@@ -44,51 +44,61 @@ class AtomicWriter:
         self._mode = mode
         self._in_place = False
         self.path: str = ""
-        old = self._old()
+
+        old = self._stat_target()
         self.differs: bool = old is None or Path(self._target).read_bytes() != content
         if self.differs:
             try:
-                try:
-                    self._create(old, mode)
-                except OSError as error:
-                    if old is None or error.errno not in _NOT_REPLACED:
-                        raise
-                    self.discard()
-                    self._in_place = True
-                    fd, self.path = tempfile.mkstemp(
-                        prefix="txserf."
-                    )  # a copy that the caller can check
-                    with os.fdopen(fd, "wb") as file:
-                        file.write(content)
+                self._prepare(old)
             except BaseException:
                 self.discard()
                 raise
 
-    def _old(self) -> os.stat_result | None:
+    def _stat_target(self) -> os.stat_result | None:
         try:
-            kind = special_file_type(Path(self._target))
+            file_type = special_file_type(Path(self._target))
         except FileNotFoundError:
             return None
-        if kind is not None:
-            raise OSError(f"it is {kind}, not a regular file")
+        if file_type is not None:
+            raise OSError(f"it is {file_type}, not a regular file")
         return os.stat(self._target)
 
-    def _create(self, old: os.stat_result | None, mode: int | None) -> None:
+    def _prepare(self, old: os.stat_result | None) -> None:
+        """Write the replacement, or decide to overwrite the old file in place."""
+        try:
+            self._write_replacement(old)
+        except OSError as error:
+            if old is None or error.errno not in _CANNOT_REPLACE:
+                raise
+            self.discard()
+            self._in_place = True
+
+            # The caller still needs a copy that it can check.
+            fd, self.path = tempfile.mkstemp(prefix="txserf.")
+            with os.fdopen(fd, "wb") as file:
+                file.write(self._content)
+
+    def _write_replacement(self, old: os.stat_result | None) -> None:
         folder, name = os.path.split(self._target)
-        fd, self.path = tempfile.mkstemp(".txserf", f".{name}.", folder)
+        fd, self.path = tempfile.mkstemp(prefix=f".{name}.", suffix=".txserf", dir=folder)
         with os.fdopen(fd, "wb") as file:
             file.write(self._content)
             file.flush()
+
             if old is not None:
-                new = os.fstat(fd)
-                if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
-                    os.fchown(fd, old.st_uid, old.st_gid)
+                _copy_owner(old, fd)
                 _copy_access_attributes(self._target, fd)
-            if mode is None:
-                mode = _MODE if old is None else stat.S_IMODE(old.st_mode)
+            # The mode comes last, because changing the owner clears some permissions.
             if hasattr(os, "fchmod"):  # Windows has no such permissions
-                os.fchmod(fd, mode)  # last, because changing the owner clears some permissions
+                os.fchmod(fd, self._choose_mode(old))
             os.fsync(fd)
+
+    def _choose_mode(self, old: os.stat_result | None) -> int:
+        if self._mode is not None:
+            return self._mode
+        if old is not None:
+            return stat.S_IMODE(old.st_mode)
+        return _DEFAULT_MODE
 
     def replace(self) -> None:
         """
@@ -101,11 +111,12 @@ class AtomicWriter:
                 os.replace(self.path, self._target)
                 return
             except OSError as error:
-                if error.errno not in _NOT_REPLACED:
+                if error.errno not in _CANNOT_REPLACE:
                     raise
+
         with open(self._target, "r+b") as file:
             self.apply_mode()
-            self._reserve(file.fileno())
+            self._reserve_space(file.fileno())
             file.write(self._content)
             file.truncate()
 
@@ -119,8 +130,8 @@ class AtomicWriter:
         if self._mode is not None and self._mode != current:
             os.chmod(self._target, self._mode)
 
-    def _reserve(self, fd: int) -> None:
-        """Raise an error if the disk has no room for the content, while the old content is still complete."""
+    def _reserve_space(self, fd: int) -> None:
+        """Fail if the disk is full, before any of the old content is overwritten."""
         size = os.fstat(fd).st_size
         try:
             os.posix_fallocate(fd, 0, len(self._content))
@@ -135,12 +146,18 @@ class AtomicWriter:
             os.unlink(self.path)
 
 
+def _copy_owner(old: os.stat_result, fd: int) -> None:
+    new = os.fstat(fd)
+    if new.st_uid != old.st_uid or new.st_gid != old.st_gid:
+        os.fchown(fd, old.st_uid, old.st_gid)
+
+
 def _copy_access_attributes(source: str, fd: int) -> None:
-    wanted = _access_attributes(source)
+    original = _access_attributes(source)
     inherited = _access_attributes(fd)  # from the folder
-    if _POSIX_ACL in inherited and _POSIX_ACL not in wanted:
+    if _POSIX_ACL in inherited and _POSIX_ACL not in original:
         os.removexattr(fd, _POSIX_ACL)
-    for name, value in wanted.items():
+    for name, value in original.items():
         if inherited.get(name) != value:
             os.setxattr(fd, name, value)
 

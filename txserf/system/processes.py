@@ -12,10 +12,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 from txserf.errors import InvalidRequest, SerfError
+from txserf.system.reactors import IReactor
 
 #: How many bytes of a script's output are kept: the last ones.
 OUTPUT_LIMIT = 8192
@@ -23,14 +25,14 @@ OUTPUT_LIMIT = 8192
 _SHELL = "/bin/sh"
 
 # Seconds that txserf waits for the rest of the output after the shell has exited.
-_REST = 1.0
+_OUTPUT_TIMEOUT = 1.0
 
 # Seconds between two checks whether a script has exited. A reactor on an event loop or in a thread
 # receives no SIGCHLD.
 _REAP_INTERVAL = 0.05
 
 # Exit codes of a shell that could not start the command.
-_NOT_STARTED = {126: "the command is not executable", 127: "command not found"}
+_SHELL_ERRORS = {126: "the command is not executable", 127: "command not found"}
 
 
 class ScriptFailed(SerfError):
@@ -43,9 +45,6 @@ class ScriptFailed(SerfError):
     def __init__(self, message: str = "", *, output: bytes = b"") -> None:
         super().__init__(message)
         self.output = output
-
-
-# -- running a script
 
 
 def require_posix() -> None:
@@ -69,9 +68,9 @@ def inherited_environment(rpc_auth: bool) -> dict[bytes, bytes]:
 
 
 def run_shell(
-    reactor: Any,
+    reactor: IReactor,
     command: str,
-    given: bytes,
+    stdin: bytes,
     environment: Mapping[bytes, bytes],
     *,
     allow_background: bool = False,
@@ -79,9 +78,8 @@ def run_shell(
     """
     Run a script.
 
-    :param reactor: an ``IReactorProcess``.
     :param command: a command line for the shell.
-    :param given: the standard input.
+    :param stdin: the standard input.
     :param allow_background: whether to finish when the shell exits, even if a program that it started is still running
         and keeps the output open.
     :returns: a Deferred of the last 8,192 bytes of output. It fires when the script has exited and its output is closed,
@@ -89,19 +87,18 @@ def run_shell(
         the Deferred or if the reactor stops.
     :raises ScriptFailed: immediately, if the script cannot be started.
     """
-    process = _Running(reactor, given, allow_background)
+    # The outer shell merges stderr into stdout, even for a syntax error in the command.
+    argv = [*_process_group_prefix(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command]
+    protocol = _ScriptProtocol(reactor, stdin, allow_background)
     try:
-        process.start(
-            [*_process_group_prefix(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command],
-            environment,
-        )
+        reactor.spawnProcess(protocol, argv[0], argv, environment)
     except OSError as error:
         raise ScriptFailed(f"not started: {error}") from None
-    return process.result
+    return protocol.result
 
 
 # All running scripts of this process, whichever router started them.
-_running_scripts: set[_Running] = set()
+_running_scripts: set[_ScriptProtocol] = set()
 
 
 def kill_all() -> None:
@@ -116,8 +113,16 @@ def _process_group_prefix() -> tuple[str, ...]:
     setsid = shutil.which("setsid")
     if setsid is not None:
         return (setsid,)
-    become = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
-    return (sys.executable, "-I", "-S", "-c", become)
+    launcher = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
+    return (sys.executable, "-I", "-S", "-c", launcher)
+
+
+def _describe_exit(exit_code: int, signal_number: int | None) -> str:
+    if signal_number is not None:
+        return f"killed by {_signal_name(signal_number)}"
+    if exit_code in _SHELL_ERRORS:
+        return f"exit code {exit_code}: {_SHELL_ERRORS[exit_code]}"
+    return f"exit code {exit_code}"
 
 
 def _signal_name(number: int) -> str:
@@ -127,40 +132,40 @@ def _signal_name(number: int) -> str:
         return f"signal {number}"
 
 
-class _Running(ProcessProtocol):
-    """One run of a script. It ends with its output, unless it may leave programs."""
+class _ScriptProtocol(ProcessProtocol):
+    """One running script. `run_shell` describes when its result fires."""
 
     transport: Any
 
-    def __init__(self, reactor: Any, given: bytes, allow_background: bool) -> None:
+    def __init__(self, reactor: IReactor, stdin: bytes, allow_background: bool) -> None:
         self._reactor = reactor
-        self._given = given
-        self._may_leave_programs = allow_background
-        self._rest: Any = None  # ends the wait for the rest of the output
-        self._reaper: Any = None  # not a LoopingCall, which would install the global reactor
-        self._tail = b""
-        self._at_end: object = None
-        self.result: Deferred[bytes] = Deferred(self._cancelled)
-
-    def start(self, argv: list[str], environment: Mapping[bytes, bytes]) -> None:
-        self._reactor.spawnProcess(self, argv[0], argv, environment)
+        self._stdin = stdin
+        self._allow_background = allow_background
+        self._output_timer: IDelayedCall | None = None  # ends the wait for the remaining output
+        self._reap_timer: IDelayedCall  # not a LoopingCall, which would install the global reactor
+        self._output = b""
+        self._shutdown_trigger: Any = None
+        self.result: Deferred[bytes] = Deferred(self._cancel)
 
     def connectionMade(self) -> None:
         self._pid = self.transport.pid
         _running_scripts.add(self)
-        self._at_end = self._reactor.addSystemEventTrigger("during", "shutdown", self.kill)
+        self._shutdown_trigger = self._reactor.addSystemEventTrigger(
+            "during", "shutdown", self.kill
+        )
+
         # A script that does not read its input closes the pipe when it exits. That is not an error.
-        self.transport.write(self._given)
+        self.transport.write(self._stdin)
         self.transport.closeStdin()
-        self._reaper = self._reactor.callLater(_REAP_INTERVAL, self._reap)
+        self._reap_timer = self._reactor.callLater(_REAP_INTERVAL, self._reap)
 
     def _reap(self) -> None:
-        self._reaper = self._reactor.callLater(_REAP_INTERVAL, self._reap)
+        self._reap_timer = self._reactor.callLater(_REAP_INTERVAL, self._reap)
         if self.transport.pid is not None:
             self.transport.reapProcess()
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
-        self._tail = (self._tail + data)[-OUTPUT_LIMIT:]
+        self._output = (self._output + data)[-OUTPUT_LIMIT:]
 
     # The global reactor reaps the children of all reactors, so these two may run in its thread.
 
@@ -171,33 +176,30 @@ class _Running(ProcessProtocol):
         self._reactor.callFromThread(self._ended, reason)
 
     def _exited(self, reason: Failure) -> None:
-        self._reaper.cancel()
-        if self._may_leave_programs:
-            self._rest = self._reactor.callLater(_REST, self._over, reason)
+        self._reap_timer.cancel()
+        if self._allow_background:
+            self._output_timer = self._reactor.callLater(_OUTPUT_TIMEOUT, self._finish, reason)
 
     def _ended(self, reason: Failure) -> None:
-        if self._rest is not None and self._rest.active():
-            self._rest.cancel()
-        self._over(reason)
+        if self._output_timer is not None and self._output_timer.active():
+            self._output_timer.cancel()
+        self._finish(reason)
 
-    def _over(self, reason: Failure) -> None:
+    def _finish(self, reason: Failure) -> None:
         _running_scripts.discard(self)
         with contextlib.suppress(ValueError):  # the reactor is already stopping
-            self._reactor.removeSystemEventTrigger(self._at_end)
+            self._reactor.removeSystemEventTrigger(self._shutdown_trigger)
         if self.result.called:  # it was cancelled, or finished before its output was closed
             return
+
         status: Any = reason.value
         if status.exitCode == 0:
-            self.result.callback(self._tail)
-            return
-        if status.signal is not None:
-            message = f"killed by {_signal_name(status.signal)}"
+            self.result.callback(self._output)
         else:
-            hint = _NOT_STARTED.get(status.exitCode)
-            message = f"exit code {status.exitCode}" + (f": {hint}" if hint else "")
-        self.result.errback(ScriptFailed(message, output=self._tail))
+            message = _describe_exit(status.exitCode, status.signal)
+            self.result.errback(ScriptFailed(message, output=self._output))
 
-    def _cancelled(self, result: Deferred[bytes]) -> None:
+    def _cancel(self, result: Deferred[bytes]) -> None:
         has_exited = self.transport.pid is None
         self.kill()
         if has_exited:
@@ -211,11 +213,12 @@ class _Running(ProcessProtocol):
         _running_scripts.discard(self)
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self._pid, signal.SIGKILL)
-        if (
-            self.transport.pid is not None
-        ):  # otherwise, the number may already belong to another process
+
+        # Immediately after the start, there is no group yet. After the exit, the pid may already
+        # belong to another process.
+        if self.transport.pid is not None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.kill(
-                    self._pid, signal.SIGKILL
-                )  # immediately after the start, there is no group yet
-        self.transport.loseConnection()  # a process outside the group may still keep the output open
+                os.kill(self._pid, signal.SIGKILL)
+
+        # A process outside the group may still keep the output open.
+        self.transport.loseConnection()
