@@ -149,7 +149,7 @@ class KeyTests(SynchronousTestCase):
     def test_a_key_that_a_serf_can_not_send_is_not_shown(self) -> None:
         serf = txserf.Serf("h", reactor=MemoryReactorClock())
         for row in SECRET:
-            if row.greets:
+            if row.is_handshake:
                 continue  # a Serf takes that key with its hosts
             method = getattr(serf, row.name.replace("-", "_"))
             self.refused(method, [KEY])

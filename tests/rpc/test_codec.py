@@ -41,7 +41,7 @@ class FramerTests(SynchronousTestCase):
         found = [
             each for piece in split_at(b"".join(packed), places) for each in framer.feed(piece)
         ]
-        self.assertEqual((found, framer.waiting, framer.failure), (packed, 0, None))
+        self.assertEqual((found, framer.buffered, framer.failure), (packed, 0, None))
 
     @given(OBJECTS, st.binary(), PLACES)
     def test_random_bytes_raise_nothing_and_cost_nothing_before_them(
@@ -61,7 +61,7 @@ class FramerTests(SynchronousTestCase):
         closed.close()
         for each in (framer, closed):
             self.assertIsInstance(each.failure, ProtocolError)
-            self.assertEqual((each.feed(codec.pack(3)), each.waiting), ([], 0))
+            self.assertEqual((each.feed(codec.pack(3)), each.buffered), ([], 0))
 
     def test_the_limit_is_on_the_object_that_waits_for_its_rest_and_not_on_all(self) -> None:
         framer, larger = codec.Framer(52), codec.pack("a" * 60)

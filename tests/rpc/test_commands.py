@@ -312,7 +312,9 @@ class MayCloseTests(SynchronousTestCase):
 
 class AnswerTests(SynchronousTestCase):
     def test_a_query_ends_by_a_record_and_streams_do_not(self) -> None:
-        ending = {row.name: (row.end_marker, row.sender) for row in commands.TABLE if row.streams}
+        ending = {
+            row.name: (row.end_marker, row.sender_field) for row in commands.TABLE if row.streams
+        }
         self.assertEqual(
             ending, {"query": ("done", "From"), "stream": ("", ""), "monitor": ("", "")}
         )

@@ -18,7 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
 from txserf.errors import ProtocolError
-from txserf.rpc import codec, model
+from txserf.rpc import codec, decoders, model
 from txserf.rpc.model import (
     Ack,
     Answer,
@@ -40,14 +40,14 @@ def of_record(read: Callable[[bytes], Any]) -> Callable[[Any], Any]:
     return lambda record: read(codec.pack(record))
 
 
-event_from_wire = of_record(model.read_event)
-joined_from_wire = of_record(model.read_joined)
-members_from_wire = of_record(model.read_members)
-query_record_from_wire = of_record(model.read_query_record)
-stats_from_wire = of_record(model.read_stats)
-key_reply_from_wire = of_record(model.read_keys)
-coordinate_from_wire = of_record(model.read_coordinate)
-log_line_from_wire = of_record(model.read_log_line)
+event_from_wire = of_record(decoders.read_event)
+joined_from_wire = of_record(decoders.read_joined)
+members_from_wire = of_record(decoders.read_members)
+query_record_from_wire = of_record(decoders.read_query_record)
+stats_from_wire = of_record(decoders.read_stats)
+key_reply_from_wire = of_record(decoders.read_keys)
+coordinate_from_wire = of_record(decoders.read_coordinate)
+log_line_from_wire = of_record(decoders.read_log_line)
 member_from_wire = of_record(codec.reader(Member))
 
 Read = Callable[[Any], object]

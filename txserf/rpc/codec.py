@@ -27,7 +27,7 @@ _ERRORS = "surrogateescape"
 HANDSHAKE_SIZE_LIMIT = 1 << 12
 
 # An error quotes at most this many characters, because they may be the agent's own text.
-_MOST_SHOWN = 200
+_MAX_ERROR_LENGTH = 200
 
 
 # Requests
@@ -39,7 +39,9 @@ def as_bytes(text: str | bytes) -> bytes:
 
     :raises UnicodeEncodeError: for a surrogate that does not come from `as_text`.
     """
-    return text.encode("utf-8", _ERRORS) if isinstance(text, str) else text
+    if isinstance(text, str):
+        return text.encode("utf-8", _ERRORS)
+    return text
 
 
 def as_text(data: bytes) -> str:
@@ -48,7 +50,7 @@ def as_text(data: bytes) -> str:
 
 
 def readable(text: str | bytes) -> str:
-    """Return text for JSON and for people. A byte that is not UTF-8 becomes an escape such as ``\\xff``."""
+    """Return text for JSON and for people. Bytes that are not UTF-8 become ``\\xff`` and so on."""
     return as_bytes(text).decode("utf-8", "backslashreplace")
 
 
@@ -64,30 +66,36 @@ def request_prefix(command: str) -> bytes:
 # Answers
 
 
-def reader(kind: type[_T], keep_nil: bool = False) -> Callable[[bytes], _T]:
+def reader(value_type: type[_T], keep_nil: bool = False) -> Callable[[bytes], _T]:
     """
-    Return a function that decodes an object as *kind*, or raises `ProtocolError`.
+    Return a function that decodes an object as *value_type*, or raises `ProtocolError`.
 
     An agent may send nil for an empty value. Such a field gets its default, which takes 3 us longer.
 
     :param keep_nil: whether to return nil as None instead.
     """
-    decode: Callable[[bytes], _T] = msgspec.msgpack.Decoder(kind).decode
+    decode: Callable[[bytes], _T] = msgspec.msgpack.Decoder(value_type).decode
     # In a struct, `msgspec.convert` analyzes a union only once. Otherwise every call would take 6 us longer.
-    holder: Any = msgspec.defstruct("Holder", [("body", kind)])
+    holder: Any = msgspec.defstruct("Holder", [("body", value_type)])
 
     def read(packed: bytes) -> _T:
         try:
             return decode(packed)
         except (msgspec.DecodeError, UnicodeError, RecursionError):
             pass  # msgspec refuses nil and text that is not UTF-8, which an agent may send
-        body = _unpack(packed, None if keep_nil else _without_nil)
+
+        if keep_nil:
+            body = _unpack(packed)
+        else:
+            body = _unpack(packed, _without_nil)
+
         try:
-            found: _T = msgspec.convert({"body": body}, holder).body
-            return found
-        except (msgspec.ValidationError, UnicodeError) as fault:
-            message = repr(str(fault)[:_MOST_SHOWN])[1:-1]  # escaped, as it may quote the agent
-            raise ProtocolError(message) from None
+            value: _T = msgspec.convert({"body": body}, holder).body
+        except (msgspec.ValidationError, UnicodeError) as error:
+            message = str(error)[:_MAX_ERROR_LENGTH]
+            escaped = repr(message)[1:-1]  # it may quote the agent
+            raise ProtocolError(escaped) from None
+        return value
 
     return read
 
@@ -117,12 +125,12 @@ class Header(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 #: Decodes a `Header`.
 read_header = reader(Header)
 
-_HEADER_BEGINS = (b"\x82" + pack("Error"), b"\x82" + pack("Seq"))
+_HEADER_PREFIXES = (b"\x82" + pack("Error"), b"\x82" + pack("Seq"))
 
 
 def is_header(packed: bytes) -> bool:
     """Return whether an object is a header. No body begins like one."""
-    return packed.startswith(_HEADER_BEGINS)
+    return packed.startswith(_HEADER_PREFIXES)
 
 
 class Framer:
@@ -136,38 +144,43 @@ class Framer:
     def __init__(self, limit: int = constant.MESSAGE_SIZE_LIMIT) -> None:
         self.limit = limit
         self.failure: ProtocolError | None = None
-        self._begun = bytearray()  # the bytes of an unfinished object
+        self._incomplete = bytearray()  # the bytes of an unfinished object
         self._unpacker: Any = msgpack.Unpacker(read_size=4096, max_buffer_size=0)
-        self._fed = 0  # the number of bytes that the unpacker has received
+        self._bytes_fed = 0  # the number of bytes that the unpacker has received
 
     @property
-    def waiting(self) -> int:
+    def buffered(self) -> int:
         """The number of bytes received of an incomplete object."""
-        return len(self._begun)
+        return len(self._incomplete)
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the objects that are complete now."""
         if self.failure is not None:
             return []
+
         objects: list[bytes] = []
-        unpacker, fed, start = self._unpacker, self._fed, 0
-        self._fed += len(data)
+        unpacker = self._unpacker
+        offset = self._bytes_fed
+        start = 0
+        self._bytes_fed += len(data)
         try:
             unpacker.feed(data)
             while start < len(data):
                 unpacker.skip()
-                end = unpacker.tell() - fed
+                end = unpacker.tell() - offset
                 objects.append(data[start:end])
                 start = end
         except msgpack.OutOfData:
             pass  # the last object is not complete yet
         except Exception as error:  # bytes from a stranger may raise anything
             self.failure = ProtocolError(f"not MessagePack: {type(error).__name__}")
-        if objects and self._begun:
-            objects[0] = bytes(self._begun) + objects[0]
-            self._begun = bytearray()
-        self._begun += data[start:]
-        if len(self._begun) > self.limit:
+
+        if objects and self._incomplete:
+            objects[0] = bytes(self._incomplete) + objects[0]
+            self._incomplete = bytearray()
+        self._incomplete += data[start:]
+
+        if len(self._incomplete) > self.limit:
             self.failure = ProtocolError(f"a message has more than {self.limit} bytes")
         if self.failure is not None:
             self.close()
@@ -176,7 +189,8 @@ class Framer:
     def close(self) -> None:
         """Return no more objects, and free the memory."""
         self.failure = self.failure or ProtocolError("the connection is closed")
-        self._begun, self._unpacker = bytearray(), None  # the unpacker takes 41 kB
+        self._incomplete = bytearray()
+        self._unpacker = None  # the unpacker takes 41 kB
 
 
 class Unpacker(Framer):

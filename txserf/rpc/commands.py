@@ -17,7 +17,7 @@ from typing import Any
 import attrs
 
 from txserf.errors import InvalidRequest, JoinError, KeyringError, QueryError, RpcError
-from txserf.rpc import codec, model
+from txserf.rpc import codec, decoders
 from txserf.rpc.arguments import (
     DURATION,
     EVENT_PAYLOAD,
@@ -60,7 +60,7 @@ def _no_body(packed: bytes) -> None:
 @attrs.define(slots=False, eq=False)
 class Command:
     """
-    A row of the table.
+    The description of one command: a row of the table.
 
     :ivar name: the name of the command in Serf's RPC.
     :ivar summary: its purpose, for the docs.
@@ -68,15 +68,15 @@ class Command:
         would otherwise run it twice.
     :ivar reply: what the agent sends as the answer.
     :ivar shape: the format of the reply or of the records, for the docs.
-    :ivar mutates: whether it makes a difference if the command runs twice. It is then never repeated after a loss.
+    :ivar mutates: whether it makes a difference if the command runs twice. It is then never retried after a loss.
     :ivar slow: whether the agent may need seconds for it. It answers nothing else on that connection
         in the meantime.
-    :ivar greets: whether every connection begins with it.
+    :ivar is_handshake: whether every connection begins with it.
     :ivar decode: decodes the body of a reply, or raises `ProtocolError`.
     :ivar decode_record: decodes a record, or raises `ProtocolError`.
     :ivar error: the class that the typed API uses for an agent's error.
     :ivar end_marker: the ``Type`` of the last record. It is empty if the stream continues until ``stop``.
-    :ivar sender: the field with the sender of a record. Records without a sender have no meaning and are ignored.
+    :ivar sender_field: the field with the sender of a record. Records without a sender have no meaning and are ignored.
     :ivar succeeded: returns whether the command worked, given the body of a reply without an error; None if it always
         did.
     :ivar may_close: returns whether these arguments can make the agent close the connection instead of answering.
@@ -93,12 +93,12 @@ class Command:
     shape: str = ""
     mutates: bool = False
     slow: bool = False
-    greets: bool = False
+    is_handshake: bool = False
     decode: Callable[[bytes], Any] = _no_body
     decode_record: Callable[[bytes], Any] = _no_body
     error: type[RpcError] = RpcError
     end_marker: str = ""
-    sender: str = ""
+    sender_field: str = ""
     succeeded: Callable[[Mapping[str, Any]], bool] | None = None
     may_close: Callable[[Mapping[str, Any]], bool] | None = None
 
@@ -107,14 +107,16 @@ class Command:
         self.streams = self.reply is ResponseShape.RECORDS
         self.subscribes = self.streams and not self.end_marker
         self.has_secret = any(arg.secret for arg in self.args)
-        self._body = self.reply in (ResponseShape.BODY, ResponseShape.ALWAYS_BODY)
-        self._body_after_error = self.reply is ResponseShape.ALWAYS_BODY
+        self._has_body = self.reply in (ResponseShape.BODY, ResponseShape.ALWAYS_BODY)
+        self._has_body_after_error = self.reply is ResponseShape.ALWAYS_BODY
         self._args_by_name = {arg.name: arg for arg in self.args}
-        self._args_by_python = {arg.python_name: arg for arg in self.args}
+        self._args_by_python_name = {arg.python_name: arg for arg in self.args}
 
     def has_body(self, error: str = "") -> bool:
         """Return whether the reply has a body, given its error (empty for none)."""
-        return self._body_after_error if error else self._body
+        if error:
+            return self._has_body_after_error
+        return self._has_body
 
     def arguments(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """
@@ -127,9 +129,10 @@ class Command:
         names = self._args_by_name
         for name in given:
             if name not in names:
-                hint = did_you_mean(name, names) or f"; use {', '.join(names) or 'none'}"
+                choices = ", ".join(names) or "none"
+                hint = did_you_mean(name, names) or f"; use {choices}"
                 raise InvalidRequest(f"{self.name}: unknown argument {name!r}{hint}")
-        return self._converted(given, names)
+        return self._convert(given, names)
 
     def typed_arguments(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """
@@ -139,20 +142,22 @@ class Command:
         :returns: the same as `arguments`, but patterns match the whole text.
         :raises InvalidRequest: with the names of the command and the argument.
         """
-        values = self._converted(given, self._args_by_python)
+        values = self._convert(given, self._args_by_python_name)
         for arg in self.args:
-            if arg.kind.typed is not None:
-                values[arg.name] = arg.kind.typed(values[arg.name])
+            if arg.kind.for_typed_api is not None:
+                values[arg.name] = arg.kind.for_typed_api(values[arg.name])
         return values
 
-    def _converted(self, given: Mapping[str, Any], args: Mapping[str, Arg]) -> dict[str, Any]:
+    def _convert(self, given: Mapping[str, Any], args: Mapping[str, Arg]) -> dict[str, Any]:
         values: dict[str, Any] = {}
         for name, arg in args.items():
+            value = given.get(name, arg.default)
+            if value is REQUIRED:
+                raise InvalidRequest(f"{self.name}: {name} is missing")
             try:
-                values[arg.name] = arg.kind.convert(given.get(name, arg.default))
+                values[arg.name] = arg.kind.convert(value)
             except (TypeError, ValueError) as error:
-                wrong = "is missing" if given.get(name, arg.default) is REQUIRED else error
-                raise InvalidRequest(f"{self.name}: {name} {wrong}") from None
+                raise InvalidRequest(f"{self.name}: {name} {error}") from None
         return values
 
     def body(self, values: Mapping[str, Any]) -> bytes:
@@ -163,27 +168,36 @@ class Command:
         """
         if not self.args:
             return b""
-        sent = {
-            arg.name: values[arg.name]
-            if arg.kind.on_wire is None
-            else arg.kind.on_wire(values[arg.name])
-            for arg in self.args
-            if arg.sent
-        }
+
+        fields = {}
+        for arg in self.args:
+            if not arg.sent:
+                continue
+            value = values[arg.name]
+            if arg.kind.to_wire is not None:
+                value = arg.kind.to_wire(value)
+            fields[arg.name] = value
+
         try:
-            return codec.pack(sent)
+            return codec.pack(fields)
         except UnicodeEncodeError as error:
-            bad = next(name for name, value in sent.items() if _unpackable(value))
-            raise InvalidRequest(f"{self.name}: {bad} cannot be encoded: {error.reason}") from None
+            invalid = [name for name, value in fields.items() if not _can_pack(value)]
+            message = f"{self.name}: {invalid[0]} cannot be encoded: {error.reason}"
+            raise InvalidRequest(message) from None
 
     def needs_own_connection(self, values: Mapping[str, Any]) -> bool:
-        """Return whether these arguments need a connection of their own, because they could block or end it."""
-        return self.slow or (self.may_close is not None and self.may_close(values))
+        """Return whether a call with these arguments could block or end a shared connection."""
+        if self.slow:
+            return True
+        return self.may_close is not None and self.may_close(values)
 
     def redact_arguments(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Return arguments for display, with ``'***'`` in place of a key."""
-        secret = {arg.name for arg in self.args if arg.secret}
-        return {name: "***" if name in secret else value for name, value in values.items()}
+        redacted = dict(values)
+        for arg in self.args:
+            if arg.secret and arg.name in redacted:
+                redacted[arg.name] = "***"
+        return redacted
 
     def redact_message(self, message: str, values: Mapping[str, Any]) -> str:
         """Return *message* without the keys in *values*, because agents may repeat them."""
@@ -198,45 +212,53 @@ class Command:
 
         :param body: the body of the reply, if the agent sent one with the error.
         """
-        detail: dict[str, Any] = {}
-        if self.error is JoinError:
-            detail = {"joined": self.decode(body) if body else 0}
-        elif self.error is KeyringError and body is not None:
+        if self.error is JoinError and body:
+            return JoinError(command=self.name, message=message, joined=self.decode(body))
+
+        if self.error is KeyringError and body is not None:
             reply = self.decode(body)
-            detail = {"reply": reply}
-            nodes = [f"{node}: {text}" for node, text in sorted(reply.messages.items())]
-            if nodes:
-                more = f", and {len(nodes) - 1} more" if len(nodes) > 1 else ""
-                detail["text"] = f"{self.name}: {message} ({nodes[0]}{more})"
-        return self.error(command=self.name, message=message, **detail)
+            text = f"{self.name}: {message}"
+            if reply.messages:
+                text += f" ({_summarize_messages(reply.messages)})"
+            return KeyringError(text, command=self.name, message=message, reply=reply)
+
+        return self.error(command=self.name, message=message)
 
 
-def _unpackable(value: object) -> bool:
+def _summarize_messages(messages: Mapping[str, str]) -> str:
+    """Return the message of the first node, and how many others there are."""
+    first_node = min(messages)
+    summary = f"{first_node}: {messages[first_node]}"
+    if len(messages) > 1:
+        summary += f", and {len(messages) - 1} more"
+    return summary
+
+
+def _can_pack(value: object) -> bool:
     try:
         codec.pack(value)
     except UnicodeEncodeError:
-        return True
-    return False
+        return False
+    return True
 
 
-def _joined_some(body: Mapping[str, Any]) -> bool:
+def _joined_any(body: Mapping[str, Any]) -> bool:
     number = body.get("Num")  # of any type, because nothing has checked it
-    return number.__class__ is int and number > 0
+    return type(number) is int and number > 0
 
 
 # Patterns that Go's RE2 certainly accepts: literal text, escaped punctuation, anchors, ``.``, ``.*`` and ``|``.
-_PLAIN = r"(?:[A-Za-z0-9_.:/@=, |^$-]|\.\*|\\[ -/:-@\[-`{-~])*"
-_CERTAIN = re.compile(
-    rf"{_PLAIN}|\^\(\?:{_PLAIN}\)\$"
-)  # unchanged, or inside the group of `arguments.anchor_pattern`
+_SAFE_SYNTAX = r"(?:[A-Za-z0-9_.:/@=, |^$-]|\.\*|\\[ -/:-@\[-`{-~])*"
+# Such a pattern may also be inside the group that `arguments.anchor_pattern` adds.
+_SAFE_PATTERN = re.compile(rf"{_SAFE_SYNTAX}|\^\(\?:{_SAFE_SYNTAX}\)\$")
 
 
 def _may_not_compile(values: Mapping[str, Any]) -> bool:
     patterns = [values["Name"], values["Status"], *values["Tags"].values()]
-    return not all(map(_CERTAIN.fullmatch, patterns))
+    return not all(_SAFE_PATTERN.fullmatch(pattern) for pattern in patterns)
 
 
-_KEY_REPLY = (
+_KEY_REPLY_SHAPE = (
     "Messages: {node: text}, Keys: {key: number of nodes} or nil, NumNodes, NumErr, NumResp: int"
 )
 
@@ -247,27 +269,27 @@ def _key_command(name: str, summary: str) -> Command:
         summary,
         (Arg("Key", TEXT, "key", secret=True),),
         reply=ResponseShape.ALWAYS_BODY,
-        shape=_KEY_REPLY,
+        shape=_KEY_REPLY_SHAPE,
         mutates=True,
         slow=True,
-        decode=model.read_keys,
+        decode=decoders.read_keys,
         error=KeyringError,
     )
 
 
-_MEMBERS = "Members: list of members"
+_MEMBERS_SHAPE = "Members: list of members"
 
 HANDSHAKE = Command(
     "handshake",
     "Agree on the version of the protocol.",
     (Arg("Version", VERSION, "version", 1),),
-    greets=True,
+    is_handshake=True,
 )
 AUTH = Command(
     "auth",
     "Send the key that the agent requires.",
     (Arg("AuthKey", TEXT, "auth_key", secret=True),),
-    greets=True,
+    is_handshake=True,
 )
 EVENT = Command(
     "event",
@@ -294,16 +316,16 @@ JOIN = Command(
     shape="Num: int, the number of joined addresses",
     mutates=True,
     slow=True,
-    decode=model.read_joined,
-    succeeded=_joined_some,
+    decode=decoders.read_joined,
+    succeeded=_joined_any,
     error=JoinError,
 )
 MEMBERS = Command(
     "members",
     "Return all members.",
     reply=ResponseShape.BODY,
-    shape=_MEMBERS,
-    decode=model.read_members,
+    shape=_MEMBERS_SHAPE,
+    decode=decoders.read_members,
 )
 MEMBERS_FILTERED = Command(
     "members-filtered",
@@ -314,8 +336,8 @@ MEMBERS_FILTERED = Command(
         Arg("Name", PATTERN, "name", ""),
     ),
     reply=ResponseShape.BODY,
-    shape=_MEMBERS,
-    decode=model.read_members,
+    shape=_MEMBERS_SHAPE,
+    decode=decoders.read_members,
     may_close=_may_not_compile,
 )
 TAGS = Command(
@@ -331,7 +353,7 @@ STREAM = Command(
     (Arg("Type", TEXT, "type", "*"),),
     reply=ResponseShape.RECORDS,
     shape="Event: str, and the fields of this event",
-    decode_record=model.read_event,
+    decode_record=decoders.read_event,
 )
 MONITOR = Command(
     "monitor",
@@ -339,7 +361,7 @@ MONITOR = Command(
     (Arg("LogLevel", TEXT, "level"),),
     reply=ResponseShape.RECORDS,
     shape="Log: str, one line",
-    decode_record=model.read_log_line,
+    decode_record=decoders.read_log_line,
 )
 STOP = Command("stop", "Stop the stream or monitor with this Seq.", (Arg("Stop", UINT64, "seq"),))
 LEAVE = Command("leave", "Make the agent leave its cluster and exit.", mutates=True, slow=True)
@@ -358,10 +380,10 @@ QUERY = Command(
     reply=ResponseShape.RECORDS,
     shape="Type: ack, response or done; From: str, Payload: bytes or nil",
     mutates=True,
-    decode_record=model.read_query_record,
+    decode_record=decoders.read_query_record,
     error=QueryError,
     end_marker="done",
-    sender="From",  # around the deadline, agents may send records without a sender
+    sender_field="From",  # around the deadline, agents may send records without a sender
 )
 RESPOND = Command(
     "respond",
@@ -381,9 +403,9 @@ LIST_KEYS = Command(
     "list-keys",
     "Return the keys of all nodes.",
     reply=ResponseShape.ALWAYS_BODY,
-    shape=_KEY_REPLY,
+    shape=_KEY_REPLY_SHAPE,
     slow=True,
-    decode=model.read_keys,
+    decode=decoders.read_keys,
     error=KeyringError,
 )
 STATS = Command(
@@ -391,7 +413,7 @@ STATS = Command(
     "Return information about the agent.",
     reply=ResponseShape.BODY,
     shape="{section: {name: text}}",
-    decode=model.read_stats,
+    decode=decoders.read_stats,
 )
 GET_COORDINATE = Command(
     "get-coordinate",
@@ -399,7 +421,7 @@ GET_COORDINATE = Command(
     (Arg("Node", FILLED_TEXT, "node"),),
     reply=ResponseShape.BODY,
     shape="Coord: a coordinate, Ok: bool",
-    decode=model.read_coordinate,
+    decode=decoders.read_coordinate,
 )
 
 #: All commands, in the order of Serf's manual.
@@ -426,4 +448,4 @@ TABLE: tuple[Command, ...] = (
     GET_COORDINATE,
 )
 
-BY_NAME: dict[str, Command] = {row.name: row for row in TABLE}
+BY_NAME: dict[str, Command] = {command.name: command for command in TABLE}

@@ -17,8 +17,8 @@ from txserf.rpc.model import EVENT_TYPES
 #: What an element of a filter may be, apart from ``user:NAME`` and ``query:NAME``.
 TYPES = (*EVENT_TYPES, "*")
 
-# With the decorators of `txserf.Router`, where names may contain wildcards.
-_NAMED = {"user": "user_event", "query": "query"}
+# The event types that have names, each with its decorator of `txserf.Router`.
+_ROUTER_DECORATORS = {"user": "user_event", "query": "query"}
 
 
 @attrs.frozen
@@ -35,7 +35,11 @@ class EventFilter:
 
     def matches(self, type: str, name: str | None) -> bool:
         """Return whether the filter selects this event; *name* is None for a member event."""
-        return self.type == "*" or (self.type == type and (self.name is None or self.name == name))
+        if self.type == "*":
+            return True
+        if self.type != type:
+            return False
+        return self.name is None or self.name == name
 
 
 def parse_filter(text: str) -> tuple[EventFilter, ...]:
@@ -50,13 +54,13 @@ def parse_filter(text: str) -> tuple[EventFilter, ...]:
 
 
 def _parse_element(element: str) -> EventFilter:
-    type, colon, name = element.partition(":")
-    if colon and type in _NAMED:
+    event_type, colon, name = element.partition(":")
+    if colon and event_type in _ROUTER_DECORATORS:
         if "*" in name:  # Serf would wait for an event with exactly this name
-            raise InvalidRequest(
-                f"{element!r}: a filter has no wildcards; use @router.{_NAMED[type]}({name!r})"
-            )
-        return EventFilter(type, name or None)
+            decorator = f"@router.{_ROUTER_DECORATORS[event_type]}({name!r})"
+            raise InvalidRequest(f"{element!r}: a filter has no wildcards; use {decorator}")
+        return EventFilter(event_type, name or None)
+
     if element in TYPES:
         return EventFilter(element)
     raise InvalidRequest(

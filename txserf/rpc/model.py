@@ -2,7 +2,6 @@
 The values that programs receive: members, events, answers, coordinates and keys.
 
 They are immutable and can be compared. Their fields and the names on the wire are those of Serf's ``client/const.go``.
-Each ``read_...`` function decodes the bytes of a body or a record, and raises `ProtocolError` if they have another form.
 """
 
 from __future__ import annotations
@@ -13,8 +12,6 @@ import math
 import re
 from collections.abc import Callable, Mapping
 from datetime import datetime
-from functools import reduce
-from operator import attrgetter, or_
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NoReturn
 
 import attrs
@@ -47,7 +44,8 @@ class MemberStatus(str, enum.Enum):
         if not isinstance(value, str):
             return None
         status = str.__new__(cls, value)
-        status._name_ = status._value_ = value
+        status._name_ = value
+        status._value_ = value
         return status
 
     def __str__(self) -> str:
@@ -59,12 +57,13 @@ class Tags(dict[str, str]):
 
     __slots__ = ()
 
-    def _refuse(self, *_: object, **__: object) -> NoReturn:
+    def _immutable(self, *_: object, **__: object) -> NoReturn:
         raise TypeError(
-            "a member's tags cannot be changed here; use set_tags() for those of the agent's own node"
+            "a member's tags cannot be changed here; "
+            "use set_tags() for those of the agent's own node"
         )
 
-    __delitem__ = __ior__ = __setitem__ = clear = pop = popitem = setdefault = update = _refuse
+    __delitem__ = __ior__ = __setitem__ = clear = pop = popitem = setdefault = update = _immutable
 
     def __reduce__(self) -> tuple[type[Tags], tuple[dict[str, str]]]:
         return Tags, (dict(self),)  # pickle would add one item after the other
@@ -73,8 +72,11 @@ class Tags(dict[str, str]):
 class _Value(Struct, frozen=True, gc=False):
     def to_wire(self) -> dict[str, Any]:
         """Return the value in the form that an agent sends, for the embedded agent."""
-        record = msgspec.to_builtins(self, builtin_types=(bytes,), order="sorted")
-        return {name: None if value == b"" else value for name, value in record.items()}
+        record: dict[str, Any] = msgspec.to_builtins(self, builtin_types=(bytes,), order="sorted")
+        for name, value in record.items():
+            if value == b"":
+                record[name] = None
+        return record
 
 
 class Member(_Value, frozen=True, kw_only=True):
@@ -109,7 +111,9 @@ class Member(_Value, frozen=True, kw_only=True):
         status: str = "alive",
     ) -> Member:
         """Return a member for a test, as in ``Member.new("n1", tags={"role": "web"})``."""
-        packed = ipaddress.ip_address(address).packed if address else b""
+        packed = b""
+        if address:
+            packed = ipaddress.ip_address(address).packed
         return cls(
             name=name, port=port, status=MemberStatus(status), _addr=packed, _tags=dict(tags)
         )
@@ -157,30 +161,38 @@ class Member(_Value, frozen=True, kw_only=True):
 
         Bytes that are not UTF-8 become escapes such as ``\\xff``, also in events. To call Serf, use ``member.name``.
         """
-        versions = {"protocol": self.protocol, "delegate": self.delegate}
+        tags = {codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()}
         return {
             "name": codec.readable(self.name),
-            "address": None if self.address is None else str(self.address),
+            "address": self._address_text(),
             "port": self.port,
             "status": str(self.status),
-            "tags": {
-                codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()
-            },
+            "tags": tags,
             "versions": {
-                kind: dict(zip(("min", "max", "current"), each, strict=True))
-                for kind, each in versions.items()
+                "protocol": _versions_as_dict(*self.protocol),
+                "delegate": _versions_as_dict(*self.delegate),
             },
         }
+
+    def _address_text(self) -> str | None:
+        address = self.address
+        if address is None:
+            return None
+        return str(address)
 
     def __hash__(self) -> int:
         return hash(self.name)  # the tags are a dict, which has no hash
 
     def __repr__(self) -> str:
-        address = None if self.address is None else str(self.address)
+        address = self._address_text()
         return (
             f"Member.new({self.name!r}, {address!r}, port={self.port}, "
             f"tags={self._tags}, status={str(self.status)!r})"
         )
+
+
+def _versions_as_dict(lowest: int, highest: int, current: int) -> dict[str, int]:
+    return {"min": lowest, "max": highest, "current": current}
 
 
 class UserEvent(_Value, frozen=True, tag_field="Event", tag="user"):
@@ -203,7 +215,7 @@ class UserEvent(_Value, frozen=True, tag_field="Event", tag="user"):
 
     def as_dict(self) -> dict[str, Any]:
         """Return plain data for ``json.dumps()``."""
-        return {**_named(self), "coalesce": self.coalesce}
+        return {**_common_fields(self), "coalesce": self.coalesce}
 
 
 class MemberEvent(Struct, frozen=True, gc=False):
@@ -251,7 +263,7 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
 
     def as_dict(self) -> dict[str, Any]:
         """Return plain data for ``json.dumps()``."""
-        return {**_named(self), "id": self.id}
+        return {**_common_fields(self), "id": self.id}
 
     def respond(self, payload: bytes | str = b"") -> Deferred[None]:
         """
@@ -269,19 +281,23 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
             raise AssertionError(
                 "this QueryEvent was not received from an agent, so it cannot be answered"
             )
-        return responder(self.id, payload)  # type: ignore[no-any-return]  # as `bound` declares it
+        accepted: Deferred[None] = responder(self.id, payload)
+        return accepted
 
     def with_responder(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
         """Make `respond` call *responder(id, payload)*, and return this query."""
-        self.__dict__["responder"] = (
-            responder  # not a field, so it does not count when queries are compared
-        )
+        # The responder is not a field, so that it does not count when queries are compared.
+        self.__dict__["responder"] = responder
         return self
 
 
-def _named(event: UserEvent | QueryEvent) -> dict[str, Any]:
-    name, payload = codec.readable(event.name), codec.readable(event.payload)
-    return {"type": event.type, "name": name, "payload": payload, "ltime": event.ltime}
+def _common_fields(event: UserEvent | QueryEvent) -> dict[str, Any]:
+    return {
+        "type": event.type,
+        "name": codec.readable(event.name),
+        "payload": codec.readable(event.payload),
+        "ltime": event.ltime,
+    }
 
 
 Event = UserEvent | MemberEvent | QueryEvent
@@ -291,39 +307,6 @@ MEMBER_KINDS = ("join", "leave", "failed", "update", "reap")
 
 #: All event types in Serf's terms: the values of ``type``.
 EVENT_TYPES = (UserEvent.type, QueryEvent.type, *(f"member-{kind}" for kind in MEMBER_KINDS))
-
-
-class _Members(Struct):
-    members: tuple[Member, ...] = field(name="Members", default=())
-
-
-_read_members = codec.reader(_Members)
-
-
-_NAME = attrgetter("name")
-
-
-def read_members(packed: bytes) -> list[Member]:
-    """Decode a reply with members, and sort them, because agents change the order."""
-    return sorted(_read_members(packed).members, key=_NAME)
-
-
-# On the wire every kind of `MemberEvent` has its own ``Event``, so msgspec needs a class for each.
-_KINDS = {
-    msgspec.defstruct(
-        f"_{kind}", [], bases=(_Members,), tag_field="Event", tag=f"member-{kind}"
-    ): kind
-    for kind in MEMBER_KINDS
-}
-_any_event: Any = reduce(or_, (UserEvent, QueryEvent, *_KINDS))
-_read_event: Callable[[bytes], Any] = codec.reader(_any_event)
-
-
-def read_event(packed: bytes) -> Event:
-    """Decode a record of ``stream``."""
-    event = _read_event(packed)
-    kind = _KINDS.get(event.__class__)
-    return event if kind is None else MemberEvent(kind, event.members)
 
 
 @attrs.frozen
@@ -344,7 +327,12 @@ class Gap:
         return {"type": "gap", "seconds": self.resumed_at - self.lost_at}
 
 
-_LOG_LINE = r"(?s)(?P<time>\d{4}/\d\d/\d\d \d\d:\d\d:\d\d) \[(?P<level>[A-Z]+)\] +(?:(?P<subsystem>[\w.-]+): )?(?P<text>.*)"
+_LOG_LINE = (
+    r"(?s)(?P<time>\d{4}/\d\d/\d\d \d\d:\d\d:\d\d) "
+    r"\[(?P<level>[A-Z]+)\] +"
+    r"(?:(?P<subsystem>[\w.-]+): )?"
+    r"(?P<text>.*)"
+)
 
 
 @attrs.frozen
@@ -378,18 +366,6 @@ class LogLine:
         return cls(line, time, match["level"], match["subsystem"] or "", match["text"])
 
 
-class _Log(Struct):
-    log: str = field(name="Log")
-
-
-_read_log = codec.reader(_Log)
-
-
-def read_log_line(packed: bytes) -> LogLine:
-    """Decode a record of ``monitor``."""
-    return LogLine.parse(_read_log(packed).log)
-
-
 class Ack(Struct, frozen=True, gc=False, tag_field="Type", tag="ack"):
     """The confirmation of a node that it has received the query."""
 
@@ -401,10 +377,6 @@ class Answer(_Value, frozen=True, tag_field="Type", tag="response"):
 
     node: str = field(name="From")
     payload: bytes = field(name="Payload", default=b"")
-
-
-#: Decodes a record of ``query``, except for the last one, whose ``Type`` is ``done``. Around the deadline, agents may send records with an empty ``node``.
-read_query_record: Callable[[bytes], Ack | Answer] = codec.reader(Ack | Answer)  # type: ignore[arg-type]  # mypy has no type for a union
 
 
 @attrs.frozen
@@ -480,43 +452,17 @@ class Coordinate(_Value, frozen=True):
         # The pairs are added first, so that the distance is exactly the same in both directions.
         distance = math.dist(self.vec, other.vec) + (self.height + other.height)
         adjusted = distance + (self.adjustment + other.adjustment)
-        return adjusted if adjusted > 0.0 else distance
-
-
-class _Found(Struct):
-    ok: bool = field(name="Ok")
-    coordinate: Coordinate = field(name="Coord")
-
-
-class _Joined(Struct):
-    number: int = field(name="Num")
-
-
-_read_found = codec.reader(_Found)
-_read_joined = codec.reader(_Joined)
-
-#: Decodes the reply to a key command.
-read_keys = codec.reader(KeyReply)
-
-#: Decodes the reply to ``stats``: ``{section: {name: text}}``.
-read_stats = codec.reader(dict[str, dict[str, str]])
-
-
-def read_coordinate(packed: bytes) -> Coordinate | None:
-    """Decode the reply to ``get-coordinate``; None if the agent does not know it."""
-    found = _read_found(packed)
-    return found.coordinate if found.ok else None
-
-
-def read_joined(packed: bytes) -> int:
-    """Return the number of joined addresses from the reply to ``join``."""
-    return _read_joined(packed).number
+        if adjusted > 0.0:
+            return adjusted
+        return distance
 
 
 def coordinate_to_wire(coordinate: Coordinate | None) -> dict[str, Any]:
-    """Return a reply for `read_coordinate`, for the embedded agent."""
-    known = coordinate or Coordinate(error=0.0, height=0.0)
-    return {
-        "Coord": {**known.to_wire(), "Vec": list(known.vec) or None},
-        "Ok": coordinate is not None,
-    }
+    """Return the reply to ``get-coordinate``, for the embedded agent."""
+    is_known = coordinate is not None
+    if coordinate is None:
+        coordinate = Coordinate(error=0.0, height=0.0)
+
+    fields = coordinate.to_wire()
+    fields["Vec"] = list(coordinate.vec) or None
+    return {"Coord": fields, "Ok": is_known}
