@@ -1,4 +1,4 @@
-"""The logger of all modules. It escapes control characters, because strangers choose the names."""
+"""The logger of all modules. It escapes control characters, which may come from the cluster."""
 
 from __future__ import annotations
 
@@ -50,6 +50,6 @@ class _EscapedFailure(Failure):
 
     def printTraceback(self, file: IO[str] | None = None, *args: Any, **kwargs: Any) -> None:
         traceback = io.StringIO()
-        super().printTraceback(traceback, *args, **kwargs)  # type: ignore[no-untyped-call]  # Twisted's own
+        super().printTraceback(traceback, *args, **kwargs)  # type: ignore[no-untyped-call]
         for line in traceback.getvalue().removesuffix("\n").split("\n"):
             print(printable(line), file=file or sys.stderr)
