@@ -375,7 +375,7 @@ class RefusedTests(SerfCase):
     def test_nor_when_its_serf_is_closed_as_the_connection_is_lost(self) -> None:
         connection = self.serf.factory.open_connection
         assert connection is not None
-        connection.give_up(ConnectionLost("no answer"))
+        connection.abort(ConnectionLost("no answer"))
         self.serf.close()
         self.agent.finish_closing()
         self.clock.advance(0)
