@@ -1,8 +1,9 @@
 """
 Many deadlines that share one timer.
 
-Creating and cancelling a reactor's timer takes about 3 us, which would be most of the cost of a call. Here, one timer
-waits for the first deadline. The others are sorted only when it fires, because by then most of them are not needed.
+Creating and cancelling a reactor's timer takes about 3 us, which would be most of the cost of a
+call. Here, one timer waits for the first deadline. The others are sorted only when it fires,
+because by then most of them are not needed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """
 Host lists and ``serf://`` URLs.
 
-A host is the address of an agent's RPC, or any client endpoint of Twisted, together with the agent's key.
+A host is the address of an agent's RPC, or any client endpoint of Twisted, together with the
+agent's key.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from twisted.python.reflect import safe_repr
 from txserf import constant
 from txserf.errors import InvalidHostURL, InvalidRequest, hides_arguments
 
-# An entry of a host list. Only a URL can contain a key, whose special characters must be percent-encoded.
+# An entry of a host list. Only a URL can contain a key, whose special characters must be
+# percent-encoded.
 _ENTRY = r"""(?xs)
     (?P<scheme> (?i:serf):// )?
     (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> [\w.-]+ ) )
@@ -102,7 +104,8 @@ class Host:
 Host.__init__ = hides_arguments(Host.__init__)  # type: ignore[method-assign]
 
 
-# How to show Twisted's endpoints. Most have no repr, and only private attributes contain the address.
+# How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
+# address.
 _ENDPOINT_FORMATS = {
     "TCP4ClientEndpoint": "tcp:{0._host}:{0._port}",
     "TCP6ClientEndpoint": "tcp:[{0._host}]:{0._port}",
@@ -208,9 +211,10 @@ def parse_hosts(hosts: Hosts = None, environ: Mapping[str, str] | None = None) -
     """
     Parse a host list.
 
-    :param hosts: comma-separated entries in a str, or a sequence of such strings, `Host` objects and endpoints. The
-        default is ``$SERF_RPC_ADDR`` or ``127.0.0.1:7373``.
-    :param environ: the environment; None for that of this process. A host without a key uses ``$SERF_RPC_AUTH``.
+    :param hosts: comma-separated entries in a str, or a sequence of such strings, `Host` objects
+        and endpoints. The default is ``$SERF_RPC_ADDR`` or ``127.0.0.1:7373``.
+    :param environ: the environment; None for that of this process. A host without a key uses
+        ``$SERF_RPC_AUTH``.
     :returns: at least one host, in the order of the list.
     :raises InvalidHostURL: if an entry is not valid. The message shows the entry without its key.
     """

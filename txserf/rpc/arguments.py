@@ -1,8 +1,9 @@
 """
 Checks for the arguments of commands, numbers of seconds and counts.
 
-The functions for command arguments raise TypeError or ValueError, which `txserf.rpc.commands` turns into an
-`InvalidRequest` with the name of the command. All other checks raise `InvalidRequest` themselves.
+The functions for command arguments raise TypeError or ValueError, which `txserf.rpc.commands` turns
+into an `InvalidRequest` with the name of the command. All other checks raise `InvalidRequest`
+themselves.
 """
 
 from __future__ import annotations
@@ -35,8 +36,9 @@ class Kind:
     The values that an argument accepts.
 
     :ivar name: a description for the docs.
-    :ivar convert: checks a value and returns it in its usual type. It raises TypeError or ValueError with a text that
-        continues the name of the argument, such as "must be str, not int".
+    :ivar convert: checks a value and returns it in its usual type. It raises TypeError or
+        ValueError with a text that continues the name of the argument, such as "must be str, not
+        int".
     :ivar to_wire: converts the result for sending; None if nothing has to be converted.
     :ivar for_typed_api: converts the result in the typed API; None if nothing has to be converted.
     """
@@ -158,7 +160,8 @@ def _payload_to_wire(payload: bytes) -> bytes | None:
     return payload or None
 
 
-# Finds the parentheses of a Go pattern. Those in a quotation, an escape or a character class are part of that match.
+# Finds the parentheses of a Go pattern. Those in a quotation, an escape or a character class are
+# part of that match.
 _PATTERN_TOKEN = re.compile(
     r"(?s)\\Q.*?(?:\\E|\Z)|\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]?|[()]"
 )
@@ -168,8 +171,9 @@ def anchor_pattern(pattern: str) -> str:
     """
     Return a pattern that matches only if *pattern* matches the whole text.
 
-    Agents put ``^`` and ``$`` around the patterns of ``members-filtered`` without a group, and use those of ``query``
-    unchanged. A pattern with an unmatched ``)`` is returned unchanged, because the group would make it valid.
+    Agents put ``^`` and ``$`` around the patterns of ``members-filtered`` without a group, and use
+    those of ``query`` unchanged. A pattern with an unmatched ``)`` is returned unchanged, because
+    the group would make it valid.
     """
     tokens = _PATTERN_TOKEN.findall(pattern)
 

@@ -1,11 +1,12 @@
 """
 The codec of Serf's RPC: it encodes requests and decodes answers, without any I/O.
 
-Both sides send MessagePack objects one after another, without their lengths. A `Framer` splits the received bytes
-into objects. `reader` returns a function that decodes such an object. Objects that nobody needs are not decoded.
+Both sides send MessagePack objects one after another, without their lengths. A `Framer` splits the
+received bytes into objects. `reader` returns a function that decodes such an object. Objects that
+nobody needs are not decoded.
 
-Serf requires str for text and bin for payloads. Text from an agent can contain bytes that are not UTF-8;
-``surrogateescape`` preserves them.
+Serf requires str for text and bin for payloads. Text from an agent can contain bytes that are not
+UTF-8; ``surrogateescape`` preserves them.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ _T = TypeVar("_T")
 
 _ERRORS = "surrogateescape"
 
-#: The largest object before the handshake is complete, in bytes. Serf's longest error is much shorter.
+#: The largest object before the handshake is complete, in bytes. Serf's longest error is much
+#: shorter.
 HANDSHAKE_SIZE_LIMIT = 1 << 12
 
 # An error quotes at most this many characters, because they may be the agent's own text.
@@ -70,12 +72,14 @@ def reader(value_type: type[_T], keep_nil: bool = False) -> Callable[[bytes], _T
     """
     Return a function that decodes an object as *value_type*, or raises `ProtocolError`.
 
-    An agent may send nil for an empty value. Such a field gets its default, which takes 3 us longer.
+    An agent may send nil for an empty value. Such a field gets its default, which takes 3 us
+    longer.
 
     :param keep_nil: whether to return nil as None instead.
     """
     decode: Callable[[bytes], _T] = msgspec.msgpack.Decoder(value_type).decode
-    # In a struct, `msgspec.convert` analyzes a union only once. Otherwise every call would take 6 us longer.
+    # In a struct, `msgspec.convert` analyzes a union only once. Otherwise every call would take 6
+    # us longer.
     holder: Any = msgspec.defstruct("Holder", [("body", value_type)])
 
     def read(packed: bytes) -> _T:
@@ -138,7 +142,8 @@ class Framer:
     Splits received bytes into MessagePack objects.
 
     :ivar limit: how many bytes of an incomplete object may wait for the rest.
-    :ivar failure: the error, once the bytes were not valid. After that, no more objects are returned.
+    :ivar failure: the error, once the bytes were not valid. After that, no more objects are
+        returned.
     """
 
     def __init__(self, limit: int = constant.MESSAGE_SIZE_LIMIT) -> None:

@@ -1,10 +1,12 @@
 """
 The table of the commands in Serf's RPC.
 
-Each row describes one command: its name, its arguments and its answer. Both APIs, the connection, the embedded agent
-and the documentation read this table. ``docs/architecture.rst`` shows how to add a command.
+Each row describes one command: its name, its arguments and its answer. Both APIs, the connection,
+the embedded agent and the documentation read this table. ``docs/architecture.rst`` shows how to add
+a command.
 
-The names and formats come from Serf's ``client/const.go``, and the behavior from ``cmd/serf/command/agent/ipc.go``.
+The names and formats come from Serf's ``client/const.go``, and the behavior from
+``cmd/serf/command/agent/ipc.go``.
 """
 
 from __future__ import annotations
@@ -64,22 +66,26 @@ class Command:
 
     :ivar name: the name of the command in Serf's RPC.
     :ivar summary: its purpose, for the docs.
-    :ivar args: its arguments, in Serf's order. A command without arguments must be sent without a body, because the agent
-        would otherwise run it twice.
+    :ivar args: its arguments, in Serf's order. A command without arguments must be sent without a
+        body, because the agent would otherwise run it twice.
     :ivar reply: what the agent sends as the answer.
     :ivar shape: the format of the reply or of the records, for the docs.
-    :ivar mutates: whether it makes a difference if the command runs twice. It is then never retried after a loss.
-    :ivar slow: whether the agent may need seconds for it. It answers nothing else on that connection
-        in the meantime.
+    :ivar mutates: whether it makes a difference if the command runs twice. It is then never retried
+        after a loss.
+    :ivar slow: whether the agent may need seconds for it. It answers nothing else on that
+        connection in the meantime.
     :ivar is_handshake: whether every connection begins with it.
     :ivar decode: decodes the body of a reply, or raises `ProtocolError`.
     :ivar decode_record: decodes a record, or raises `ProtocolError`.
     :ivar error: the class that the typed API uses for an agent's error.
-    :ivar end_marker: the ``Type`` of the last record. It is empty if the stream continues until ``stop``.
-    :ivar sender_field: the field with the sender of a record. Records without a sender have no meaning and are ignored.
-    :ivar succeeded: returns whether the command worked, given the body of a reply without an error; None if it always
-        did.
-    :ivar may_close: returns whether these arguments can make the agent close the connection instead of answering.
+    :ivar end_marker: the ``Type`` of the last record. It is empty if the stream continues until
+        ``stop``.
+    :ivar sender_field: the field with the sender of a record. Records without a sender have no
+        meaning and are ignored.
+    :ivar succeeded: returns whether the command worked, given the body of a reply without an error;
+        None if it always did.
+    :ivar may_close: returns whether these arguments can make the agent close the connection instead
+        of answering.
     :ivar prefix: the header of a request up to its Seq.
     :ivar streams: whether records follow the reply.
     :ivar subscribes: whether records follow until the stream is stopped.
@@ -247,7 +253,8 @@ def _joined_any(body: Mapping[str, Any]) -> bool:
     return type(number) is int and number > 0
 
 
-# Patterns that Go's RE2 certainly accepts: literal text, escaped punctuation, anchors, ``.``, ``.*`` and ``|``.
+# Patterns that Go's RE2 certainly accepts: literal text, escaped punctuation, anchors, ``.``,
+# ``.*`` and ``|``.
 _SAFE_SYNTAX = r"(?:[A-Za-z0-9_.:/@=, |^$-]|\.\*|\\[ -/:-@\[-`{-~])*"
 # Such a pattern may also be inside the group that `arguments.anchor_pattern` adds.
 _SAFE_PATTERN = re.compile(rf"{_SAFE_SYNTAX}|\^\(\?:{_SAFE_SYNTAX}\)\$")

@@ -1,8 +1,9 @@
 """
-Serf's event filters, as in ``serf.stream("user:deploy,member-failed")`` and ``-event-handler FILTER=SCRIPT``.
+Serf's event filters, as in ``serf.stream("user:deploy,member-failed")`` and
+``-event-handler FILTER=SCRIPT``.
 
-A filter is a comma-separated list of event types. ``user:NAME`` and ``query:NAME`` select a name, which is
-case-sensitive and cannot contain a comma. ``*`` selects everything.
+A filter is a comma-separated list of event types. ``user:NAME`` and ``query:NAME`` select a name,
+which is case-sensitive and cannot contain a comma. ``*`` selects everything.
 
 The rules are those of ``ParseEventFilter`` in Serf's ``cmd/serf/command/agent/event_handler.go``.
 """
@@ -47,8 +48,8 @@ def parse_filter(text: str) -> tuple[EventFilter, ...]:
     Parse a filter, such as ``user:deploy,member-join``.
 
     :returns: the elements, in order. The filter selects an event if any of them matches.
-    :raises InvalidRequest: if an element is not an event type. An empty text is not valid either, although agents
-        treat an empty ``Type`` of ``stream`` like ``*``.
+    :raises InvalidRequest: if an element is not an event type. An empty text is not valid either,
+        although agents treat an empty ``Type`` of ``stream`` like ``*``.
     """
     return tuple(_parse_element(element) for element in text.split(","))
 

@@ -1,7 +1,8 @@
 """
 The values that programs receive: members, events, answers, coordinates and keys.
 
-They are immutable and can be compared. Their fields and the names on the wire are those of Serf's ``client/const.go``.
+They are immutable and can be compared. Their fields and the names on the wire are those of Serf's
+``client/const.go``.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ class MemberStatus(str, enum.Enum):
     """
     The status of a member, which equals a str: ``member.status == "alive"``.
 
-    If a newer agent sends a status that is not listed here, you get a `MemberStatus` with that text.
+    If a newer agent sends a status that is not listed here, you get a `MemberStatus` with that
+    text.
     """
 
     NONE = "none"
@@ -157,9 +159,11 @@ class Member(_Value, frozen=True, kw_only=True):
 
     def as_dict(self) -> dict[str, Any]:
         """
-        Return plain data, which every JSON library accepts: the same that ``txserf members -o json`` prints.
+        Return plain data, which every JSON library accepts: the same that
+        ``txserf members -o json`` prints.
 
-        Bytes that are not UTF-8 become escapes such as ``\\xff``, also in events. To call Serf, use ``member.name``.
+        Bytes that are not UTF-8 become escapes such as ``\\xff``, also in events. To call Serf, use
+        ``member.name``.
         """
         tags = {codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()}
         return {
@@ -270,11 +274,12 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
         Answer this query. Each agent sends only the first answer that it gets.
 
         :param payload: the answer, up to about 980 bytes; str is sent as UTF-8.
-        :returns: a Deferred of None, which fires when the agent has accepted the answer. There is no confirmation
-            that the answer reached the node that asked.
-        :raises InvalidRequest: immediately, if *payload* is neither bytes nor str. The Deferred fails with
-            `QueryError` if the answer is too late or too large, or if the query was answered before. It fails with
-            `ConnectionLost` if the connection that delivered the query is lost.
+        :returns: a Deferred of None, which fires when the agent has accepted the answer. There is
+            no confirmation that the answer reached the node that asked.
+        :raises InvalidRequest: immediately, if *payload* is neither bytes nor str. The Deferred
+            fails with `QueryError` if the answer is too late or too large, or if the query was
+            answered before. It fails with `ConnectionLost` if the connection that delivered the
+            query is lost.
         """
         responder = self.__dict__.get("responder")
         if responder is None:
@@ -314,8 +319,9 @@ class Gap:
     """
     A period in which the stream was interrupted, so that events may be missing.
 
-    :ivar lost_at: when the agent last sent something, by the reactor's clock. The loss may have been noticed much later.
-        For an :ref:`isolated agent <isolation>`, it is when the agent last reached its cluster.
+    :ivar lost_at: when the agent last sent something, by the reactor's clock. The loss may have
+        been noticed much later. For an :ref:`isolated agent <isolation>`, it is when the agent last
+        reached its cluster.
     :ivar resumed_at: when the stream worked again, by the reactor's clock.
     """
 
@@ -341,9 +347,11 @@ class LogLine:
     A line of an agent's log.
 
     :ivar line: the whole line.
-    :ivar time: when the line was written, by the clock and in the time zone of the agent; None if unknown.
+    :ivar time: when the line was written, by the clock and in the time zone of the agent; None if
+        unknown.
     :ivar level: ``TRACE``, ``DEBUG``, ``INFO``, ``WARN`` or ``ERR``; empty if unknown.
-    :ivar subsystem: the part of the agent that wrote the line, such as ``agent.ipc``; empty if unknown.
+    :ivar subsystem: the part of the agent that wrote the line, such as ``agent.ipc``; empty if
+        unknown.
     :ivar text: the message. If the line cannot be parsed, this is the whole line.
     """
 
@@ -386,9 +394,10 @@ class QueryResult:
 
     :ivar acks: the nodes that confirmed the query, in the order of their acks.
     :ivar responses: the answers by node, in the order in which they arrived.
-    :ivar complete: whether the query ended normally: at its timeout, or after as many answers as you expected. With
-        ``expect="all"``, whether every node has answered.
-    :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer; otherwise empty.
+    :ivar complete: whether the query ended normally: at its timeout, or after as many answers as
+        you expected. With ``expect="all"``, whether every node has answered.
+    :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer;
+        otherwise empty.
     """
 
     acks: list[str] = attrs.field(factory=list)
@@ -401,8 +410,8 @@ class KeyReply(_Value, frozen=True):
     """
     The answers of the nodes to a key command.
 
-    :ivar keys: for ``list_keys``, the number of nodes that have each key (base64). ``repr()`` shows only how many
-        keys there are, because they are secret.
+    :ivar keys: for ``list_keys``, the number of nodes that have each key (base64). ``repr()`` shows
+        only how many keys there are, because they are secret.
     :ivar messages: messages by node. Some of them are not errors.
     :ivar nodes: the number of nodes that were asked.
     :ivar errors: the number of nodes that failed.

@@ -14,8 +14,8 @@ from txserf.system.files import special_file_type
 # The permissions of a file that did not exist before.
 _DEFAULT_MODE = 0o644
 
-# Errors for a file that cannot be replaced but may be writable, such as a mount point, a file in a protected folder, or one
-# with another owner.
+# Errors for a file that cannot be replaced but may be writable, such as a mount point, a file in a
+# protected folder, or one with another owner.
 _CANNOT_REPLACE = {errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS}
 
 # The extended attributes that decide on Linux who can read a file.
@@ -30,11 +30,13 @@ class AtomicWriter:
     It gets the owner, group and ACL of the old file. If that is not allowed, or the old file cannot
     be replaced, `replace` overwrites its content. Other programs may then read an incomplete file.
 
-    :param path: the file to replace. It does not have to exist. If it is a link, the target of the link is replaced.
+    :param path: the file to replace. It does not have to exist. If it is a link, the target of the
+        link is replaced.
     :param content: the content of the new file.
     :param mode: the permissions of the new file; None keeps those of the old one.
     :raises OSError: if the new file cannot be written.
-    :ivar differs: whether the old file has different content or does not exist. If false, no new file was written.
+    :ivar differs: whether the old file has different content or does not exist. If false, no new
+        file was written.
     :ivar path: the name of the new file.
     """
 

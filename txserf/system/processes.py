@@ -57,7 +57,8 @@ def inherited_environment(rpc_auth: bool) -> dict[bytes, bytes]:
     """
     Return the environment of this program for a script.
 
-    :param rpc_auth: whether to include the agent's key, in ``$SERF_RPC_AUTH`` and ``$SERF_RPC_ADDR``.
+    :param rpc_auth: whether to include the agent's key, in ``$SERF_RPC_AUTH`` and
+        ``$SERF_RPC_ADDR``.
     """
     environment = {os.fsencode(name): os.fsencode(value) for name, value in os.environ.items()}
     if not rpc_auth:
@@ -80,11 +81,11 @@ def run_shell(
 
     :param command: a command line for the shell.
     :param stdin: the standard input.
-    :param allow_background: whether to finish when the shell exits, even if a program that it started is still running
-        and keeps the output open.
-    :returns: a Deferred of the last 8,192 bytes of output. It fires when the script has exited and its output is closed,
-        and fails with `ScriptFailed` if the exit code is not 0. The script is killed with its process group if you cancel
-        the Deferred or if the reactor stops.
+    :param allow_background: whether to finish when the shell exits, even if a program that it
+        started is still running and keeps the output open.
+    :returns: a Deferred of the last 8,192 bytes of output. It fires when the script has exited and
+        its output is closed, and fails with `ScriptFailed` if the exit code is not 0. The script is
+        killed with its process group if you cancel the Deferred or if the reactor stops.
     :raises ScriptFailed: immediately, if the script cannot be started.
     """
     # The outer shell merges stderr into stdout, even for a syntax error in the command.
