@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.fakes import Log, new_folder
 from tests.service.options_case import OptionsCase
 from txserf.config import agents as service_agents
-from txserf.config.agents import KEY_LIMIT, read_agents, read_key
+from txserf.config.agents import MAX_KEY_SIZE, read_agents, read_key
 from txserf.config.settings import ConfigError
 from txserf.connection.hosts import Host
 
@@ -158,7 +158,7 @@ class KeyFileTests(SynchronousTestCase):
         self.assertIn("is empty", self.refusal(self.file(b"")))
         self.assertIn("is empty", self.refusal(self.file(b"\n")))
         self.assertIn("more than one line", self.refusal(self.file(b"s3cret\ns3cret\n")))
-        self.assertIn("larger than 65536 bytes", self.refusal(self.file(b"s3cret" * KEY_LIMIT)))
+        self.assertIn("larger than 65536 bytes", self.refusal(self.file(b"s3cret" * MAX_KEY_SIZE)))
 
     def test_what_is_no_file_is_refused_at_once(self) -> None:
         self.assertIn("cannot read --auth-key-file", self.refusal(self.folder / "nowhere"))

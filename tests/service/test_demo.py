@@ -28,7 +28,7 @@ class StoryTests(SynchronousTestCase):
             cluster,
             write=self.write,
             greeting=lambda: greeting(nodes, None),
-            failed=self.failed,
+            on_failure=self.on_failure,
             reactor=self.clock,
         )
         services: list[Any] = [demo, serf, follower]
@@ -44,7 +44,7 @@ class StoryTests(SynchronousTestCase):
     def write(self, line: str) -> None:
         self.lines.append((self.clock.seconds(), line))
 
-    def failed(self, reason: BaseException) -> None:
+    def on_failure(self, reason: BaseException) -> None:
         raise reason
 
     def test_a_greeting_and_the_members_come_first(self) -> None:

@@ -21,7 +21,7 @@ from txserf.service import json_log
 class LineTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.output = io.StringIO()
-        self.publisher = LogPublisher(FileLogObserver(self.output, json_log.line))
+        self.publisher = LogPublisher(FileLogObserver(self.output, json_log.format_line))
         self.logger = Logger("txserf.test", observer=self.publisher)
 
     def lines(self) -> list[dict[str, Any]]:
@@ -89,6 +89,6 @@ class FileTests(SynchronousTestCase):
         before = signal.signal(signal.SIGUSR1, signal.SIG_DFL)
         self.addCleanup(signal.signal, signal.SIGUSR1, before)
         path = new_folder(self) / "log"
-        Logger("x", observer=LogPublisher(json_log.in_file(str(path)))).info("said")
+        Logger("x", observer=LogPublisher(json_log.file_observer(str(path)))).info("said")
         self.assertEqual(json.loads(path.read_text())["text"], "said")
         self.assertTrue(callable(signal.getsignal(signal.SIGUSR1)))

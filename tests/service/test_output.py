@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.agents import holds_in_time
 from tests.fakes import Log
-from txserf.service.output import Output
+from txserf.service.output import BackgroundWriter
 
 
 class OutputTests(SynchronousTestCase):
@@ -17,7 +17,7 @@ class OutputTests(SynchronousTestCase):
         os.set_blocking(self.reader, False)
         self.stream = os.fdopen(writer, "w")
         self.addCleanup(self.stream.close)
-        self.output = Output(self.stream)
+        self.output = BackgroundWriter(self.stream)
         self.read = b""
 
     def reads(self) -> bool:
@@ -48,7 +48,7 @@ class OutputTests(SynchronousTestCase):
     def test_a_reader_that_is_gone_is_an_error_at_the_next_line(self) -> None:
         os.close(self.reader)
         self.output.write("a\n")
-        self.assertTrue(self.output.is_written(20.0))
+        self.assertTrue(self.output.wait_until_written(20.0))
         self.assertRaises(BrokenPipeError, self.output.write, "b\n")
 
     def test_a_disk_that_was_full_for_a_while_gets_later_lines(self) -> None:
@@ -58,10 +58,10 @@ class OutputTests(SynchronousTestCase):
         self.addCleanup(os.close, full)
         os.dup2(full, self.stream.fileno())
         self.output.write("a\n")
-        self.assertTrue(self.output.is_written(20.0))
+        self.assertTrue(self.output.wait_until_written(20.0))
         self.assertRaises(OSError, self.output.write, "b\n")
         os.dup2(room, self.stream.fileno())
         self.output.write("c\n")
-        self.assertTrue(self.output.is_written(20.0))
+        self.assertTrue(self.output.wait_until_written(20.0))
         self.assertTrue(self.reads())
         self.assertEqual(self.read, b"c\n")

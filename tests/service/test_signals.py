@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf.service import signals
-from txserf.service.signals import Interrupts
+from txserf.service.signals import ForcedExitService
 
 
 class FakeReactor(Clock):
@@ -21,7 +21,7 @@ class FakeReactor(Clock):
         function()
 
 
-class InterruptsTests(SynchronousTestCase):
+class ForcedExitTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.told: list[object] = []
         self.reactors: Callable[[int, object], None] = lambda number, frame: self.told.append(
@@ -30,8 +30,8 @@ class InterruptsTests(SynchronousTestCase):
         for number in (signal.SIGINT, signal.SIGTERM):
             self.addCleanup(signal.signal, number, signal.signal(number, self.reactors))
         self.reactor = FakeReactor()
-        self.interrupts = Interrupts(
-            self.reactor, end=lambda number: self.told.append(("ends", number))
+        self.interrupts = ForcedExitService(
+            self.reactor, exit=lambda number: self.told.append(("ends", number))
         )
         self.patch(signals, "kill_all", lambda: self.told.append("kills scripts"))
         self.parent = MultiService()

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Endpoint, new_folder
 from txserf import Serf
-from txserf.service.systemd import Notifier
+from txserf.service.systemd import SystemdNotifier
 
 
 def listen(address: str | Path) -> socket.socket:
@@ -32,9 +32,9 @@ class NotifierTests(SynchronousTestCase):
         self.receiver = listen(self.path)
         self.addCleanup(self.receiver.close)
 
-    def started(self, **environ: str) -> Notifier:
+    def started(self, **environ: str) -> SystemdNotifier:
         self.patch(os, "environ", environ)
-        notifier = Notifier(self.serf, lambda: self.reason)
+        notifier = SystemdNotifier(self.serf, lambda: self.reason)
         notifier.startService()
         self.addCleanup(notifier.stopService)
         return notifier

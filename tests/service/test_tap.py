@@ -43,13 +43,13 @@ class MakeServiceTests(OptionsCase):
 
     def test_the_pages_are_there_until_handlers_are_through(self) -> None:
         parts = self.parts("--handler", "true", "--http", "9100")
-        self.assertEqual(parts[:4], ["Interrupts", "Serf", "ClusterMonitor", "WebService"])
+        self.assertEqual(parts[:4], ["ForcedExitService", "Serf", "ClusterMonitor", "WebService"])
 
     def test_all_get_the_resync_and_with_several_agents_views_get_their_own_serf(self) -> None:
         arguments = "--agent 127.0.0.1:1,127.0.0.1:2 --http 9100 --resync 2".split()
         made: Any = tap.makeService(self.options(*arguments, nodaemon=1, logfile="x"))
         parts = {type(part).__name__: part for part in made}
-        for view in (parts["ClusterMonitor"].view, parts["Templates"]._view):
+        for view in (parts["ClusterMonitor"].view, parts["TemplateService"]._view):
             self.assertIsNot(view.serf, parts["RouterService"].serf)
             self.assertEqual(view._watcher._resync, 2)
         self.assertEqual(parts["RouterService"]._poller._resync, 2)
@@ -94,7 +94,7 @@ class MakeServiceTests(OptionsCase):
             made: Any = tap.makeService(self.options(nodaemon=1, logfile="x"))
             (follower,) = (part for part in made if isinstance(part, EventPrinter))
             follower._write(follower._format(UserEvent("\u914d\u5099-\xe9", b"v2", ltime=1)))
-            output.finish()
+            output.flush_all()
         return re.sub(rb"^[-0-9T:+]+ ", b"AT ", path.read_bytes())
 
     def test_what_standard_output_can_not_encode_is_escaped(self) -> None:
@@ -114,7 +114,7 @@ class MakeServiceTests(OptionsCase):
         (follower,) = (part for part in made if isinstance(part, EventPrinter))
         for line in "ab":
             follower._write(line)
-            output.finish()
+            output.flush_all()
         self.assertEqual([type(failure) for failure in failures], [BrokenPipeError])
 
     def test_a_json_log_becomes_that_of_the_application(self) -> None:
@@ -139,12 +139,12 @@ class TerminalTests(OptionsCase):
     def said(self) -> str:
         """Return what was written to standard error."""
         sys.stderr.flush()
-        output.finish()
+        output.flush_all()
         return (self.folder / "error").read_text()
 
     def observer(self, *arguments: str, **twistd: Any) -> Any:
         made: Any = tap.makeService(self.options(*arguments, **twistd))
-        return made._observer
+        return made._make_observer
 
     def test_the_log_beside_a_demonstration_has_warnings_and_errors_only(self) -> None:
         observer = self.observer("--embedded", "1", nodaemon=1)()

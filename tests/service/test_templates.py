@@ -9,7 +9,7 @@ from tests.cluster.view_case import ViewCase
 from tests.fakes import new_folder
 from tests.service.options_case import OptionsCase
 from txserf.errors import InvalidRequest
-from txserf.service.templates import TemplateConfig, Templates
+from txserf.service.templates import TemplateConfig, TemplateService
 
 
 class OptionTests(OptionsCase):
@@ -114,8 +114,8 @@ class TemplatesTests(ViewCase):
     def wanted(self, name: str, **options: Any) -> TemplateConfig:
         return TemplateConfig(str(self.folder / "t.j2"), str(self.folder / name), **options)
 
-    def started(self, *wanted: TemplateConfig) -> Templates:
-        self.templates = Templates(self.serf, wanted)
+    def started(self, *wanted: TemplateConfig) -> TemplateService:
+        self.templates = TemplateService(self.serf, wanted)
         self.templates.startService()
         self.run_for(0.5)
         return self.templates

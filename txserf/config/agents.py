@@ -26,13 +26,13 @@ from txserf.system.reactors import reactor_or_global
 _log = Logger(namespace="txserf.service")
 
 #: The largest size of a key file in bytes.
-KEY_LIMIT = 1 << 16
+MAX_KEY_SIZE = 1 << 16
 
 #: The most seconds between two attempts to connect, so that commands work soon after the agent.
 MAX_RECONNECT_DELAY = 2.0
 
 # The endpoints that are part of Twisted. All others are plugins.
-_BUILT_IN = ("tcp", "ssl", "unix")
+_BUILT_IN_ENDPOINTS = ("tcp", "ssl", "unix")
 
 
 @hides_arguments
@@ -50,15 +50,18 @@ def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
         environ["SERF_RPC_AUTH"] = read_key(Path(key_file))
     items: list[HostItem] | None = None
     if agent is not None:
-        items = [_endpoint(entry) if _is_endpoint(entry) else entry for entry in _entries(agent)]
+        items = [
+            _parse_endpoint(entry) if _is_endpoint(entry) else entry
+            for entry in _split_entries(agent)
+        ]
     try:
-        return parse_hosts(_joined(items), environ)
+        return parse_hosts(_join_hosts(items), environ)
     except InvalidHostURL as error:
         # Without --agent, the text already names the environment variable.
         raise ConfigError(str(error) if agent is None else f"--agent: {error}") from None
 
 
-def _entries(text: str) -> Iterator[str]:
+def _split_entries(text: str) -> Iterator[str]:
     """Split a list at its commas, except for escaped ones in endpoint strings."""
     entry = ""
     for part in text.split(","):
@@ -72,7 +75,7 @@ def _entries(text: str) -> Iterator[str]:
         yield entry
 
 
-def _joined(items: list[HostItem] | None) -> list[HostItem] | None:
+def _join_hosts(items: list[HostItem] | None) -> list[HostItem] | None:
     """Join neighboring hosts again, because `parse_hosts` checks them together."""
     if items is None:
         return None
@@ -90,10 +93,10 @@ def _is_endpoint(entry: str) -> bool:
     if not colon or rest.isdecimal() or rest.startswith("//"):
         return False
     plugins = (each.prefix for each in getPlugins(IStreamClientEndpointStringParserWithReactor))
-    return name.casefold() in _BUILT_IN or name.casefold() in map(str.casefold, plugins)
+    return name.casefold() in _BUILT_IN_ENDPOINTS or name.casefold() in map(str.casefold, plugins)
 
 
-def _endpoint(text: str) -> IStreamClientEndpoint:
+def _parse_endpoint(text: str) -> IStreamClientEndpoint:
     try:
         endpoint: IStreamClientEndpoint = clientFromString(reactor_or_global(), text)
     except KeyboardInterrupt:
@@ -103,13 +106,13 @@ def _endpoint(text: str) -> IStreamClientEndpoint:
         cause = getattr(error, "originalException", error)
     else:
         return endpoint
-    reason = _why_not(text.partition(":")[0], cause)
+    reason = _describe_error(text.partition(":")[0], cause)
     if isinstance(cause, PermissionError):
         raise AccessDenied(f"--agent: {reason}")
-    raise ConfigError(f"--agent: {_shown(text)!r} is not a client endpoint: {reason}")
+    raise ConfigError(f"--agent: {_redact(text)!r} is not a client endpoint: {reason}")
 
 
-def _why_not(name: str, error: BaseException) -> str:
+def _describe_error(name: str, error: BaseException) -> str:
     """Say why an endpoint string is invalid, without values that may be keys."""
     if name.casefold() in ("tls", "ssl") and find_spec("OpenSSL") is None:
         return "it needs pyOpenSSL; run: pip install 'twisted[tls]'"
@@ -118,7 +121,7 @@ def _why_not(name: str, error: BaseException) -> str:
     return f"{type(error).__name__}; see 'client endpoints' in Twisted's documentation"
 
 
-def _shown(text: str) -> str:
+def _redact(text: str) -> str:
     """Return an endpoint string without anything that may be a key."""
     found = re.match(r"\w+:(?:host=)?(?:[\w.-]+(?=:)(?!.*@))?", text, re.DOTALL)
     return f"{found[0] if found else ''}***"
@@ -135,35 +138,35 @@ def read_key(path: Path, option: str = "auth-key-file") -> str:
     :param option: the option that names the file.
     :raises ConfigError: if the file cannot be read, is empty or contains several lines.
     """
-    named = f"--{option} {path}"
+    label = f"--{option} {path}"
     try:
         found = path.stat()
         if not stat.S_ISREG(found.st_mode):  # opening a FIFO would wait for a writer
-            raise ConfigError(f"{named} is not a regular file")
+            raise ConfigError(f"{label} is not a regular file")
         if found.st_size == 0:  # this also revokes a token that only root can read
-            raise ConfigError(f"{named} is empty")
+            raise ConfigError(f"{label} is empty")
         with path.open("rb") as file:
-            data = file.read(KEY_LIMIT + 1)
+            data = file.read(MAX_KEY_SIZE + 1)
     except PermissionError as error:
-        raise AccessDenied(f"cannot read {named}: {error.strerror}") from None
+        raise AccessDenied(f"cannot read {label}: {error.strerror}") from None
     except OSError as error:
-        raise ConfigError(f"cannot read {named}: {error.strerror}") from None
+        raise ConfigError(f"cannot read {label}: {error.strerror}") from None
     except ConfigError:
         raise
     except ValueError as error:  # the path contains a NUL
         raise ConfigError(f"--{option} {str(path)!r}: {error}") from None
     key = as_text(data).removesuffix("\n").removesuffix("\r")
     if not key:
-        raise ConfigError(f"{named} is empty")
-    if len(data) > KEY_LIMIT:
-        raise ConfigError(f"{named} is larger than {KEY_LIMIT} bytes")
+        raise ConfigError(f"{label} is empty")
+    if len(data) > MAX_KEY_SIZE:
+        raise ConfigError(f"{label} is larger than {MAX_KEY_SIZE} bytes")
     if "\n" in key:
-        raise ConfigError(f"{named} contains more than one line")
+        raise ConfigError(f"{label} contains more than one line")
     # Mounted secrets and systemd's credentials belong to root, and services read them as members of the file's group.
     if os.name == "posix" and found.st_mode & (0o037 if found.st_uid == 0 else 0o077):
         _log.warn(
             "{file} can be opened by other users (mode {mode:04o}); run: chmod {safe} {path}",
-            file=named,
+            file=label,
             mode=stat.S_IMODE(found.st_mode),
             safe="600" if found.st_uid == os.geteuid() else "640",
             path=str(path),

@@ -51,12 +51,12 @@ def import_router(app: str, directory: str) -> Router:
         raise ConfigError(f"--app must be MODULE:NAME such as mypackage.ops:router, not {app!r}")
     sys.path.insert(0, directory)
     try:
-        found: object = _import(app, name)
+        target: object = _import_module(app, name)
     finally:
         sys.path.remove(directory)
     for part in attribute.split("."):
         try:
-            found = getattr(found, part)
+            target = getattr(target, part)
         except AttributeError:
             raise ConfigError(
                 f"--app {app}: the module {name} does not define {attribute}"
@@ -64,15 +64,17 @@ def import_router(app: str, directory: str) -> Router:
         except KeyboardInterrupt:
             raise
         except BaseException as error:  # a property or the module's __getattr__ can raise anything
-            raise ConfigError(f"--app {app}: cannot read {part}: {_reason(error)}") from None
-    if not isinstance(found, Router):
+            raise ConfigError(
+                f"--app {app}: cannot read {part}: {_describe_error(error)}"
+            ) from None
+    if not isinstance(target, Router):
         raise ConfigError(
-            f"--app {app}: {attribute} is not a txserf.Router, but a {type(found).__name__}"
+            f"--app {app}: {attribute} is not a txserf.Router, but a {type(target).__name__}"
         )
-    return found
+    return target
 
 
-def _import(app: str, name: str) -> ModuleType:
+def _import_module(app: str, name: str) -> ModuleType:
     try:
         return import_module(name)
     except KeyboardInterrupt:
@@ -80,10 +82,10 @@ def _import(app: str, name: str) -> ModuleType:
     except BaseException as error:  # a module can even call sys.exit()
         if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
             raise ConfigError(f"--app {app}: there is no module {error.name}") from None
-        raise ConfigError(f"--app {app}: cannot import {name}: {_reason(error)}") from None
+        raise ConfigError(f"--app {app}: cannot import {name}: {_describe_error(error)}") from None
 
 
-def _reason(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     """Say in one line what went wrong, in which file and line."""
     frame = traceback.extract_tb(error.__traceback__)[-1]
     where = "" if isinstance(error, SyntaxError) else f" ({frame.filename}, line {frame.lineno})"

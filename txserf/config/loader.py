@@ -84,14 +84,14 @@ class ConfigLoader:
             if value in (None, False, ()):
                 continue
             if setting.name == "template":
-                value = tuple(map(templates.from_text, value))
-            self._command_line[setting.name] = setting.read(value)
+                value = tuple(map(templates.parse_option, value))
+            self._command_line[setting.name] = setting.parse(value)
 
     @hides_arguments
     def load(self) -> Config:
         """Return the configuration with which the service starts."""
         config = self._read_options()
-        _check(config)
+        _validate(config)
         config = attrs.evolve(config, hosts=_read_hosts(config), http_token=_read_token(config))
         if config.app is not None:
             app_router = handlers.import_router(config.app, self._directory)
@@ -103,7 +103,7 @@ class ConfigLoader:
         """Return the configuration that replaces *running*."""
         config = attrs.evolve(self._read_options(), app_router=running.app_router)
         _check_reloadable(config, running)
-        _check(config)
+        _validate(config)
         warnings: list[str] = []
         hosts = _reload_hosts(running, warnings)
         http_token = _reload_token(config, running, warnings)
@@ -117,16 +117,18 @@ class ConfigLoader:
 
     def _read_options(self) -> Config:
         """Take every option from the command line, or else from the file, or else its default."""
-        given = self._command_line
-        if "config" in given:
-            given = settings.load(Path(self._directory, given["config"])) | given
+        values = self._command_line
+        if "config" in values:
+            values = settings.load(Path(self._directory, values["config"])) | values
         fields = {}
         for setting in SETTINGS:
-            value = given.get(setting.name, setting.default)
+            value = values.get(setting.name, setting.default)
             if setting.kind is settings.FILE and value is not None:
                 value = os.path.join(self._directory, value)
             fields[setting.field] = value
-        fields["template"] = tuple(templates.read(fields["template"], self._directory, self._umask))
+        fields["template"] = tuple(
+            templates.load_tables(fields["template"], self._directory, self._umask)
+        )
         return Config(**fields)
 
     def _make_router(self, config: Config) -> Router:
@@ -141,7 +143,7 @@ class ConfigLoader:
         return router
 
 
-def _check(config: Config) -> None:
+def _validate(config: Config) -> None:
     """Raise `ConfigError` if the options do not fit together."""
     if config.embedded is None:
         if config.embedded_port is not None or config.embedded_quiet:
@@ -150,7 +152,7 @@ def _check(config: Config) -> None:
         raise ConfigError("use either --agent or --embedded, not both")
     elif config.auth_key_file is not None:
         raise ConfigError("use either --auth-key-file or --embedded, not both")
-    elif config.embedded_port and config.embedded_port + config.embedded - 1 > settings.LAST_PORT:
+    elif config.embedded_port and config.embedded_port + config.embedded - 1 > settings.MAX_PORT:
         raise ConfigError("--embedded-port is too high; every agent needs a port up to 65535")
 
     if config.http is None:

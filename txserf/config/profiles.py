@@ -13,7 +13,7 @@ import msgspec
 from txserf.rpc.arguments import did_you_mean
 
 
-class Cluster(msgspec.Struct, rename="kebab", forbid_unknown_fields=True):
+class ClusterProfile(msgspec.Struct, rename="kebab", forbid_unknown_fields=True):
     agent: str
     auth_key_file: str | None = None
 
@@ -34,14 +34,16 @@ def resolve_agent_options(options: Mapping[str, Any]) -> tuple[str | None, str |
     if name:
         clusters = read_clusters()
         if name not in clusters:
-            raise click.UsageError(f"{_path()} has no table [{name}]{did_you_mean(name, clusters)}")
+            raise click.UsageError(
+                f"{_profiles_path()} has no table [{name}]{did_you_mean(name, clusters)}"
+            )
         agent, file = clusters[name].agent, clusters[name].auth_key_file
         if key is None and file is not None:
-            key = str(_path().parent / os.path.expanduser(file))
+            key = str(_profiles_path().parent / os.path.expanduser(file))
     return agent, key
 
 
-def _path() -> Path:
+def _profiles_path() -> Path:
     return Path(
         os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"),
         "txserf",
@@ -49,11 +51,11 @@ def _path() -> Path:
     )
 
 
-def read_clusters() -> dict[str, Cluster]:
+def read_clusters() -> dict[str, ClusterProfile]:
     """Return the clusters of the user by name, or raise `click.UsageError`."""
-    path = _path()
+    path = _profiles_path()
     try:
-        return msgspec.toml.decode(path.read_bytes(), type=dict[str, Cluster])
+        return msgspec.toml.decode(path.read_bytes(), type=dict[str, ClusterProfile])
     except ImportError:
         raise click.UsageError("--cluster needs tomli; run: pip install tomli") from None
     except OSError as error:

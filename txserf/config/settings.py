@@ -43,12 +43,12 @@ class OptionType:
     multiple: bool = False
 
 
-def _whole(highest: int) -> Any:
-    return Annotated[int, Meta(ge=1, le=highest)]
+def _positive_int(maximum: int) -> Any:
+    return Annotated[int, Meta(ge=1, le=maximum)]
 
 
-LAST_PORT = 65535
-_LONGEST = 1e9  # seconds
+MAX_PORT = 65535
+_MAX_SECONDS = 1e9  # seconds
 
 FILE = OptionType("FILE", "text", str)
 _HOSTS = OptionType("HOSTS", "text", str)
@@ -57,13 +57,15 @@ _SCRIPTS = OptionType("[FILTER=]SCRIPT", "a list of text", tuple[str, ...], mult
 _NAMES = OptionType("NAME", "a list of text", tuple[str, ...], multiple=True)
 _TABLES = OptionType("SRC:DEST[:RELOAD]", "an array of tables", list[dict[str, Any]], multiple=True)
 _FLAG = OptionType(None, "true or false", bool)
-_COUNT = OptionType("NUMBER", "a whole number above 0", _whole(2**63 - 1))
-_AGENTS = OptionType("NUMBER", "a whole number from 1 to 1000", _whole(1000))
-_PORT = OptionType("PORT", f"a whole number from 1 to {LAST_PORT}", _whole(LAST_PORT))
-_ADDRESS = OptionType("ENDPOINT", "text or a port", str | _whole(LAST_PORT))
-_SECONDS = OptionType("SECONDS", "a number of seconds", Annotated[float, Meta(ge=0, le=_LONGEST)])
+_COUNT = OptionType("NUMBER", "a whole number above 0", _positive_int(2**63 - 1))
+_AGENTS = OptionType("NUMBER", "a whole number from 1 to 1000", _positive_int(1000))
+_PORT = OptionType("PORT", f"a whole number from 1 to {MAX_PORT}", _positive_int(MAX_PORT))
+_ADDRESS = OptionType("ENDPOINT", "text or a port", str | _positive_int(MAX_PORT))
+_SECONDS = OptionType(
+    "SECONDS", "a number of seconds", Annotated[float, Meta(ge=0, le=_MAX_SECONDS)]
+)
 _INTERVAL = OptionType(
-    "SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_LONGEST)]
+    "SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_MAX_SECONDS)]
 )
 _FORMAT = OptionType("FORMAT", "text or json", Literal["text", "json"])
 
@@ -118,16 +120,16 @@ class Setting:
             help=help,
         )
 
-    def read(self, given: Any) -> Any:
+    def parse(self, value: Any) -> Any:
         """
         Convert a value from the command line, which is text or a tuple.
 
         :raises ConfigError: for a value that the option does not accept.
         """
         try:
-            return convert(given, self.kind.type, strict=False)
+            return convert(value, self.kind.type, strict=False)
         except ValidationError:
-            raise ConfigError(f"--{self.name} must be {self.kind.rule}, not {given!r}") from None
+            raise ConfigError(f"--{self.name} must be {self.kind.rule}, not {value!r}") from None
 
 
 SETTINGS = (

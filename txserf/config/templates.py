@@ -29,23 +29,23 @@ class TemplateConfig(Struct, frozen=True, rename="kebab", forbid_unknown_fields=
     settle: float | None = None
     at_most: float | None = None
 
-    def resolve(self, folder: str, umask: int | None) -> TemplateConfig:
+    def resolve(self, directory: str, umask: int | None) -> TemplateConfig:
         """Return a copy with absolute paths, and with the mode of a new file."""
-        source = os.path.join(folder, self.source)
-        destination = os.path.join(folder, self.destination)
+        source = os.path.join(directory, self.source)
+        destination = os.path.join(directory, self.destination)
         mode = self.mode
         if mode is None and umask is not None and not os.path.exists(destination):
             mode = f"{0o666 & ~umask:03o}"
         return replace(self, source=source, destination=destination, mode=mode)
 
-    def make(self, view: ClusterView) -> Template:
+    def make_template(self, view: ClusterView) -> Template:
         arguments = {name: value for name, value in asdict(self).items() if value is not None}
         if self.mode is not None:
             arguments["mode"] = int(self.mode, 8)
         return Template(view, **arguments)
 
 
-def from_text(text: str) -> dict[str, Any]:
+def parse_option(text: str) -> dict[str, Any]:
     """
     Return ``SRC:DEST`` or ``SRC:DEST:RELOAD`` as a ``[[template]]`` table.
 
@@ -60,33 +60,33 @@ def from_text(text: str) -> dict[str, Any]:
 
 
 @hides_arguments
-def read(
-    tables: Sequence[Mapping[str, Any]], folder: str, umask: int | None
+def load_tables(
+    tables: Sequence[Mapping[str, Any]], directory: str, umask: int | None
 ) -> list[TemplateConfig]:
     """
     Check the tables and templates, and return the arguments of each `Template`.
 
-    :param folder: the start of relative paths.
+    :param directory: the start of relative paths.
     :param umask: gives the mode of a new file whose table has none.
     :raises ConfigError: for a mistake. The message names the key, or the line in the template.
     """
     try:
-        wanted = convert(tables, list[TemplateConfig])
+        configs = convert(tables, list[TemplateConfig])
     except ValidationError as error:
         raise ConfigError(f"template: {error}") from None
-    wanted = [each.resolve(folder, umask) for each in wanted]
-    destinations = [os.path.realpath(each.destination) for each in wanted]
+    configs = [config.resolve(directory, umask) for config in configs]
+    destinations = [os.path.realpath(config.destination) for config in configs]
     for destination in destinations:
         if destinations.count(destination) > 1:
             raise ConfigError(
                 f"two templates have the destination {destination}; change one of them"
             )
-    if wanted:
+    if configs:
         # These objects are never started. They only check the arguments.
         view = ClusterView(Serf("127.0.0.1"))
-        for each in wanted:
+        for config in configs:
             try:
-                each.make(view)
+                config.make_template(view)
             except InvalidRequest as error:
                 raise ConfigError(f"template: {error}") from None
-    return wanted
+    return configs

@@ -22,30 +22,30 @@ from txserf.serf.serf import Serf
 _log = Logger(namespace="txserf.service")
 
 _ROLES = ("web", "db", "web", "api", "cache", "web", "api", "db", "web", "api")
-_OLD, _NEW = "2.4.0", "2.4.1"  # the versions
+_OLD_VERSION, _NEW_VERSION = "2.4.0", "2.4.1"  # the versions
 
 # These times are in seconds.
-_DETECTION = 0.1  # a real cluster needs about five seconds to notice that a node has failed
-_SOON = 3.0  # between two steps
-_BROKEN = 20.0  # until the deploy is rolled back
-_CALM = 60.0  # until the next deploy
+_FAILURE_DETECTION = 0.1  # a real cluster needs about five seconds to notice that a node has failed
+_STEP_DELAY = 3.0  # between two steps
+_ROLLBACK_DELAY = 20.0  # until the deploy is rolled back
+_REPEAT_DELAY = 60.0  # until the next deploy
 
 
 def make_cluster(nodes: int, reactor: object | None = None) -> EmbeddedCluster:
     """Return a cluster of nodes such as ``web-01``, with the tags ``role``, ``version`` and ``zone``."""
     cluster = EmbeddedCluster(reactor, nodes=0, default_bind=True)
-    cluster.failure_detection = _DETECTION
-    sizes: Counter[str] = Counter()
+    cluster.failure_detection = _FAILURE_DETECTION
+    nodes_by_role: Counter[str] = Counter()
     for number in range(nodes):
         role = _ROLES[number % len(_ROLES)]
-        sizes[role] += 1
-        tags = {"role": role, "version": _OLD, "zone": "abc"[number % 3]}
-        agent = cluster.add(f"{role}-{sizes[role]:02}", tags)
-        agent.handle_query("load", partial(_load, number))
+        nodes_by_role[role] += 1
+        tags = {"role": role, "version": _OLD_VERSION, "zone": "abc"[number % 3]}
+        agent = cluster.add(f"{role}-{nodes_by_role[role]:02}", tags)
+        agent.handle_query("load", partial(_answer_load_query, number))
     return cluster
 
 
-def _load(number: int, query: QueryEvent) -> str:
+def _answer_load_query(number: int, query: QueryEvent) -> str:
     return f"{number * 0.37 % 2:.2f}"
 
 
@@ -77,7 +77,7 @@ class Demo(Service):
     :param is_quiet: whether nothing happens in the cluster.
     :param write: receives every line of the greeting.
     :param greeting: returns the lines that are written first.
-    :param failed: called with the reason if the service cannot listen.
+    :param on_failure: called with the reason if the service cannot listen.
     :param reactor: the reactor, or None for the global one.
     """
 
@@ -89,7 +89,7 @@ class Demo(Service):
         is_quiet: bool = False,
         write: Callable[[str], object],
         greeting: Callable[[], Iterable[str]] = tuple,
-        failed: Callable[[BaseException], object],
+        on_failure: Callable[[BaseException], object],
         reactor: object | None = None,
     ) -> None:
         self._cluster = cluster
@@ -97,25 +97,25 @@ class Demo(Service):
         self._is_quiet = is_quiet
         self._write = write
         self._greeting = greeting
-        self._failed = failed
+        self._on_failure = on_failure
         self._reactor = reactor
-        self._happening: Deferred[None] = succeed(None)
+        self._simulation: Deferred[None] = succeed(None)
 
     def privilegedStartService(self) -> None:
         """Start to listen."""
         if self._port is not None:
-            self._cluster.listen(self._port).addCallbacks(self._listening, self._not_listening)
+            self._cluster.listen(self._port).addCallbacks(self._listening, self._listen_failed)
 
     def startService(self) -> None:
         """Start the first deploy."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         if not self._is_quiet:
-            self._happening = Deferred.fromCoroutine(self._happen()).addErrback(_expected)
+            self._simulation = Deferred.fromCoroutine(self._simulate()).addErrback(_expected)
 
     def stopService(self) -> Deferred[None]:
         """Close the cluster."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._happening.cancel()
+        self._simulation.cancel()
         return self._cluster.close()
 
     def _listening(self, ports: list[Any]) -> None:
@@ -123,11 +123,11 @@ class Demo(Service):
             "embedded agents listen on 127.0.0.1:{port} and after it", port=ports[0].getHost().port
         )
 
-    def _not_listening(self, failure: Failure) -> None:
+    def _listen_failed(self, failure: Failure) -> None:
         _log.error("the embedded agents cannot listen: {reason}", reason=failure.getErrorMessage())
-        self._failed(failure.value or AssertionError())
+        self._on_failure(failure.value or AssertionError())
 
-    async def _happen(self) -> None:
+    async def _simulate(self) -> None:
         for line in self._greeting():
             self._write(line)
         first, *others = self._cluster.agents.values()
@@ -137,24 +137,24 @@ class Demo(Service):
             for agent in others
             if agent.tags["role"] in ("web", "api") and agent.name[-1] in "02468"
         ]
-        async with self._connected(first) as serf:
+        async with self._connect(first) as serf:
             while True:
-                await deferLater(serf.clock, _SOON)
-                await serf.event("deploy", _NEW)
+                await deferLater(serf.clock, _STEP_DELAY)
+                await serf.event("deploy", _NEW_VERSION)
                 for agent in some:
-                    async with self._connected(agent) as own:
-                        await own.set_tags({"version": _NEW})
+                    async with self._connect(agent) as own:
+                        await own.set_tags({"version": _NEW_VERSION})
                 for wave in (some[::2], some[1::2]):
-                    await deferLater(serf.clock, _SOON)
+                    await deferLater(serf.clock, _STEP_DELAY)
                     for agent in wave:
                         self._cluster.fail(agent.name)
-                await deferLater(serf.clock, _BROKEN)
-                await serf.event("deploy", _OLD)
+                await deferLater(serf.clock, _ROLLBACK_DELAY)
+                await serf.event("deploy", _OLD_VERSION)
                 for agent in some:
                     self._cluster.recover(agent.name)  # with its first tags
-                await deferLater(serf.clock, _CALM)
+                await deferLater(serf.clock, _REPEAT_DELAY)
 
-    def _connected(self, agent: EmbeddedAgent) -> Serf:
+    def _connect(self, agent: EmbeddedAgent) -> Serf:
         return Serf([agent.endpoint()], reactor=self._reactor)
 
 

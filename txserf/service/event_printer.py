@@ -28,19 +28,19 @@ class EventPrinter(Service):
         self._serf = serf
         self._write = write
         self._format = format
-        self._working: Deferred[None] = succeed(None)
+        self._printing: Deferred[None] = succeed(None)
 
     def startService(self) -> None:
         """Start to follow the cluster."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._working = Deferred.fromCoroutine(self._work()).addErrback(_expected)
+        self._printing = Deferred.fromCoroutine(self._print_events()).addErrback(_expected)
 
     def stopService(self) -> None:
         """Stop writing. The stream ends with its `Serf`."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._working.cancel()
+        self._printing.cancel()
 
-    async def _work(self) -> None:
+    async def _print_events(self) -> None:
         # Open the stream before reading the members, so that no change in between is missed.
         events = self._serf.stream("*", gaps=True)
         await events.when_active(math.inf)

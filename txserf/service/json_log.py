@@ -15,7 +15,7 @@ from twisted.python import logfile
 from txserf.system.reactors import reactor_or_global
 
 
-def flat(event: LogEvent) -> dict[str, Any]:
+def _flatten(event: LogEvent) -> dict[str, Any]:
     """
     Return the fields of a log event that fit into a flat JSON object.
 
@@ -45,12 +45,12 @@ def _is_scalar(value: object) -> bool:
     return value is None or isinstance(value, (str, int))
 
 
-def line(event: LogEvent) -> str:
+def format_line(event: LogEvent) -> str:
     """Return a log event as a line of JSON in ASCII."""
-    return json.dumps(flat(event)) + "\n"
+    return json.dumps(_flatten(event)) + "\n"
 
 
-def in_file(path: str) -> ILogObserver:
+def file_observer(path: str) -> ILogObserver:
     """Return an observer for a log file, which SIGUSR1 rotates."""
     file = logfile.LogFile.fromFullPath(path)
 
@@ -59,4 +59,4 @@ def in_file(path: str) -> ILogObserver:
 
     if hasattr(signal, "SIGUSR1") and not signal.getsignal(signal.SIGUSR1):
         signal.signal(signal.SIGUSR1, rotate)
-    return FileLogObserver(file, line)
+    return FileLogObserver(file, format_line)

@@ -32,15 +32,15 @@ class SequentialMultiService(MultiService):
     def privilegedStartService(self) -> None:
         """Open the ports, or raise the reason why that is not possible."""
         self._has_opened_ports = True
-        for part in self:
-            self._start(part.privilegedStartService)
+        for child in self:
+            self._start(child.privilegedStartService)
 
     def startService(self) -> None:
         """Start all parts. If one fails, stop the others and raise its error."""
         if not self._has_opened_ports:  # twist leaves this step out
             self.privilegedStartService()
-        for part in self:
-            self._start(part.startService)
+        for child in self:
+            self._start(child.startService)
         Service.startService(self)
 
     def _start(self, step: Callable[[], object]) -> None:
@@ -64,13 +64,13 @@ class SequentialMultiService(MultiService):
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        for part in reversed(list(self)):
-            if not part.running:
+        for child in reversed(list(self)):
+            if not child.running:
                 continue
             try:
-                await maybeDeferred(part.stopService)
+                await maybeDeferred(child.stopService)
             except Exception:
-                _log.failure("{part} failed to stop", part=part)
+                _log.failure("{part} failed to stop", part=child)
 
 
 class StartError(SystemExit, Exception):
@@ -87,33 +87,33 @@ class MainService(SequentialMultiService):
     """
     The service of a process that runs nothing else. It sets the clock, the log and the exit code.
 
-    :param observer: returns the log observer. None keeps the observer of ``twistd``.
-    :param check: called after ``twistd`` has changed the user. It may raise `ConfigError`.
+    :param make_observer: returns the log observer. None keeps the observer of ``twistd``.
+    :param check_access: called after ``twistd`` has changed the user. It may raise `ConfigError`.
     """
 
     def __init__(
-        self, observer: Callable[[], ILogObserver] | None, check: Callable[[], None]
+        self, make_observer: Callable[[], ILogObserver] | None, check_access: Callable[[], None]
     ) -> None:
         super().__init__()
-        self._observer = observer
-        self._check = check
+        self._make_observer = make_observer
+        self._check_access = check_access
 
     def setServiceParent(self, parent: Any) -> None:
         """Add this service to an application, and set the application's log observer."""
         super().setServiceParent(parent)  # type: ignore[no-untyped-call]  # Twisted's own
-        if self._observer is not None:
-            parent.setComponent(ILogObserver, self._observer())
+        if self._make_observer is not None:
+            parent.setComponent(ILogObserver, self._make_observer())
 
     def privilegedStartService(self) -> None:
         reactor = reactor_or_global()
         use_steady_clock(reactor)
-        reactor.addSystemEventTrigger("after", "shutdown", output.finish)
+        reactor.addSystemEventTrigger("after", "shutdown", output.flush_all)
         with _exit_on_error():
             super().privilegedStartService()
 
     def startService(self) -> None:
         with _exit_on_error():
-            self._check()
+            self._check_access()
             super().startService()
 
     def fail(self, reason: BaseException) -> None:

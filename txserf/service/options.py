@@ -21,7 +21,7 @@ _HELP = "Run scripts and Python functions when events arrive. 'txserf run' does 
 _IGNORED = "twistd would ignore it; add txserf to your application instead"
 
 # The options of twistd that cannot work, and why.
-_REFUSED = {
+_UNSUPPORTED_OPTIONS = {
     "chroot": "it hides the shell, modules and files; use a container or systemd's RootDirectory=",
     "euid": "scripts would run as root; use --uid alone",
     "python": _IGNORED,
@@ -58,7 +58,7 @@ class Options:
         return is_twist or bool(self.twistd)
 
     @hides_arguments
-    def parseOptions(self, words: Sequence[str]) -> None:
+    def parseOptions(self, arguments: Sequence[str]) -> None:
         """
         Read a command line.
 
@@ -67,7 +67,7 @@ class Options:
         parameters: list[click.Parameter] = [setting.to_click_option() for setting in SETTINGS]
         command = click.Command("txserf", params=parameters, help=_HELP)
         try:
-            self.load(command.make_context("twistd txserf", list(words)).params)
+            self.load(command.make_context("twistd txserf", list(arguments)).params)
             return
         except click.exceptions.Exit:  # after --help
             raise SystemExit from None
@@ -92,8 +92,8 @@ class Options:
             arguments, self.twistd.get("rundir", "."), self.twistd.get("umask")
         )
         self.config: Config = self.loader.load()
-        self._check_log()
-        self.http: Any = self._endpoint()
+        self._check_log_format()
+        self.http: Any = self._parse_http_endpoint()
         if self.owns_process and self.config.app is not None:
             sys.path.insert(0, os.getcwd())  # for the modules that handlers import later
 
@@ -105,13 +105,13 @@ class Options:
             self.loader.reload(self.config)
 
     def _check_twistd(self) -> None:
-        for name, reason in _REFUSED.items():
+        for name, reason in _UNSUPPORTED_OPTIONS.items():
             if self.twistd.get(name):
                 raise ConfigError(f"twistd's --{name} is not supported, because {reason}")
         if self.twistd.get("file", "twistd.tap") != "twistd.tap":
             raise ConfigError(f"twistd's --file is not supported, because {_IGNORED}")
 
-    def _check_log(self) -> None:
+    def _check_log_format(self) -> None:
         if self.config.log_format != "json":
             return
         if not self.owns_process:
@@ -122,7 +122,7 @@ class Options:
             if self.twistd.get(name):
                 raise ConfigError(f"use either --log-format json or twistd's --{name}, not both")
 
-    def _endpoint(self) -> Any:
+    def _parse_http_endpoint(self) -> Any:
         if self.config.http is None:
             return None
         from txserf.web import service  # here, because only --http needs it

@@ -12,22 +12,22 @@ from txserf.system.reactors import reactor_or_global
 _log = Logger(namespace="txserf.service")
 
 # This many characters can wait for a reader.
-_BUFFER = 1 << 20
+_BUFFER_SIZE = 1 << 20
 
 # When the program ends, it waits this many seconds for a reader.
-_LAST_WAIT = 1.0
+_FLUSH_TIMEOUT = 1.0
 
-_at_work: list[Output] = []
+_active_writers: list[BackgroundWriter] = []
 
 
-def finish() -> None:
+def flush_all() -> None:
     """Write the remaining output. Wait for at most a second if nobody reads it."""
-    for output in [*_at_work]:
-        if not output.is_written(_LAST_WAIT):
-            _at_work.remove(output)  # so that later calls do not wait for it again
+    for writer in [*_active_writers]:
+        if not writer.wait_until_written(_FLUSH_TIMEOUT):
+            _active_writers.remove(writer)  # so that later calls do not wait for it again
 
 
-class Output:
+class BackgroundWriter:
     """
     Writes text to a stream in a thread, so that the reactor never waits.
 
@@ -38,10 +38,10 @@ class Output:
 
     def __init__(self, stream: Any) -> None:
         self._stream = stream
-        self._changed = threading.Condition()
-        self._waiting: list[str] = []
+        self._condition = threading.Condition()
+        self._buffer: list[str] = []
         self._unwritten = 0  # characters that are waiting or being written
-        self._left_out = 0  # lines
+        self._dropped_lines = 0  # lines
         self._error: OSError | None = None
         self._thread: threading.Thread | None = None
 
@@ -54,20 +54,20 @@ class Output:
         """
         if self._stream is None:
             return
-        with self._changed:
+        with self._condition:
             error, self._error = self._error, None
             if error is not None:
                 raise error
-            if self._left_out or self._unwritten > _BUFFER:
-                self._left_out += text.count("\n")
+            if self._dropped_lines or self._unwritten > _BUFFER_SIZE:
+                self._dropped_lines += text.count("\n")
                 return
             if self._thread is None:
-                self._thread = threading.Thread(target=self._work, daemon=True)
+                self._thread = threading.Thread(target=self._write_loop, daemon=True)
                 self._thread.start()
-                _at_work.append(self)
-            self._waiting.append(text)
+                _active_writers.append(self)
+            self._buffer.append(text)
             self._unwritten += len(text)
-            self._changed.notify_all()
+            self._condition.notify_all()
 
     def flush(self) -> None:
         """
@@ -76,31 +76,32 @@ class Output:
         Log observers call this after every line, because ``twistd`` may exit immediately after the last one.
         """
         if not reactor_or_global().running:
-            finish()
+            flush_all()
 
-    def is_written(self, timeout: float) -> bool:
+    def wait_until_written(self, timeout: float) -> bool:
         """Wait for at most *timeout* seconds, and return whether everything is written."""
-        with self._changed:
-            return self._changed.wait_for(lambda: not self._unwritten, timeout)
+        with self._condition:
+            return self._condition.wait_for(lambda: not self._unwritten, timeout)
 
-    def _work(self) -> None:
+    def _write_loop(self) -> None:
         while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._waiting or self._left_out)
-                text, left_out = "".join(self._waiting), self._left_out
-                self._waiting.clear()
-                self._left_out = 0
-            error = self._written(text)
-            with self._changed:
+            with self._condition:
+                self._condition.wait_for(lambda: self._buffer or self._dropped_lines)
+                text, dropped_lines = "".join(self._buffer), self._dropped_lines
+                self._buffer.clear()
+                self._dropped_lines = 0
+            error = self._try_write(text)
+            with self._condition:
                 self._error = error or self._error
                 self._unwritten -= len(text)
-                self._changed.notify_all()
-            if left_out:
+                self._condition.notify_all()
+            if dropped_lines:
                 _log.warn(
-                    "{count} lines were left out, because nobody read the output", count=left_out
+                    "{count} lines were left out, because nobody read the output",
+                    count=dropped_lines,
                 )
 
-    def _written(self, text: str) -> OSError | None:
+    def _try_write(self, text: str) -> OSError | None:
         """Write *text*, and return the error if that fails."""
         # Names and payloads may contain characters that the stream's encoding lacks.
         data = memoryview(text.encode(self._stream.encoding, "backslashreplace"))

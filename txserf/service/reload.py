@@ -16,7 +16,7 @@ from txserf.errors import InvalidRequest
 from txserf.handlers.service import RouterService
 from txserf.log import Logger
 from txserf.service.options import Options
-from txserf.service.templates import Templates
+from txserf.service.templates import TemplateService
 from txserf.system.reactors import reactor_or_global
 
 _log = Logger(namespace="txserf.service")
@@ -39,33 +39,33 @@ class Reloader(Service):
         self,
         options: Options,
         service: RouterService,
-        templates: Templates,
+        templates: TemplateService,
         reporting: Callable[[], AbstractContextManager[None]] = nullcontext,
         reactor: Any = None,
     ) -> None:
         self._options = options
-        self._service = service
+        self._router_service = service
         self._templates = templates
         self._reporting = reporting
         self._reactor = reactor
-        self._before: Any = None
+        self._previous_handler: Any = None
         self._had_terminal = False
 
     def startService(self) -> None:
         """Install the signal handler."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         self._reactor = reactor_or_global(self._reactor)
-        self._before = signal.signal(signal.SIGHUP, self._signalled)
+        self._previous_handler = signal.signal(signal.SIGHUP, self._signal_received)
         self._had_terminal = (
-            _has_terminal() and self._before is not signal.SIG_IGN
+            _has_terminal() and self._previous_handler is not signal.SIG_IGN
         )  # nohup ignores the signal
 
     def stopService(self) -> None:
         """Restore the previous signal handler."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
-        signal.signal(signal.SIGHUP, self._before or signal.SIG_DFL)
+        signal.signal(signal.SIGHUP, self._previous_handler or signal.SIG_DFL)
 
-    def _signalled(self, *_: object) -> None:
+    def _signal_received(self, *_: object) -> None:
         if self._had_terminal and not _has_terminal():
             os.kill(os.getpid(), signal.SIGTERM)
         else:
@@ -86,12 +86,12 @@ class Reloader(Service):
         """Put a configuration into force. Nothing here can fail, because the loader checked it."""
         self._options.config = config
         if config.hosts:
-            self._service.serf.factory.hosts = config.hosts
+            self._router_service.serf.factory.hosts = config.hosts
             self._templates.serf.factory.hosts = config.hosts  # views may have their own connection
         routes = config.router.routes()
-        self._service.concurrency = config.concurrency
-        self._service.handler_timeout = config.handler_timeout or None
-        self._service.replace(routes)
+        self._router_service.concurrency = config.concurrency
+        self._router_service.handler_timeout = config.handler_timeout or None
+        self._router_service.replace(routes)
 
         for warning in config.warnings:
             _log.warn("{warning}", warning=warning)

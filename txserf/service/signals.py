@@ -23,7 +23,7 @@ _log = Logger(namespace="txserf.service")
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 # The same signal counts as another one only after this many seconds, because programs such as timeout(1) send it twice.
-_TWICE = 0.5
+_DEBOUNCE_INTERVAL = 0.5
 
 
 def exit_with_failure(reactor: Any) -> None:
@@ -44,7 +44,7 @@ def _replace_exit_code() -> None:
     os._exit(1)
 
 
-class Interrupts(Service):
+class ForcedExitService(Service):
     """
     A service that ends the process immediately on a second SIGTERM or SIGINT.
 
@@ -52,13 +52,13 @@ class Interrupts(Service):
     reactor. Add this service before all others, so that it is stopped last.
 
     :param reactor: the reactor, or None for the global one.
-    :param end: ends the process. Its argument is the signal.
+    :param exit: ends the process. Its argument is the signal.
     """
 
-    def __init__(self, reactor: Any = None, end: Callable[[int], object] | None = None) -> None:
+    def __init__(self, reactor: Any = None, exit: Callable[[int], object] | None = None) -> None:
         self._reactor = reactor
-        self._end = end or killed_by
-        self._before: dict[int, Callable[[int, Any], object]] = {}
+        self._exit_process = exit or _exit_by_signal
+        self._previous_handlers: dict[int, Callable[[int, Any], object]] = {}
         self._received: tuple[int, float] | None = None  # the last signal, and when it arrived
 
     def startService(self) -> None:
@@ -70,51 +70,51 @@ class Interrupts(Service):
     def stopService(self) -> None:
         """Restore the reactor's signal handlers."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
-        before, self._before = self._before, {}
-        for number, handler in before.items():
-            signal.signal(number, handler)
+        before, self._previous_handlers = self._previous_handlers, {}
+        for signum, handler in before.items():
+            signal.signal(signum, handler)
 
     def _install(self) -> None:
         if not self.running:
             return
-        for number in _SIGNALS:
-            handler = signal.getsignal(number)
+        for signum in _SIGNALS:
+            handler = signal.getsignal(signum)
             if callable(handler):  # otherwise the signal is ignored or already kills the process
-                self._before[number] = handler
-                signal.signal(number, self._signalled)
+                self._previous_handlers[signum] = handler
+                signal.signal(signum, self._signal_received)
 
-    def _signalled(self, number: int, frame: Any) -> None:
+    def _signal_received(self, signum: int, frame: Any) -> None:
         now = self._reactor.seconds()
         if (
             self._received is not None
-            and number == self._received[0]
-            and now < self._received[1] + _TWICE
+            and signum == self._received[0]
+            and now < self._received[1] + _DEBOUNCE_INTERVAL
         ):
             return
         stopping = self._received is not None or self.parent is None or not self.parent.running
-        self._received = number, now
+        self._received = signum, now
         if not stopping:
-            self._before[number](number, frame)
+            self._previous_handlers[signum](signum, frame)
             return
-        for each in self._before:
+        for each in self._previous_handlers:
             signal.signal(
                 each, signal.SIG_DFL
             )  # a third signal kills the process without any cleanup
         _log.warn(
             "received {signal} while stopping; exiting immediately",
-            signal=signal.Signals(number).name,
+            signal=signal.Signals(signum).name,
         )
         try:
             kill_all()
         finally:
-            self._end(number)
+            self._exit_process(signum)
 
 
-def killed_by(number: int) -> NoReturn:
+def _exit_by_signal(signum: int) -> NoReturn:
     """Write the remaining output, and let the signal kill the process."""
-    output.finish()
-    signal.signal(number, signal.SIG_DFL)
-    os.kill(os.getpid(), number)
+    output.flush_all()
+    signal.signal(signum, signal.SIG_DFL)
+    os.kill(os.getpid(), signum)
     os._exit(
-        128 + number
+        128 + signum
     )  # needed in containers, because process 1 ignores signals without a handler

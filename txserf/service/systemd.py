@@ -14,7 +14,7 @@ from twisted.application.service import MultiService
 from txserf.serf.serf import Serf
 
 
-class Notifier(MultiService):
+class SystemdNotifier(MultiService):
     """
     A service that reports the start, reloads and the stop to systemd.
 
@@ -28,20 +28,20 @@ class Notifier(MultiService):
         super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
         self._serf = serf
         self._unready = unready
-        self._reported = ""
+        self._last_report = ""
         self._was_ready = False
         # Scripts must not inherit these variables, because they could then send reports for this process.
         address = os.environ.pop("NOTIFY_SOCKET", "")
-        watchdog = int(os.environ.pop("WATCHDOG_USEC", "0"))
+        watchdog_usec = int(os.environ.pop("WATCHDOG_USEC", "0"))
         os.environ.pop("WATCHDOG_PID", None)
         self._address = "\0" + address[1:] if address.startswith("@") else address
         if address:
-            self._every(1.0, self._report)
-        if watchdog:
-            self._every(watchdog / 2e6, lambda: self._send("WATCHDOG=1"))
+            self._add_timer(1.0, self._report)
+        if watchdog_usec:
+            self._add_timer(watchdog_usec / 2e6, lambda: self._send("WATCHDOG=1"))
 
-    def _every(self, seconds: float, call: Callable[[], object]) -> None:
-        timer = TimerService(seconds, call)
+    def _add_timer(self, interval: float, function: Callable[[], object]) -> None:
+        timer = TimerService(interval, function)
         timer.clock = self._serf.clock
         timer.setServiceParent(self)
 
@@ -68,8 +68,8 @@ class Notifier(MultiService):
             self._was_ready = True
         else:
             report = f"STATUS={reason}"
-        if report != self._reported and self._send(report):
-            self._reported = report
+        if report != self._last_report and self._send(report):
+            self._last_report = report
 
     def _send(self, message: str) -> bool:
         """Send a message without waiting, and return whether this succeeded. Without systemd, it never does."""

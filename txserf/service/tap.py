@@ -32,11 +32,11 @@ from txserf.serf.serf import Serf
 from txserf.service.event_printer import EventPrinter
 from txserf.service.lifecycle import MainService, SequentialMultiService
 from txserf.service.options import Options
-from txserf.service.output import Output
+from txserf.service.output import BackgroundWriter
 from txserf.service.reload import Reloader
-from txserf.service.signals import Interrupts
-from txserf.service.systemd import Notifier
-from txserf.service.templates import Templates
+from txserf.service.signals import ForcedExitService
+from txserf.service.systemd import SystemdNotifier
+from txserf.service.templates import TemplateService
 from txserf.system.reactors import time_of_day
 
 if TYPE_CHECKING:
@@ -68,12 +68,12 @@ def makeService(options: Options) -> IService:
     the reactor, systemd and the exit code to you.
     """
     config = options.config
-    output = Output(sys.__stdout__)
+    output = BackgroundWriter(sys.__stdout__)
     service = SequentialMultiService()
     if options.owns_process:
-        service = MainService(_log_observer(options, output), options.check_access)
-    failed = service.fail
-    write = partial(_write_line, output, failed)
+        service = MainService(_log_observer_factory(options, output), options.check_access)
+    on_failure = service.fail
+    write = partial(_write_line, output, on_failure)
 
     cluster: EmbeddedCluster | None = None
     if config.embedded is not None:
@@ -91,7 +91,7 @@ def makeService(options: Options) -> IService:
     handler_metrics = None
     if options.http is not None:
         handler_metrics = _make_handler_metrics()
-    handling = config.router.bind(
+    router_service = config.router.bind(
         serf,
         any_node=config.any_node or config.embedded is not None,
         concurrency=config.concurrency,
@@ -101,25 +101,30 @@ def makeService(options: Options) -> IService:
         state=config.state,
         observer=handler_metrics,
     )
-    handling.failed = failed
-    templates = Templates(view_serf, config.template, config.resync or "auto")
+    router_service.failed = on_failure
+    templates = TemplateService(view_serf, config.template, config.resync or "auto")
     web = None
     if options.http is not None:
-        live, web = _web(options, view_serf, handling, handler_metrics, templates, failed)
+        live, web = _make_web_services(
+            options, view_serf, router_service, handler_metrics, templates, on_failure
+        )
         parts += [live, web]
-    parts += [templates, handling]  # handlers stop first, because a template's reload may hang
+    parts += [
+        templates,
+        router_service,
+    ]  # handlers stop first, because a template's reload may hang
 
     if not (config.handler or config.app or config.template):
         format = line_format("text", Console(sys.__stdout__), partial(time_of_day, serf.clock))
         parts.append(EventPrinter(serf, write, format))
     if cluster is not None:
-        parts.insert(0, _demo(config, cluster, write, failed, web))
+        parts.insert(0, _make_demo(config, cluster, write, on_failure, web))
     if options.owns_process:
-        notifier = Notifier(serf, lambda: handling.unready)
+        notifier = SystemdNotifier(serf, lambda: router_service.unready)
         if not options.twistd.get("debug"):  # where Ctrl-C opens the debugger
-            parts.insert(0, Interrupts())
+            parts.insert(0, ForcedExitService())
         if hasattr(signal, "SIGHUP"):
-            parts.append(Reloader(options, handling, templates, notifier.reloading))
+            parts.append(Reloader(options, router_service, templates, notifier.reloading))
         parts.append(notifier)
 
     for part in parts:
@@ -140,15 +145,19 @@ def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
     return serf
 
 
-def _write_line(output: Output, failed: Callable[[BaseException], object], line: str) -> None:
+def _write_line(
+    output: BackgroundWriter, on_failure: Callable[[BaseException], object], line: str
+) -> None:
     try:
         output.write(f"{line}\n")
     except OSError as error:  # nobody reads the output anymore
         _log.error("cannot write the output: {reason}", reason=reason_text(error))
-        failed(error)
+        on_failure(error)
 
 
-def _log_observer(options: Options, output: Output) -> Callable[[], ILogObserver] | None:
+def _log_observer_factory(
+    options: Options, output: BackgroundWriter
+) -> Callable[[], ILogObserver] | None:
     """
     Return a function that creates the log observer, or None for the default.
 
@@ -162,24 +171,26 @@ def _log_observer(options: Options, output: Output) -> Callable[[], ILogObserver
             return None  # twistd refuses this
         console = output
     elif in_foreground and not twistd.get("logfile"):
-        console = Output(sys.stderr)
+        console = BackgroundWriter(sys.stderr)
     if console is not None and sys.gettrace() is spewer:
-        console = sys.stderr  # with --spew, the thread of an Output would log its own calls forever
+        console = (
+            sys.stderr
+        )  # with --spew, the thread of a BackgroundWriter would log its own calls forever
     if options.config.log_format == "json":
         from txserf.service import json_log
 
         if console is None:
-            return partial(json_log.in_file, twistd.get("logfile") or "twistd.log")
-        return partial(FileLogObserver, console, json_log.line)
+            return partial(json_log.file_observer, twistd.get("logfile") or "twistd.log")
+        return partial(FileLogObserver, console, json_log.format_line)
     if console is None or twistd.get("syslog") or twistd.get("logger"):
         return None
     is_demo = options.config.embedded is not None and not options.config.embedded_quiet
     if is_demo and console is not output and is_terminal(sys.stderr):
-        return partial(_warnings, console)
+        return partial(_make_warning_observer, console)
     return partial(textFileLogObserver, console)
 
 
-def _warnings(console: Any) -> ILogObserver:
+def _make_warning_observer(console: Any) -> ILogObserver:
     # The demo and the log share one terminal, where ordinary log lines would hide the events.
     serious = LogLevelFilterPredicate(LogLevel.warn)
     observer: ILogObserver = FilteringLogObserver(textFileLogObserver(console), [serious])
@@ -194,13 +205,13 @@ def _make_handler_metrics() -> HandlerMetrics | None:
     return HandlerMetrics()
 
 
-def _web(
+def _make_web_services(
     options: Options,
     view_serf: Serf,
-    handling: RouterService,
+    router_service: RouterService,
     handler_metrics: HandlerMetrics | None,
-    templates: Templates,
-    failed: Callable[[BaseException], object],
+    templates: TemplateService,
+    on_failure: Callable[[BaseException], object],
 ) -> tuple[ClusterMonitor, WebService]:
     """Return the services for ``--http``."""
     # These imports are late, because only --http needs them.
@@ -211,23 +222,23 @@ def _web(
     if handler_metrics is not None:
         from txserf.web.metrics import Metrics
 
-        make_metrics = partial(Metrics, handling, handler_metrics)
+        make_metrics = partial(Metrics, router_service, handler_metrics)
     app = WebApp(
         view_serf,
         resync=options.config.resync or "auto",
-        unready=lambda: handling.unready or templates.unready,
+        unready=lambda: router_service.unready or templates.unready,
         make_metrics=make_metrics,
         token=lambda: options.config.http_token,
         allowed_hosts=lambda: options.config.http_allowed_host,
     )
-    return app.monitor, WebService(options.http, app.site, failed)
+    return app.monitor, WebService(options.http, app.site, on_failure)
 
 
-def _demo(
+def _make_demo(
     config: Config,
     cluster: EmbeddedCluster,
     write: Callable[[str], object],
-    failed: Callable[[BaseException], object],
+    on_failure: Callable[[BaseException], object],
     web: WebService | None,
 ) -> IService:
     from txserf.service.demo import Demo, greeting
@@ -246,6 +257,6 @@ def _demo(
         is_quiet=config.embedded_quiet,
         write=write,
         greeting=first_lines,
-        failed=failed,
+        on_failure=on_failure,
     )
     return demo

@@ -18,28 +18,31 @@ from txserf.serf.serf import Serf
 _log = Logger(namespace="txserf.service")
 
 
-class Templates(Service):
+class TemplateService(Service):
     """
     A service that runs templates, which share one live view.
 
     :param serf: the connection.
-    :param wanted: the arguments for each template. Without templates, the view does not run.
+    :param configs: the arguments for each template. Without templates, the view does not run.
     :param resync: see `ClusterView`.
     """
 
     def __init__(
-        self, serf: Serf, wanted: Iterable[TemplateConfig], resync: float | Literal["auto"] = "auto"
+        self,
+        serf: Serf,
+        configs: Iterable[TemplateConfig],
+        resync: float | Literal["auto"] = "auto",
     ) -> None:
         self.serf = serf
         self._view = ClusterView(serf, resync=resync)
-        self._next = [each.make(self._view) for each in wanted]
-        self._at_work: list[Template] = []
+        self._configured = [config.make_template(self._view) for config in configs]
+        self._active: list[Template] = []
         self._lock = DeferredLock()  # so that restarts do not overlap
 
     @property
     def unready(self) -> str | None:
         """The reason why a file is not kept up to date, or None."""
-        if any(template.error is not None for template in self._at_work):
+        if any(template.error is not None for template in self._active):
             return "a template has failed; see the log"  # everybody can read /health
         return None
 
@@ -53,13 +56,13 @@ class Templates(Service):
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
         return self._restart()
 
-    def replace(self, wanted: Iterable[TemplateConfig]) -> None:
+    def replace(self, configs: Iterable[TemplateConfig]) -> None:
         """
         Run these templates instead of the current ones.
 
         :raises InvalidRequest: if a source cannot be read or compiled. Nothing changes then.
         """
-        self._next = [each.make(self._view) for each in wanted]
+        self._configured = [config.make_template(self._view) for config in configs]
         if self.running:
             self._restart().addErrback(self._restart_failed)
 
@@ -74,16 +77,16 @@ class Templates(Service):
 
     async def _stop_and_start(self) -> None:
         """Stop all templates. If the service is running, start the current ones."""
-        stopping = [template.stopService() for template in self._at_work]
-        doubts = [template.join_deadline for template in self._at_work]
-        self._at_work.clear()
+        stopping = [template.stopService() for template in self._active]
+        join_deadlines = [template.join_deadline for template in self._active]
+        self._active.clear()
         for stopped in stopping:
             await stopped
         if self.running:
-            for template in self._next:
+            for template in self._configured:
                 template.startService()
-                if doubts:  # only the start of the service has to wait until the agent has joined its cluster
-                    template.join_deadline = min(doubts)
-                self._at_work.append(template)
-        if not self._at_work and self._view.running:
+                if join_deadlines:  # only the start of the service has to wait until the agent has joined its cluster
+                    template.join_deadline = min(join_deadlines)
+                self._active.append(template)
+        if not self._active and self._view.running:
             await self._view.stopService()
