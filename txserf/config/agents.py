@@ -28,7 +28,7 @@ _log = Logger(namespace="txserf.service")
 #: The largest size of a key file in bytes.
 MAX_KEY_SIZE = 1 << 16
 
-#: The most seconds between two attempts to connect, so that commands work soon after the agent.
+#: The longest backoff in seconds. It is short, so that a restarted agent is found soon.
 MAX_RECONNECT_DELAY = 2.0
 
 # The endpoints that are part of Twisted. All others are plugins.
@@ -48,26 +48,45 @@ def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
     environ = dict(os.environ)
     if key_file is not None:
         environ["SERF_RPC_AUTH"] = read_key(Path(key_file))
-    items: list[HostItem] | None = None
+
+    hosts = None
     if agent is not None:
-        items = [
-            _parse_endpoint(entry) if _is_endpoint(entry) else entry
-            for entry in _split_entries(agent)
-        ]
+        hosts = _parse_endpoints(agent)
+
     try:
-        return parse_hosts(_join_hosts(items), environ)
+        return parse_hosts(hosts, environ)
     except InvalidHostURL as error:
-        # Without --agent, the text already names the environment variable.
-        raise ConfigError(str(error) if agent is None else f"--agent: {error}") from None
+        if agent is None:  # the message already names the environment variable
+            raise ConfigError(str(error)) from None
+        raise ConfigError(f"--agent: {error}") from None
+
+
+def _parse_endpoints(text: str) -> list[HostItem]:
+    """Return the endpoints in a list, and the hosts between them as text."""
+    items: list[HostItem] = []
+    for entry in _split_entries(text):
+        if _is_endpoint(entry):
+            items.append(_parse_endpoint(entry))
+        elif items and isinstance(items[-1], str):
+            # Join neighboring hosts again, because `parse_hosts` checks them together.
+            items[-1] = f"{items[-1]},{entry}"
+        else:
+            items.append(entry)
+    return items
 
 
 def _split_entries(text: str) -> Iterator[str]:
     """Split a list at its commas, except for escaped ones in endpoint strings."""
     entry = ""
     for part in text.split(","):
-        entry = f"{entry},{part}" if entry else part.strip()
+        if entry:
+            entry = f"{entry},{part}"
+        else:
+            entry = part.strip()
+
         backslashes = len(entry) - len(entry.rstrip("\\"))
-        if backslashes % 2 and _is_endpoint(entry):
+        comma_is_escaped = backslashes % 2 == 1
+        if comma_is_escaped and _is_endpoint(entry):
             continue  # Twisted removes the backslash
         yield entry.strip()
         entry = ""
@@ -75,25 +94,16 @@ def _split_entries(text: str) -> Iterator[str]:
         yield entry
 
 
-def _join_hosts(items: list[HostItem] | None) -> list[HostItem] | None:
-    """Join neighboring hosts again, because `parse_hosts` checks them together."""
-    if items is None:
-        return None
-    joined: list[HostItem] = []
-    for item in items:
-        if isinstance(item, str) and joined and isinstance(joined[-1], str):
-            joined[-1] = f"{joined[-1]},{item}"
-        else:
-            joined.append(item)
-    return joined
-
-
 def _is_endpoint(entry: str) -> bool:
     name, colon, rest = entry.partition(":")
     if not colon or rest.isdecimal() or rest.startswith("//"):
         return False
-    plugins = (each.prefix for each in getPlugins(IStreamClientEndpointStringParserWithReactor))
-    return name.casefold() in _BUILT_IN_ENDPOINTS or name.casefold() in map(str.casefold, plugins)
+
+    prefix = name.casefold()
+    if prefix in _BUILT_IN_ENDPOINTS:
+        return True
+    plugins = getPlugins(IStreamClientEndpointStringParserWithReactor)
+    return any(plugin.prefix.casefold() == prefix for plugin in plugins)
 
 
 def _parse_endpoint(text: str) -> IStreamClientEndpoint:
@@ -106,7 +116,9 @@ def _parse_endpoint(text: str) -> IStreamClientEndpoint:
         cause = getattr(error, "originalException", error)
     else:
         return endpoint
-    reason = _describe_error(text.partition(":")[0], cause)
+
+    name, _, _ = text.partition(":")
+    reason = _describe_error(name, cause)
     if isinstance(cause, PermissionError):
         raise AccessDenied(f"--agent: {reason}")
     raise ConfigError(f"--agent: {_redact(text)!r} is not a client endpoint: {reason}")
@@ -123,8 +135,11 @@ def _describe_error(name: str, error: BaseException) -> str:
 
 def _redact(text: str) -> str:
     """Return an endpoint string without anything that may be a key."""
-    found = re.match(r"\w+:(?:host=)?(?:[\w.-]+(?=:)(?!.*@))?", text, re.DOTALL)
-    return f"{found[0] if found else ''}***"
+    # Keep the type, and the host name unless an @ shows that it may be a password.
+    match = re.match(r"\w+:(?:host=)?(?:[\w.-]+(?=:)(?!.*@))?", text, re.DOTALL)
+    if match is None:
+        return "***"
+    return f"{match[0]}***"
 
 
 @hides_arguments
@@ -140,10 +155,10 @@ def read_key(path: Path, option: str = "auth-key-file") -> str:
     """
     label = f"--{option} {path}"
     try:
-        found = path.stat()
-        if not stat.S_ISREG(found.st_mode):  # opening a FIFO would wait for a writer
+        status = path.stat()
+        if not stat.S_ISREG(status.st_mode):  # opening a FIFO would wait for a writer
             raise ConfigError(f"{label} is not a regular file")
-        if found.st_size == 0:  # this also revokes a token that only root can read
+        if status.st_size == 0:  # this also revokes a token that only root can read
             raise ConfigError(f"{label} is empty")
         with path.open("rb") as file:
             data = file.read(MAX_KEY_SIZE + 1)
@@ -155,6 +170,7 @@ def read_key(path: Path, option: str = "auth-key-file") -> str:
         raise
     except ValueError as error:  # the path contains a NUL
         raise ConfigError(f"--{option} {str(path)!r}: {error}") from None
+
     key = as_text(data).removesuffix("\n").removesuffix("\r")
     if not key:
         raise ConfigError(f"{label} is empty")
@@ -162,13 +178,28 @@ def read_key(path: Path, option: str = "auth-key-file") -> str:
         raise ConfigError(f"{label} is larger than {MAX_KEY_SIZE} bytes")
     if "\n" in key:
         raise ConfigError(f"{label} contains more than one line")
-    # Mounted secrets and systemd's credentials belong to root, and services read them as members of the file's group.
-    if os.name == "posix" and found.st_mode & (0o037 if found.st_uid == 0 else 0o077):
-        _log.warn(
-            "{file} can be opened by other users (mode {mode:04o}); run: chmod {safe} {path}",
-            file=label,
-            mode=stat.S_IMODE(found.st_mode),
-            safe="600" if found.st_uid == os.geteuid() else "640",
-            path=str(path),
-        )
+
+    if os.name == "posix":
+        _warn_if_exposed(path, status, label)
     return key
+
+
+def _warn_if_exposed(path: Path, status: os.stat_result, label: str) -> None:
+    unsafe_bits = stat.S_IRWXG | stat.S_IRWXO
+    if status.st_uid == 0:
+        # Services read mounted secrets and systemd's credentials through the file's group.
+        unsafe_bits &= ~stat.S_IRGRP
+    if not status.st_mode & unsafe_bits:
+        return
+
+    if status.st_uid == os.geteuid():
+        safe_mode = "600"
+    else:
+        safe_mode = "640"
+    _log.warn(
+        "{file} can be opened by other users (mode {mode:04o}); run: chmod {safe} {path}",
+        file=label,
+        mode=stat.S_IMODE(status.st_mode),
+        safe=safe_mode,
+        path=str(path),
+    )

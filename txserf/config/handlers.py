@@ -30,6 +30,7 @@ def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_au
             router.add_script(spec, rpc_auth=rpc_auth)
         except InvalidRequest as error:
             raise ConfigError(f"--{error}") from None
+
     for command in router.scripts:
         try:
             check_executable(command, rundir)
@@ -49,11 +50,13 @@ def import_router(app: str, directory: str) -> Router:
     name, _, attribute = app.partition(":")
     if not name or not attribute:
         raise ConfigError(f"--app must be MODULE:NAME such as mypackage.ops:router, not {app!r}")
+
     sys.path.insert(0, directory)
     try:
         target: object = _import_module(app, name)
     finally:
         sys.path.remove(directory)
+
     for part in attribute.split("."):
         try:
             target = getattr(target, part)
@@ -67,6 +70,7 @@ def import_router(app: str, directory: str) -> Router:
             raise ConfigError(
                 f"--app {app}: cannot read {part}: {_describe_error(error)}"
             ) from None
+
     if not isinstance(target, Router):
         raise ConfigError(
             f"--app {app}: {attribute} is not a txserf.Router, but a {type(target).__name__}"
@@ -80,6 +84,7 @@ def _import_module(app: str, name: str) -> ModuleType:
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # a module can even call sys.exit()
+        # Distinguish the module and its packages from a missing module that they import.
         if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
             raise ConfigError(f"--app {app}: there is no module {error.name}") from None
         raise ConfigError(f"--app {app}: cannot import {name}: {_describe_error(error)}") from None
@@ -87,6 +92,8 @@ def _import_module(app: str, name: str) -> ModuleType:
 
 def _describe_error(error: BaseException) -> str:
     """Say in one line what went wrong, in which file and line."""
-    frame = traceback.extract_tb(error.__traceback__)[-1]
-    where = "" if isinstance(error, SyntaxError) else f" ({frame.filename}, line {frame.lineno})"
-    return f"{type(error).__name__}: {error}{where}".replace("\n", " ")
+    description = f"{type(error).__name__}: {error}"
+    if not isinstance(error, SyntaxError):  # which already names its location
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        description += f" ({frame.filename}, line {frame.lineno})"
+    return description.replace("\n", " ")

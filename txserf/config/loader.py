@@ -84,7 +84,7 @@ class ConfigLoader:
             if value in (None, False, ()):
                 continue
             if setting.name == "template":
-                value = tuple(map(templates.parse_option, value))
+                value = tuple(templates.parse_option(text) for text in value)
             self._command_line[setting.name] = setting.parse(value)
 
     @hides_arguments
@@ -104,6 +104,7 @@ class ConfigLoader:
         config = attrs.evolve(self._read_options(), app_router=running.app_router)
         _check_reloadable(config, running)
         _validate(config)
+
         warnings: list[str] = []
         hosts = _reload_hosts(running, warnings)
         http_token = _reload_token(config, running, warnings)
@@ -119,16 +120,18 @@ class ConfigLoader:
         """Take every option from the command line, or else from the file, or else its default."""
         values = self._command_line
         if "config" in values:
-            values = settings.load(Path(self._directory, values["config"])) | values
+            from_file = settings.load(Path(self._directory, values["config"]))
+            values = from_file | self._command_line
+
         fields = {}
         for setting in SETTINGS:
             value = values.get(setting.name, setting.default)
             if setting.kind is settings.FILE and value is not None:
                 value = os.path.join(self._directory, value)
             fields[setting.field] = value
-        fields["template"] = tuple(
-            templates.load_tables(fields["template"], self._directory, self._umask)
-        )
+
+        template_configs = templates.load_tables(fields["template"], self._directory, self._umask)
+        fields["template"] = tuple(template_configs)
         return Config(**fields)
 
     def _make_router(self, config: Config) -> Router:
@@ -152,8 +155,10 @@ def _validate(config: Config) -> None:
         raise ConfigError("use either --agent or --embedded, not both")
     elif config.auth_key_file is not None:
         raise ConfigError("use either --auth-key-file or --embedded, not both")
-    elif config.embedded_port and config.embedded_port + config.embedded - 1 > settings.MAX_PORT:
-        raise ConfigError("--embedded-port is too high; every agent needs a port up to 65535")
+    elif config.embedded_port is not None:
+        last_port = config.embedded_port + config.embedded - 1
+        if last_port > settings.MAX_PORT:
+            raise ConfigError("--embedded-port is too high; every agent needs a port up to 65535")
 
     if config.http is None:
         if config.http_token_file is not None:
@@ -181,6 +186,7 @@ def _check_output_file(option: str, path: str) -> None:
         raise ConfigError(f"{option} {path!r}: {error}") from None
     if kind is not None:
         raise ConfigError(f"{option} {path} is {kind}, not a file")
+
     directory = Path(os.path.realpath(path)).parent
     if not directory.is_dir():
         raise ConfigError(f"{option} {path}: there is no directory {directory}")

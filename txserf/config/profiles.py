@@ -20,35 +20,39 @@ class ClusterProfile(msgspec.Struct, rename="kebab", forbid_unknown_fields=True)
 
 def resolve_agent_options(options: Mapping[str, Any]) -> tuple[str | None, str | None]:
     """
-    Return ``--agent`` and ``--auth-key-file``, or their values for ``--cluster`` or ``$TXSERF_CLUSTER``.
+    Return the agents and the key file, from the options or from the profile that they select.
+
+    ``--cluster`` or ``$TXSERF_CLUSTER`` selects a profile.
 
     :raises click.UsageError: if the cluster is not in the file, or the file is invalid.
     """
-    name, agent, key = options["cluster"], options["agent"], options["auth_key_file"]
+    name = options["cluster"]
+    agent = options["agent"]
+    key_file = options["auth_key_file"]
     if name == "":
         raise click.UsageError("--cluster is empty; leave it out to use the default")
     if name is not None and agent is not None:
         raise click.UsageError("use either --agent or --cluster, not both")
-    if agent is None:
-        name = name or os.environ.get("TXSERF_CLUSTER")
-    if name:
-        clusters = read_clusters()
-        if name not in clusters:
-            raise click.UsageError(
-                f"{_profiles_path()} has no table [{name}]{did_you_mean(name, clusters)}"
-            )
-        agent, file = clusters[name].agent, clusters[name].auth_key_file
-        if key is None and file is not None:
-            key = str(_profiles_path().parent / os.path.expanduser(file))
-    return agent, key
+
+    if name is None and agent is None:
+        name = os.environ.get("TXSERF_CLUSTER")
+    if not name:
+        return agent, key_file
+
+    path = _profiles_path()
+    profiles = read_clusters()
+    if name not in profiles:
+        raise click.UsageError(f"{path} has no table [{name}]{did_you_mean(name, profiles)}")
+
+    profile = profiles[name]
+    if key_file is None and profile.auth_key_file is not None:
+        key_file = str(path.parent / os.path.expanduser(profile.auth_key_file))
+    return profile.agent, key_file
 
 
 def _profiles_path() -> Path:
-    return Path(
-        os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"),
-        "txserf",
-        "clusters.toml",
-    )
+    config_home = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    return Path(config_home, "txserf", "clusters.toml")
 
 
 def read_clusters() -> dict[str, ClusterProfile]:

@@ -136,8 +136,9 @@ SETTINGS = (
     Setting(
         "agent",
         _HOSTS,
-        "Connect to the first of these agents that answers: HOST:PORT or serf://HOST:PORT?AuthKey=KEY, separated by commas. "
-        "The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",
+        "Connect to the first of these agents that answers: HOST:PORT or "
+        "serf://HOST:PORT?AuthKey=KEY, separated by commas. The default is $SERF_RPC_ADDR or "
+        "127.0.0.1:7373.",
         short="a",
     ),
     Setting(
@@ -155,8 +156,8 @@ SETTINGS = (
     Setting(
         "handler",
         _SCRIPTS,
-        "Run a script when events arrive: SCRIPT for all events, or FILTER=SCRIPT such as user:deploy=./deploy.sh. You can "
-        "give several.",
+        "Run a script when events arrive: SCRIPT for all events, or FILTER=SCRIPT such as "
+        "user:deploy=./deploy.sh. You can give several.",
         default=(),
         reloadable=True,
     ),
@@ -175,8 +176,8 @@ SETTINGS = (
     Setting(
         "template",
         _TABLES,
-        "Write the members to the file DEST with the Jinja2 template SRC, and run the command RELOAD after every change: "
-        "SRC:DEST or SRC:DEST:RELOAD. You can give several.",
+        "Write the members to the file DEST with the Jinja2 template SRC, and run the command "
+        "RELOAD after every change: SRC:DEST or SRC:DEST:RELOAD. You can give several.",
         default=(),
         reloadable=True,
     ),
@@ -218,7 +219,8 @@ SETTINGS = (
     Setting(
         "http",
         _ADDRESS,
-        "Serve a web page, a JSON API and metrics on this port of 127.0.0.1, or on a server endpoint of Twisted.",
+        "Serve a web page, a JSON API and metrics on this port of 127.0.0.1, or on a server "
+        "endpoint of Twisted.",
     ),
     Setting(
         "http-allowed-host",
@@ -231,8 +233,8 @@ SETTINGS = (
     Setting(
         "http-token-file",
         FILE,
-        "Allow HTTP clients with the token in this file to send events and queries, and to force members to leave. Without "
-        "this option, nobody can.",
+        "Allow HTTP clients with the token in this file to send events and queries, and to force "
+        "members to leave. Without this option, nobody can.",
         reloadable=True,
     ),
     Setting(
@@ -260,7 +262,7 @@ SETTINGS = (
     ),
 )
 
-BY_NAME = {setting.name: setting for setting in SETTINGS}
+_FILE_SETTINGS = {setting.name: setting for setting in SETTINGS if setting.in_file}
 
 
 def load(path: Path) -> dict[str, Any]:
@@ -270,35 +272,42 @@ def load(path: Path) -> dict[str, Any]:
     :raises ConfigError: for a file that cannot be read, an unknown name or a wrong type. The message never contains the
         value of a text, which may be a key.
     """
+    options = {}
+    for name, value in _read_toml(path).items():
+        setting = _FILE_SETTINGS.get(name)
+        if setting is None:
+            if isinstance(value, dict):
+                hint = "; write options at the top of the file, not in a table"
+            else:
+                hint = did_you_mean(name, _FILE_SETTINGS) or "; see 'txserf run --help'"
+            raise ConfigError(f"{path}: there is no option {name!r}{hint}")
+
+        try:
+            options[name] = convert(value, setting.kind.type)
+        except ValidationError:
+            raise ConfigError(f"{path}: {name} must be {setting.kind.rule}") from None
+        if name == "http":  # a port may be written as a number
+            options[name] = str(value)
+    return options
+
+
+def _read_toml(path: Path) -> dict[str, Any]:
     try:
-        kind = special_file_type(path)
-        text = path.read_text(encoding="utf-8") if kind is None else ""
+        file_type = special_file_type(path)
+        if file_type is not None:
+            raise ConfigError(f"cannot read {path}: it is {file_type}")
+        text = path.read_text(encoding="utf-8")
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from None
     except UnicodeDecodeError as error:
         raise ConfigError(f"{path} is not TOML: {error}") from None
-    if kind is not None:
-        raise ConfigError(f"cannot read {path}: it is {kind}")
+
     try:
-        found: dict[str, Any] = toml.decode(text)
+        document: dict[str, Any] = toml.decode(text)
     except ImportError:
         raise ConfigError("--config needs tomli; run: pip install tomli") from None
     except ValueError as error:
         raise ConfigError(f"{path} is not TOML: {error}") from None
     except RecursionError:
         raise ConfigError(f"{path} is not TOML: it is nested too deeply") from None
-    for name, value in found.items():
-        setting = BY_NAME.get(name)
-        if setting is None or not setting.in_file:
-            known = [row.name for row in SETTINGS if row.in_file]
-            hint = did_you_mean(name, known) or "; see 'txserf run --help'"
-            if isinstance(value, dict):
-                hint = "; write options at the top of the file, not in a table"
-            raise ConfigError(f"{path}: there is no option {name!r}{hint}")
-        try:
-            found[name] = convert(value, setting.kind.type)
-        except ValidationError:
-            raise ConfigError(f"{path}: {name} must be {setting.kind.rule}") from None
-        if name == "http":
-            found[name] = str(value)
-    return found
+    return document

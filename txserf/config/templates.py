@@ -55,8 +55,11 @@ def parse_option(text: str) -> dict[str, Any]:
     destination, _, reload = rest.partition(":")
     if not source or not destination:
         raise ConfigError(f"--template must be SRC:DEST or SRC:DEST:RELOAD, not {text!r}")
+
     table = {"source": source, "destination": destination}
-    return {**table, "reload": reload} if reload else table
+    if reload:
+        table["reload"] = reload
+    return table
 
 
 @hides_arguments
@@ -66,7 +69,7 @@ def load_tables(
     """
     Check the tables and templates, and return the arguments of each `Template`.
 
-    :param directory: the start of relative paths.
+    :param directory: the base of relative paths.
     :param umask: gives the mode of a new file whose table has none.
     :raises ConfigError: for a mistake. The message names the key, or the line in the template.
     """
@@ -75,12 +78,14 @@ def load_tables(
     except ValidationError as error:
         raise ConfigError(f"template: {error}") from None
     configs = [config.resolve(directory, umask) for config in configs]
+
     destinations = [os.path.realpath(config.destination) for config in configs]
     for destination in destinations:
         if destinations.count(destination) > 1:
             raise ConfigError(
                 f"two templates have the destination {destination}; change one of them"
             )
+
     if configs:
         # These objects are never started. They only check the arguments.
         view = ClusterView(Serf("127.0.0.1"))

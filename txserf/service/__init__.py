@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from txserf.service.options import Options as Options
     from txserf.service.tap import makeService as makeService
 
-# These modules load at their first use, because commands such as ``txserf members`` do not need them.
+# These names are imported on first use, because they load most of txserf.
 _LAZY = {"makeService": "txserf.service.tap", "Options": "txserf.service.options"}
 
 if not TYPE_CHECKING:  # otherwise mypy would accept any attribute

@@ -18,11 +18,14 @@ from txserf.errors import Disconnected
 from txserf.log import Logger
 from txserf.rpc.model import QueryEvent
 from txserf.serf.serf import Serf
+from txserf.system.reactors import ReactorLike
 
 _log = Logger(namespace="txserf.service")
 
 _ROLES = ("web", "db", "web", "api", "cache", "web", "api", "db", "web", "api")
-_OLD_VERSION, _NEW_VERSION = "2.4.0", "2.4.1"  # the versions
+_ZONES = ("a", "b", "c")
+_OLD_VERSION = "2.4.0"
+_NEW_VERSION = "2.4.1"
 
 # These times are in seconds.
 _FAILURE_DETECTION = 0.1  # a real cluster needs about five seconds to notice that a node has failed
@@ -31,15 +34,16 @@ _ROLLBACK_DELAY = 20.0  # until the deploy is rolled back
 _REPEAT_DELAY = 60.0  # until the next deploy
 
 
-def make_cluster(nodes: int, reactor: object | None = None) -> EmbeddedCluster:
-    """Return a cluster of nodes such as ``web-01``, with the tags ``role``, ``version`` and ``zone``."""
+def make_cluster(nodes: int, reactor: ReactorLike | None = None) -> EmbeddedCluster:
+    """Return a cluster of nodes such as ``web-01``, tagged with a role, a version and a zone."""
     cluster = EmbeddedCluster(reactor, nodes=0, default_bind=True)
     cluster.failure_detection = _FAILURE_DETECTION
     nodes_by_role: Counter[str] = Counter()
     for number in range(nodes):
         role = _ROLES[number % len(_ROLES)]
         nodes_by_role[role] += 1
-        tags = {"role": role, "version": _OLD_VERSION, "zone": "abc"[number % 3]}
+        zone = _ZONES[number % len(_ZONES)]
+        tags = {"role": role, "version": _OLD_VERSION, "zone": zone}
         agent = cluster.add(f"{role}-{nodes_by_role[role]:02}", tags)
         agent.handle_query("load", partial(_answer_load_query, number))
     return cluster
@@ -57,19 +61,26 @@ def greeting(nodes: int, port: int | None, page: str | None = None) -> list[str]
     :param port: the first port on which the agents listen, or None if they do not listen.
     :param page: the address of the web page, or None.
     """
-    agents = "1 agent" if nodes == 1 else f"{nodes} agents"
-    reach = f"From another terminal: txserf members -a 127.0.0.1:{port}"
-    alone = "To connect your own program, add --embedded-port 7373"
-    return [
-        f"This is a simulated cluster of {agents}. Soon, a deploy goes wrong.",
-        *([] if page is None else [f"Web page: {page}"]),
-        f"Press Ctrl-C to stop. {alone if port is None else reach}",
-    ]
+    if nodes == 1:
+        agents = "1 agent"
+    else:
+        agents = f"{nodes} agents"
+    lines = [f"This is a simulated cluster of {agents}. Soon, a deploy goes wrong."]
+
+    if page is not None:
+        lines.append(f"Web page: {page}")
+
+    if port is None:
+        hint = "To connect your own program, add --embedded-port 7373"
+    else:
+        hint = f"From another terminal: txserf members -a 127.0.0.1:{port}"
+    lines.append(f"Press Ctrl-C to stop. {hint}")
+    return lines
 
 
 class Demo(Service):
     """
-    A service that runs a cluster of `make_cluster`, and lets a deploy go wrong in it, again and again.
+    A service that simulates one failed deploy after another, in a cluster from `make_cluster`.
 
     :param cluster: the cluster. It is closed when the service stops.
     :param port: the first agent listens on this port of 127.0.0.1, and the others on the following ports. None means that
@@ -90,7 +101,7 @@ class Demo(Service):
         write: Callable[[str], object],
         greeting: Callable[[], Iterable[str]] = tuple,
         on_failure: Callable[[BaseException], object],
-        reactor: object | None = None,
+        reactor: ReactorLike | None = None,
     ) -> None:
         self._cluster = cluster
         self._port = port
@@ -110,7 +121,8 @@ class Demo(Service):
         """Start the first deploy."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         if not self._is_quiet:
-            self._simulation = Deferred.fromCoroutine(self._simulate()).addErrback(_expected)
+            self._simulation = Deferred.fromCoroutine(self._simulate())
+            self._simulation.addErrback(Failure.trap, CancelledError, Disconnected)
 
     def stopService(self) -> Deferred[None]:
         """Close the cluster."""
@@ -119,45 +131,48 @@ class Demo(Service):
         return self._cluster.close()
 
     def _listening(self, ports: list[Any]) -> None:
-        _log.info(
-            "embedded agents listen on 127.0.0.1:{port} and after it", port=ports[0].getHost().port
-        )
+        first_port = ports[0].getHost().port
+        _log.info("embedded agents listen on 127.0.0.1:{port} and after it", port=first_port)
 
     def _listen_failed(self, failure: Failure) -> None:
         _log.error("the embedded agents cannot listen: {reason}", reason=failure.getErrorMessage())
-        self._on_failure(failure.value or AssertionError())
+        assert failure.value is not None
+        self._on_failure(failure.value)
 
     async def _simulate(self) -> None:
         for line in self._greeting():
             self._write(line)
+
+        # The first agent must not fail, because txserf is connected to it.
         first, *others = self._cluster.agents.values()
-        # Every second web and api server gets the new version. The first agent is the one that txserf is connected to.
-        some = [
-            agent
-            for agent in others
-            if agent.tags["role"] in ("web", "api") and agent.name[-1] in "02468"
-        ]
+        canaries = [agent for agent in others if _is_canary(agent)]
         async with self._connect(first) as serf:
             while True:
-                await deferLater(serf.clock, _STEP_DELAY)
-                await serf.event("deploy", _NEW_VERSION)
-                for agent in some:
-                    async with self._connect(agent) as own:
-                        await own.set_tags({"version": _NEW_VERSION})
-                for wave in (some[::2], some[1::2]):
-                    await deferLater(serf.clock, _STEP_DELAY)
-                    for agent in wave:
-                        self._cluster.fail(agent.name)
-                await deferLater(serf.clock, _ROLLBACK_DELAY)
-                await serf.event("deploy", _OLD_VERSION)
-                for agent in some:
-                    self._cluster.recover(agent.name)  # with its first tags
+                await self._deploy_and_roll_back(serf, canaries)
                 await deferLater(serf.clock, _REPEAT_DELAY)
+
+    async def _deploy_and_roll_back(self, serf: Serf, canaries: list[EmbeddedAgent]) -> None:
+        await deferLater(serf.clock, _STEP_DELAY)
+        await serf.event("deploy", _NEW_VERSION)
+        for agent in canaries:
+            async with self._connect(agent) as canary:
+                await canary.set_tags({"version": _NEW_VERSION})
+
+        for half in (canaries[::2], canaries[1::2]):
+            await deferLater(serf.clock, _STEP_DELAY)
+            for agent in half:
+                self._cluster.fail(agent.name)
+
+        await deferLater(serf.clock, _ROLLBACK_DELAY)
+        await serf.event("deploy", _OLD_VERSION)
+        for agent in canaries:
+            self._cluster.recover(agent.name)  # with its original tags
 
     def _connect(self, agent: EmbeddedAgent) -> Serf:
         return Serf([agent.endpoint()], reactor=self._reactor)
 
 
-def _expected(failure: Failure) -> None:
-    """Ignore the end of the service."""
-    failure.trap(CancelledError, Disconnected)
+def _is_canary(agent: EmbeddedAgent) -> bool:
+    """Return whether a node gets the new version, as every second web and API server does."""
+    has_even_number = agent.name[-1] in "02468"
+    return has_even_number and agent.tags["role"] in ("web", "api")

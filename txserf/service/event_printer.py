@@ -33,7 +33,9 @@ class EventPrinter(Service):
     def startService(self) -> None:
         """Start to follow the cluster."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._printing = Deferred.fromCoroutine(self._print_events()).addErrback(_expected)
+        self._printing = Deferred.fromCoroutine(self._print_events())
+        # The errors of agents are reported by RouterService.
+        self._printing.addErrback(Failure.trap, CancelledError, SerfError)
 
     def stopService(self) -> None:
         """Stop writing. The stream ends with its `Serf`."""
@@ -44,13 +46,10 @@ class EventPrinter(Service):
         # Open the stream before reading the members, so that no change in between is missed.
         events = self._serf.stream("*", gaps=True)
         await events.when_active(math.inf)
+
         members = await self._serf.members(timeout=math.inf)
         for member in sorted(members, key=name_order):
             self._write(self._format(member))
+
         async for event in events:
             self._write(self._format(event))
-
-
-def _expected(failure: Failure) -> None:
-    """Ignore the end of the service or of the stream, because `RouterService` reports the errors of agents."""
-    failure.trap(CancelledError, SerfError)

@@ -8,7 +8,6 @@ import signal
 from datetime import datetime, timezone
 from typing import Any
 
-from twisted.internet.interfaces import IReactorThreads
 from twisted.logger import FileLogObserver, ILogObserver, LogEvent, LogLevel, formatEvent
 from twisted.python import logfile
 
@@ -29,10 +28,15 @@ def _flatten(event: LogEvent) -> dict[str, Any]:
         "namespace": event.get("log_namespace", ""),
         "text": formatEvent(event),
     }
-    if "isError" not in event:  # the fields of twisted.python.log would only repeat the others
+
+    # The fields of an event from twisted.python.log would only repeat those above.
+    is_legacy_event = "isError" in event
+    if not is_legacy_event:
         for name, value in event.items():
-            if not name.startswith("log_") and name not in fields and _is_scalar(value):
+            is_reserved = name.startswith("log_") or name in fields
+            if not is_reserved and _is_scalar(value):
                 fields[name] = value
+
     failure = event.get("log_failure")
     if failure is not None:
         fields["traceback"] = failure.getTraceback()
@@ -55,7 +59,7 @@ def file_observer(path: str) -> ILogObserver:
     file = logfile.LogFile.fromFullPath(path)
 
     def rotate(*_: object) -> None:
-        IReactorThreads(reactor_or_global()).callFromThread(file.rotate)
+        reactor_or_global().callFromThread(file.rotate)
 
     if hasattr(signal, "SIGUSR1") and not signal.getsignal(signal.SIGUSR1):
         signal.signal(signal.SIGUSR1, rotate)

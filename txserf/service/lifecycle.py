@@ -36,7 +36,7 @@ class SequentialMultiService(MultiService):
             self._start(child.privilegedStartService)
 
     def startService(self) -> None:
-        """Start all parts. If one fails, stop the others and raise its error."""
+        """Start all children. If one fails, stop the others and raise its error."""
         if not self._has_opened_ports:  # twist leaves this step out
             self.privilegedStartService()
         for child in self:
@@ -54,11 +54,11 @@ class SequentialMultiService(MultiService):
             raise
 
     def fail(self, reason: BaseException) -> None:
-        """Report that a part cannot work. During the start, this fails the start."""
+        """Report that a child cannot work. During the start, this fails the start."""
         self._error = reason
 
     def stopService(self) -> Deferred[None]:
-        """Stop every part after the ones that were added later."""
+        """Stop every child after the ones that were added later."""
         Service.stopService(self)
         self._has_opened_ports = False
         return Deferred.fromCoroutine(self._stop())

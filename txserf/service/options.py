@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 from twisted.application.app import ServerOptions
+from twisted.internet.interfaces import IStreamServerEndpoint
 from twisted.python.usage import UsageError
 
 from txserf.config.loader import Config, ConfigLoader
@@ -16,7 +17,10 @@ from txserf.config.settings import SETTINGS, ConfigError
 from txserf.errors import hides_arguments
 from txserf.system.reactors import reactor_or_global
 
-_HELP = "Run scripts and Python functions when events arrive. 'txserf run' does the same in the foreground."
+_HELP = (
+    "Run scripts and Python functions when events arrive. "
+    "'txserf run' does the same in the foreground."
+)
 
 _IGNORED = "twistd would ignore it; add txserf to your application instead"
 
@@ -35,7 +39,7 @@ class Options:
     The options of the service, from `txserf.config.settings.SETTINGS`.
 
     :param parent: the options of ``twistd`` or ``twist``, which set this attribute themselves.
-    :ivar config: the configuration that is in force. A reload replaces it.
+    :ivar config: the configuration that is in use. A reload replaces it.
     :ivar loader: loads the configuration.
     :ivar http: the endpoint for ``--http``, or None.
     """
@@ -67,7 +71,8 @@ class Options:
         parameters: list[click.Parameter] = [setting.to_click_option() for setting in SETTINGS]
         command = click.Command("txserf", params=parameters, help=_HELP)
         try:
-            self.load(command.make_context("twistd txserf", list(arguments)).params)
+            context = command.make_context("twistd txserf", list(arguments))
+            self.load(context.params)
             return
         except click.exceptions.Exit:  # after --help
             raise SystemExit from None
@@ -75,6 +80,7 @@ class Options:
             reason = error.format_message()
         except ConfigError as error:
             reason = str(error)
+
         if self.owns_process:
             raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")
         raise UsageError(reason)
@@ -88,17 +94,16 @@ class Options:
         :raises ConfigError: for a mistake.
         """
         self._check_twistd()
-        self.loader = ConfigLoader(
-            arguments, self.twistd.get("rundir", "."), self.twistd.get("umask")
-        )
+        rundir = self.twistd.get("rundir", ".")
+        self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
         self.config: Config = self.loader.load()
         self._check_log_format()
-        self.http: Any = self._parse_http_endpoint()
+        self.http = self._parse_http_endpoint()
         if self.owns_process and self.config.app is not None:
             sys.path.insert(0, os.getcwd())  # for the modules that handlers import later
 
     def check_access(self) -> None:
-        """Raise `ConfigError` if a file is out of reach after a change of user or directory."""
+        """Raise `ConfigError` if a file is inaccessible after a change of user or directory."""
         changes_user = self.twistd.get("uid") is not None or self.twistd.get("gid") is not None
         changes_directory = self.twistd.get("rundir", ".") != "."
         if changes_user or changes_directory:
@@ -122,7 +127,7 @@ class Options:
             if self.twistd.get(name):
                 raise ConfigError(f"use either --log-format json or twistd's --{name}, not both")
 
-    def _parse_http_endpoint(self) -> Any:
+    def _parse_http_endpoint(self) -> IStreamServerEndpoint | None:
         if self.config.http is None:
             return None
         from txserf.web import service  # here, because only --http needs it

@@ -22,7 +22,7 @@ _active_writers: list[BackgroundWriter] = []
 
 def flush_all() -> None:
     """Write the remaining output. Wait for at most a second if nobody reads it."""
-    for writer in [*_active_writers]:
+    for writer in list(_active_writers):
         if not writer.wait_until_written(_FLUSH_TIMEOUT):
             _active_writers.remove(writer)  # so that later calls do not wait for it again
 
@@ -41,7 +41,7 @@ class BackgroundWriter:
         self._condition = threading.Condition()
         self._buffer: list[str] = []
         self._unwritten = 0  # characters that are waiting or being written
-        self._dropped_lines = 0  # lines
+        self._dropped_lines = 0
         self._error: OSError | None = None
         self._thread: threading.Thread | None = None
 
@@ -55,12 +55,14 @@ class BackgroundWriter:
         if self._stream is None:
             return
         with self._condition:
-            error, self._error = self._error, None
-            if error is not None:
+            if self._error is not None:
+                error = self._error
+                self._error = None
                 raise error
             if self._dropped_lines or self._unwritten > _BUFFER_SIZE:
                 self._dropped_lines += text.count("\n")
                 return
+
             if self._thread is None:
                 self._thread = threading.Thread(target=self._write_loop, daemon=True)
                 self._thread.start()
@@ -87,14 +89,17 @@ class BackgroundWriter:
         while True:
             with self._condition:
                 self._condition.wait_for(lambda: self._buffer or self._dropped_lines)
-                text, dropped_lines = "".join(self._buffer), self._dropped_lines
+                text = "".join(self._buffer)
+                dropped_lines = self._dropped_lines
                 self._buffer.clear()
                 self._dropped_lines = 0
+
             error = self._try_write(text)
             with self._condition:
                 self._error = error or self._error
                 self._unwritten -= len(text)
                 self._condition.notify_all()
+
             if dropped_lines:
                 _log.warn(
                     "{count} lines were left out, because nobody read the output",
@@ -108,7 +113,8 @@ class BackgroundWriter:
         try:
             while data:
                 # Bypass the stream's buffer, because Python needs its lock when the program ends.
-                data = data[os.write(self._stream.fileno(), data) :]
+                written = os.write(self._stream.fileno(), data)
+                data = data[written:]
         except OSError as error:
             return error
         return None

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from twisted.application.service import Service
+from twisted.internet.interfaces import IReactorFromThreads
 
 from txserf.config.loader import Config
 from txserf.config.settings import ConfigError
@@ -41,24 +42,22 @@ class Reloader(Service):
         service: RouterService,
         templates: TemplateService,
         reporting: Callable[[], AbstractContextManager[None]] = nullcontext,
-        reactor: Any = None,
+        reactor: IReactorFromThreads | None = None,
     ) -> None:
         self._options = options
         self._router_service = service
         self._templates = templates
         self._reporting = reporting
-        self._reactor = reactor
+        self._reactor = reactor_or_global(reactor)
         self._previous_handler: Any = None
         self._had_terminal = False
 
     def startService(self) -> None:
         """Install the signal handler."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._reactor = reactor_or_global(self._reactor)
         self._previous_handler = signal.signal(signal.SIGHUP, self._signal_received)
-        self._had_terminal = (
-            _has_terminal() and self._previous_handler is not signal.SIG_IGN
-        )  # nohup ignores the signal
+        uses_nohup = self._previous_handler is signal.SIG_IGN
+        self._had_terminal = _has_terminal() and not uses_nohup
 
     def stopService(self) -> None:
         """Restore the previous signal handler."""
@@ -83,11 +82,12 @@ class Reloader(Service):
                 self._apply(config)
 
     def _apply(self, config: Config) -> None:
-        """Put a configuration into force. Nothing here can fail, because the loader checked it."""
+        """Apply a configuration. Nothing here can fail, because the loader checked it."""
         self._options.config = config
         if config.hosts:
             self._router_service.serf.factory.hosts = config.hosts
             self._templates.serf.factory.hosts = config.hosts  # views may have their own connection
+
         routes = config.router.routes()
         self._router_service.concurrency = config.concurrency
         self._router_service.handler_timeout = config.handler_timeout or None
@@ -101,4 +101,4 @@ class Reloader(Service):
 
 
 def _has_terminal() -> bool:
-    return any(map(os.isatty, (0, 1, 2)))
+    return any(os.isatty(descriptor) for descriptor in (0, 1, 2))

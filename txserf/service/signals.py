@@ -8,7 +8,8 @@ import os
 import signal
 import sys
 from collections.abc import Callable
-from typing import Any, NoReturn
+from types import FrameType
+from typing import NoReturn
 
 from twisted.application.service import Service
 from twisted.internet.error import ReactorNotRunning
@@ -16,17 +17,17 @@ from twisted.internet.error import ReactorNotRunning
 from txserf.log import Logger
 from txserf.service import output
 from txserf.system.processes import kill_all
-from txserf.system.reactors import reactor_or_global
+from txserf.system.reactors import IReactor, ReactorLike, reactor_or_global
 
 _log = Logger(namespace="txserf.service")
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
-# The same signal counts as another one only after this many seconds, because programs such as timeout(1) send it twice.
+# Seconds in which a repeated signal is ignored. Programs such as timeout(1) send it twice.
 _DEBOUNCE_INTERVAL = 0.5
 
 
-def exit_with_failure(reactor: Any) -> None:
+def exit_with_failure(reactor: IReactor) -> None:
     """Stop the reactor, and exit with 1, although ``twistd`` and ``twist`` always exit with 0."""
     # The function that is registered last runs first, so that no other one runs twice.
     reactor.addSystemEventTrigger("after", "shutdown", atexit.register, _replace_exit_code)
@@ -55,24 +56,26 @@ class ForcedExitService(Service):
     :param exit: ends the process. Its argument is the signal.
     """
 
-    def __init__(self, reactor: Any = None, exit: Callable[[int], object] | None = None) -> None:
-        self._reactor = reactor
+    def __init__(
+        self, reactor: ReactorLike | None = None, exit: Callable[[int], object] | None = None
+    ) -> None:
+        self._reactor = reactor_or_global(reactor)
         self._exit_process = exit or _exit_by_signal
-        self._previous_handlers: dict[int, Callable[[int, Any], object]] = {}
-        self._received: tuple[int, float] | None = None  # the last signal, and when it arrived
+        self._previous_handlers: dict[int, Callable[[int, FrameType | None], object]] = {}
+        self._last_signal: int | None = None
+        self._last_signal_at = 0.0
 
     def startService(self) -> None:
         """Install the signal handlers as soon as the reactor runs."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._reactor = reactor_or_global(self._reactor)
         self._reactor.callWhenRunning(self._install)
 
     def stopService(self) -> None:
         """Restore the reactor's signal handlers."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
-        before, self._previous_handlers = self._previous_handlers, {}
-        for signum, handler in before.items():
+        for signum, handler in self._previous_handlers.items():
             signal.signal(signum, handler)
+        self._previous_handlers = {}
 
     def _install(self) -> None:
         if not self.running:
@@ -83,23 +86,26 @@ class ForcedExitService(Service):
                 self._previous_handlers[signum] = handler
                 signal.signal(signum, self._signal_received)
 
-    def _signal_received(self, signum: int, frame: Any) -> None:
+    def _signal_received(self, signum: int, frame: FrameType | None) -> None:
         now = self._reactor.seconds()
-        if (
-            self._received is not None
-            and signum == self._received[0]
-            and now < self._received[1] + _DEBOUNCE_INTERVAL
-        ):
+        if signum == self._last_signal and now < self._last_signal_at + _DEBOUNCE_INTERVAL:
             return
-        stopping = self._received is not None or self.parent is None or not self.parent.running
-        self._received = signum, now
-        if not stopping:
+
+        is_first_signal = self._last_signal is None
+        self._last_signal = signum
+        self._last_signal_at = now
+
+        is_running = self.parent is not None and self.parent.running
+        if is_first_signal and is_running:
             self._previous_handlers[signum](signum, frame)
-            return
-        for each in self._previous_handlers:
-            signal.signal(
-                each, signal.SIG_DFL
-            )  # a third signal kills the process without any cleanup
+        else:
+            self._force_exit(signum)
+
+    def _force_exit(self, signum: int) -> None:
+        # A third signal kills the process without any cleanup.
+        for handled_signal in self._previous_handlers:
+            signal.signal(handled_signal, signal.SIG_DFL)
+
         _log.warn(
             "received {signal} while stopping; exiting immediately",
             signal=signal.Signals(signum).name,
@@ -115,6 +121,5 @@ def _exit_by_signal(signum: int) -> NoReturn:
     output.flush_all()
     signal.signal(signum, signal.SIG_DFL)
     os.kill(os.getpid(), signum)
-    os._exit(
-        128 + signum
-    )  # needed in containers, because process 1 ignores signals without a handler
+    # This is needed in containers, because process 1 ignores signals without a handler.
+    os._exit(128 + signum)

@@ -30,15 +30,21 @@ class SystemdNotifier(MultiService):
         self._unready = unready
         self._last_report = ""
         self._was_ready = False
-        # Scripts must not inherit these variables, because they could then send reports for this process.
+
+        # Remove these variables, so that scripts cannot send reports for this process.
         address = os.environ.pop("NOTIFY_SOCKET", "")
         watchdog_usec = int(os.environ.pop("WATCHDOG_USEC", "0"))
         os.environ.pop("WATCHDOG_PID", None)
-        self._address = "\0" + address[1:] if address.startswith("@") else address
+
+        if address.startswith("@"):  # an abstract socket
+            address = "\0" + address[1:]
+        self._address = address
+
         if address:
             self._add_timer(1.0, self._report)
         if watchdog_usec:
-            self._add_timer(watchdog_usec / 2e6, lambda: self._send("WATCHDOG=1"))
+            watchdog_timeout = watchdog_usec / 1e6
+            self._add_timer(watchdog_timeout / 2, lambda: self._send("WATCHDOG=1"))
 
     def _add_timer(self, interval: float, function: Callable[[], object]) -> None:
         timer = TimerService(interval, function)
@@ -52,7 +58,7 @@ class SystemdNotifier(MultiService):
 
     @contextmanager
     def reloading(self) -> Iterator[None]:
-        """Report the start and the end of a reload. Before the service was ready, systemd must not learn that it is."""
+        """Report the start and the end of a reload, unless the service has never been ready."""
         if self._was_ready:
             self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
         try:
@@ -62,17 +68,21 @@ class SystemdNotifier(MultiService):
                 self._send("READY=1")
 
     def _report(self) -> None:
-        reason, connection = self._unready(), self._serf.factory.open_connection
+        reason = self._unready()
+        connection = self._serf.factory.open_connection
         if reason is None and connection is not None:
             report = f"READY=1\nSTATUS=connected to {connection.host}"
             self._was_ready = True
         else:
             report = f"STATUS={reason}"
-        if report != self._last_report and self._send(report):
+
+        if report == self._last_report:
+            return
+        if self._send(report):
             self._last_report = report
 
     def _send(self, message: str) -> bool:
-        """Send a message without waiting, and return whether this succeeded. Without systemd, it never does."""
+        """Send a message without waiting, and return whether this succeeded."""
         if not self._address:
             return False
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:

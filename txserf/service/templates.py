@@ -70,10 +70,7 @@ class TemplateService(Service):
         _log.failure("cannot start the templates", failure)
 
     def _restart(self) -> Deferred[None]:
-        done: Deferred[None] = self._lock.run(
-            lambda: Deferred.fromCoroutine(self._stop_and_start())
-        )
-        return done
+        return self._lock.run(self._stop_and_start)
 
     async def _stop_and_start(self) -> None:
         """Stop all templates. If the service is running, start the current ones."""
@@ -82,11 +79,14 @@ class TemplateService(Service):
         self._active.clear()
         for stopped in stopping:
             await stopped
+
         if self.running:
             for template in self._configured:
                 template.startService()
-                if join_deadlines:  # only the start of the service has to wait until the agent has joined its cluster
+                if join_deadlines:
+                    # A reload does not wait again for the agent to join its cluster.
                     template.join_deadline = min(join_deadlines)
                 self._active.append(template)
+
         if not self._active and self._view.running:
             await self._view.stopService()
