@@ -3,8 +3,9 @@ The plugins for Twisted: ``twistd txserf``, and ``serf:`` endpoints.
 
 ``twistd --help`` loads all plugins, so this file imports txserf only when a plugin is used.
 
-Do not rename the variables below. Twisted saves their names in ``dropin.cache``, and reads this file again only if it is
-newer than the cache. Some installers keep old file times, and Twisted would then look for a name that no longer exists.
+Do not rename the variables below. Twisted saves their names in ``dropin.cache``, and reads this
+file again only if it is newer than the cache. Some installers keep old file times, and Twisted
+would then look for a name that no longer exists.
 """
 
 from twisted.application.service import ServiceMaker

@@ -40,8 +40,9 @@ def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
     """
     Return the agents that the options name, with their keys.
 
-    An entry of ``--agent`` is a host, or a string for Twisted's ``clientFromString`` such as ``unix:/run/serf.sock``.
-    ``NAME:NUMBER`` and ``NAME://...`` are always hosts. A comma inside an endpoint string is written as ``\\,``.
+    An entry of ``--agent`` is a host, or a string for Twisted's ``clientFromString`` such as
+    ``unix:/run/serf.sock``. ``NAME:NUMBER`` and ``NAME://...`` are always hosts. A comma inside an
+    endpoint string is written as ``\\,``.
 
     :raises ConfigError: for an invalid host or key file. The text never contains a key.
     """
@@ -147,8 +148,8 @@ def read_key(path: Path, option: str = "auth-key-file") -> str:
     """
     Return the key in a file, which contains a single line.
 
-    If other users can read the file, txserf only logs a warning, because containers often cannot change the mode of their
-    secrets.
+    If other users can read the file, txserf only logs a warning, because containers often cannot
+    change the mode of their secrets.
 
     :param option: the option that names the file.
     :raises ConfigError: if the file cannot be read, is empty or contains several lines.

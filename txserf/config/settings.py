@@ -269,8 +269,8 @@ def load(path: Path) -> dict[str, Any]:
     """
     Return the options in a configuration file, by name.
 
-    :raises ConfigError: for a file that cannot be read, an unknown name or a wrong type. The message never contains the
-        value of a text, which may be a key.
+    :raises ConfigError: for a file that cannot be read, an unknown name or a wrong type. The
+        message never contains the value of a text, which may be a key.
     """
     options = {}
     for name, value in _read_toml(path).items():

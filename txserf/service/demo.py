@@ -83,8 +83,8 @@ class Demo(Service):
     A service that simulates one failed deploy after another, in a cluster from `make_cluster`.
 
     :param cluster: the cluster. It is closed when the service stops.
-    :param port: the first agent listens on this port of 127.0.0.1, and the others on the following ports. None means that
-        no agent listens.
+    :param port: the first agent listens on this port of 127.0.0.1, and the others on the following
+        ports. None means that no agent listens.
     :param is_quiet: whether nothing happens in the cluster.
     :param write: receives every line of the greeting.
     :param greeting: returns the lines that are written first.

@@ -18,8 +18,8 @@ def _flatten(event: LogEvent) -> dict[str, Any]:
     """
     Return the fields of a log event that fit into a flat JSON object.
 
-    These are ``time`` (ISO 8601, UTC), ``level``, ``namespace`` and ``text``, the event's own fields with a simple value,
-    and the ``traceback`` of a failure.
+    These are ``time`` (ISO 8601, UTC), ``level``, ``namespace`` and ``text``, the event's own
+    fields with a simple value, and the ``traceback`` of a failure.
     """
     time = datetime.fromtimestamp(event.get("log_time", 0.0), timezone.utc)
     fields: dict[str, Any] = {

@@ -29,7 +29,8 @@ def log_observer_factory(
     """
     Return a function that creates the log observer, or None for the default.
 
-    :param stdout: standard output. Only ``--logfile=-`` logs to it, so that the log does not mix with the events.
+    :param stdout: standard output. Only ``--logfile=-`` logs to it, so that the log does not mix
+        with the events.
     """
     twistd = options.twistd
     in_foreground = twistd.get("nodaemon")

@@ -31,7 +31,8 @@ class BackgroundWriter:
     """
     Writes text to a stream in a thread, so that the reactor never waits.
 
-    About a million characters can wait. Lines beyond this limit are left out, and the log says how many.
+    About a million characters can wait. Lines beyond this limit are left out, and the log says how
+    many.
 
     :param stream: standard output or standard error, or None if it is closed.
     """
@@ -49,8 +50,8 @@ class BackgroundWriter:
         """
         Write *text* in the background.
 
-        :raises OSError: if an earlier text could not be written, for example because the reader has exited. *text* is then
-            left out, but you can try again with the next text.
+        :raises OSError: if an earlier text could not be written, for example because the reader has
+            exited. *text* is then left out, but you can try again with the next text.
         """
         if self._stream is None:
             return
@@ -75,7 +76,8 @@ class BackgroundWriter:
         """
         Wait until everything is written, unless the reactor is running.
 
-        Log observers call this after every line, because ``twistd`` may exit immediately after the last one.
+        Log observers call this after every line, because ``twistd`` may exit immediately after the
+        last one.
         """
         if not reactor_or_global().running:
             flush_all()

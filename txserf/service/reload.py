@@ -27,7 +27,8 @@ class Reloader(Service):
     """
     A service that reads the options again on SIGHUP.
 
-    If the service was started on a terminal, SIGHUP can also mean that this terminal was closed. The service then stops.
+    If the service was started on a terminal, SIGHUP can also mean that this terminal was closed.
+    The service then stops.
 
     :param options: the options. Their command line stays as it is.
     :param service: receives the new handlers and limits.

@@ -49,8 +49,8 @@ class ForcedExitService(Service):
     """
     A service that ends the process immediately on a second SIGTERM or SIGINT.
 
-    On the first signal, the reactor stops the services. Another signal kills the process, even if a function blocks the
-    reactor. Add this service before all others, so that it is stopped last.
+    On the first signal, the reactor stops the services. Another signal kills the process, even if a
+    function blocks the reactor. Add this service before all others, so that it is stopped last.
 
     :param reactor: the reactor, or None for the global one.
     :param exit: ends the process. Its argument is the signal.
