@@ -71,7 +71,7 @@ def makeService(options: Options) -> IService:
 
     uses_debugger = options.twistd.get("debug")  # Ctrl-C then opens the debugger
     if options.owns_process and not uses_debugger:
-        ForcedExitService().setServiceParent(service)
+        ForcedExitService().setServiceParent(service)  # type: ignore[no-untyped-call]
 
     write = partial(_write_line, stdout, service.fail)
     for child in _make_children(options, write, service.fail):
