@@ -29,14 +29,14 @@ class EndpointTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.patch(os, "environ", {"SERF_RPC_AUTH": "env"})
 
-    def refusal(self, text: str) -> str:
+    def error_message(self, text: str) -> str:
         return str(self.assertRaises(ConfigError, agents, text))
 
     def test_tls_without_pyopenssl_says_what_to_install(self) -> None:
         self.patch(service_agents, "find_spec", lambda name: None)
-        self.assertIn("run: pip install 'twisted[tls]'", self.refusal("tls:db1:x"))
+        self.assertIn("run: pip install 'twisted[tls]'", self.error_message("tls:db1:x"))
 
-    def test_the_string_of_an_endpoint_is_one(self) -> None:
+    def test_endpoint_strings_are_parsed(self) -> None:
         for text, kind, label in (
             ("tcp:agent.example:7373", TCP4ClientEndpoint, "tcp:agent.example:7373"),
             ("TCP:host=agent.example:port=7373", TCP4ClientEndpoint, "tcp:agent.example:7373"),
@@ -46,7 +46,7 @@ class EndpointTests(SynchronousTestCase):
             self.assertIsInstance(host.endpoint, kind)
             self.assertEqual((host.label, host.auth_key), (label, "env"))
 
-    def test_tls_is_one_and_shows_no_path(self) -> None:
+    def test_the_label_of_a_tls_endpoint_omits_its_options(self) -> None:
         folder = new_folder(self)
         self.assertEqual(labels("tls:agent.example:7373"), ["tls:agent.example:7373"])
         self.assertEqual(
@@ -54,22 +54,22 @@ class EndpointTests(SynchronousTestCase):
         )
         self.assertEqual(labels(r"tls:agent.example:0:endpoint=unix\:/run/x"), ["tls:unix:/run/x"])
 
-    def test_it_stands_beside_hosts_in_order(self) -> None:
+    def test_endpoints_and_hosts_keep_their_order(self) -> None:
         self.assertEqual(
             labels("a, unix:/run/serf.sock ,serf://b:1,tls:c:2,[::1]:7374"),
             ["a:7373", "unix:/run/serf.sock", "b:1", "tls:c:2", "[::1]:7374"],
         )
 
-    def test_a_comma_in_it_has_a_backslash(self) -> None:
+    def test_a_backslash_escapes_a_comma(self) -> None:
         self.assertEqual(labels(r"unix:/run/a\,b\,c,d"), ["unix:/run/a,b,c", "d:7373"])
         self.assertEqual(labels(r"unix:/run/a\\,d"), ["unix:/run/a\\", "d:7373"])
 
-    def test_a_host_with_such_a_name_and_a_port_is_a_host(self) -> None:
+    def test_a_host_may_be_named_like_an_endpoint_type(self) -> None:
         self.assertEqual(labels("tls:7373,unix:1,tcp"), ["tls:7373", "unix:1", "tcp:7373"])
         self.assertEqual([host.endpoint for host in agents("tls:7373,unix:1,tcp")], [None] * 3)
 
-    def test_one_that_is_not_understood_is_refused_without_its_options(self) -> None:
-        for text, shown in (
+    def test_an_invalid_endpoint_is_redacted_in_the_error(self) -> None:
+        for text, redacted in (
             ("tcp:db1.example:s3cret", "'tcp:db1.example***'"),
             ("tcp:db1.example:7373:AuthKey=s3cret", "'tcp:db1.example***'"),
             ("tls:db1.example:7373?AuthKey=s3cret", "'tls:db1.example***'"),
@@ -77,43 +77,43 @@ class EndpointTests(SynchronousTestCase):
             ("tcp:s3cret", "'tcp:***'"),
             ("unix:/run/serf.sock:AuthKey=s3cret", "'unix:***'"),
         ):
-            told = self.refusal(f"a,{text}")
-            self.assertIn(f"--agent: {shown} is not a client endpoint: ", told)
-            self.assertNotIn("s3cret", told)
+            message = self.error_message(f"a,{text}")
+            self.assertIn(f"--agent: {redacted} is not a client endpoint: ", message)
+            self.assertNotIn("s3cret", message)
 
-    def test_a_file_that_it_lacks_is_named(self) -> None:
-        told = self.refusal("tls:db1:7373:certificate=/no/such.pem")
-        self.assertIn("No such file or directory: /no/such.pem", told)
-        told = self.refusal("tls:db1:7373:trustRoots=/no/such")
-        self.assertIn("No such file or directory: /no/such", told)
+    def test_a_missing_certificate_is_named(self) -> None:
+        message = self.error_message("tls:db1:7373:certificate=/no/such.pem")
+        self.assertIn("No such file or directory: /no/such.pem", message)
+        message = self.error_message("tls:db1:7373:trustRoots=/no/such")
+        self.assertIn("No such file or directory: /no/such", message)
 
     def test_the_rest_of_a_key_with_a_comma_is_not_shown(self) -> None:
-        self.assertNotIn("cret", self.refusal("serf://a?AuthKey=s3,cret x"))
+        self.assertNotIn("cret", self.error_message("serf://a?AuthKey=s3,cret x"))
 
-    def test_the_environments_list_is_refused_by_its_variable(self) -> None:
+    def test_an_invalid_environment_variable_is_named(self) -> None:
         self.patch(os, "environ", {"SERF_RPC_ADDR": "https://a?AuthKey=s3cret"})
-        told = str(self.assertRaises(ConfigError, agents, None))
-        self.assertTrue(told.startswith("$SERF_RPC_ADDR: 'https://a***' is not a host"), told)
-        self.assertNotIn("s3cret", told)
+        message = str(self.assertRaises(ConfigError, agents, None))
+        self.assertTrue(message.startswith("$SERF_RPC_ADDR: 'https://a***' is not a host"), message)
+        self.assertNotIn("s3cret", message)
 
 
 class KeyFileTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.folder = new_folder(self)
 
-    def file(self, data: bytes, mode: int = 0o600) -> Path:
+    def write_file(self, data: bytes, mode: int = 0o600) -> Path:
         path = self.folder / "a key"
         path.unlink(missing_ok=True)
         path.write_bytes(data)
         path.chmod(mode)
         return path
 
-    def refusal(self, path: Path) -> str:
-        told = str(self.assertRaises(ConfigError, read_key, path))
-        self.assertNotIn("s3cret", told)
-        return told
+    def error_message(self, path: Path) -> str:
+        message = str(self.assertRaises(ConfigError, read_key, path))
+        self.assertNotIn("s3cret", message)
+        return message
 
-    def test_the_key_is_its_only_line(self) -> None:
+    def test_the_key_is_the_only_line(self) -> None:
         for data, key in (
             (b"s3cret", "s3cret"),
             (b"s3cret\n", "s3cret"),
@@ -122,11 +122,11 @@ class KeyFileTests(SynchronousTestCase):
             (b"\xc3\xa9\xff", "\xe9\udcff"),
         ):
             for mode in (0o600, 0o400):
-                self.assertEqual(read_key(self.file(data, mode)), key)
+                self.assertEqual(read_key(self.write_file(data, mode)), key)
 
-    def test_a_file_that_others_can_read_is_a_warning_that_says_what_to_do(self) -> None:
+    def test_a_world_readable_file_logs_a_warning(self) -> None:
         log = Log(self)
-        path = self.file(b"s3cret", 0o644)
+        path = self.write_file(b"s3cret", 0o644)
         self.assertEqual(read_key(path, "http-token-file"), "s3cret")
         self.assertEqual(
             log.texts,
@@ -136,7 +136,7 @@ class KeyFileTests(SynchronousTestCase):
         )
         self.assertNotIn("s3cret", log.everything)
 
-    def test_a_file_of_root_s_may_be_read_by_its_group(self) -> None:
+    def test_a_file_owned_by_root_may_be_group_readable(self) -> None:
         """Secrets of Docker and Kubernetes and credentials of systemd are mounted in this way."""
         log = Log(self)
         for owner, mode, warns in (
@@ -147,29 +147,33 @@ class KeyFileTests(SynchronousTestCase):
             (1000, 0o400, False),
             (1000, 0o440, True),
         ):
-            path = self.file(b"s3cret", mode)
+            path = self.write_file(b"s3cret", mode)
             status = mock.Mock(st_uid=owner, st_mode=path.stat().st_mode)
             with mock.patch.object(Path, "stat", return_value=status):
                 self.assertEqual(read_key(path), "s3cret")
             self.assertEqual(len(log.texts), warns, (owner, mode))
             log.events.clear()
 
-    def test_what_is_no_key_is_refused(self) -> None:
-        self.assertIn("is empty", self.refusal(self.file(b"")))
-        self.assertIn("is empty", self.refusal(self.file(b"\n")))
-        self.assertIn("more than one line", self.refusal(self.file(b"s3cret\ns3cret\n")))
-        self.assertIn("larger than 65536 bytes", self.refusal(self.file(b"s3cret" * MAX_KEY_SIZE)))
+    def test_invalid_content_is_rejected(self) -> None:
+        self.assertIn("is empty", self.error_message(self.write_file(b"")))
+        self.assertIn("is empty", self.error_message(self.write_file(b"\n")))
+        self.assertIn(
+            "more than one line", self.error_message(self.write_file(b"s3cret\ns3cret\n"))
+        )
+        self.assertIn(
+            "larger than 65536 bytes", self.error_message(self.write_file(b"s3cret" * MAX_KEY_SIZE))
+        )
 
-    def test_what_is_no_file_is_refused_at_once(self) -> None:
-        self.assertIn("cannot read --auth-key-file", self.refusal(self.folder / "nowhere"))
-        self.assertIn("not a regular file", self.refusal(self.folder))
+    def test_only_a_regular_file_is_accepted(self) -> None:
+        self.assertIn("cannot read --auth-key-file", self.error_message(self.folder / "nowhere"))
+        self.assertIn("not a regular file", self.error_message(self.folder))
         os.mkfifo(self.folder / "fifo", 0o600)
-        self.assertIn("not a regular file", self.refusal(self.folder / "fifo"))
-        self.assertIn("null", self.refusal(Path("a\0b")))
+        self.assertIn("not a regular file", self.error_message(self.folder / "fifo"))
+        self.assertIn("null", self.error_message(Path("a\0b")))
 
-    def test_it_is_for_the_hosts_without_a_key_of_their_own(self) -> None:
+    def test_the_key_applies_to_hosts_without_their_own(self) -> None:
         self.patch(os, "environ", {"SERF_RPC_AUTH": "env"})
-        path = str(self.file(b"file\n"))
+        path = str(self.write_file(b"file\n"))
         hosts = agents("a,serf://b?AuthKey=own,unix:/run/x", path)
         self.assertEqual([host.auth_key for host in hosts], ["file", "own", "file"])
         self.assertEqual([host.auth_key for host in agents(None, path)], ["file"])
@@ -177,11 +181,13 @@ class KeyFileTests(SynchronousTestCase):
 
 
 class OptionTests(OptionsCase):
-    def test_the_file_is_meant_where_twistd_is_started_and_read_again(self) -> None:
+    def test_a_reload_finds_the_key_file_after_a_chdir(self) -> None:
         key = self.folder / "key"
         key.touch(0o600)
         key.write_text("one")
-        options = self.options("--config", self.file('auth-key-file = "key"\nagent = "tcp:h:1"'))
+        options = self.load_options(
+            "--config", self.write_file('auth-key-file = "key"\nagent = "tcp:h:1"')
+        )
         self.assertEqual(
             [(host.label, host.auth_key) for host in options.config.hosts], [("tcp:h:1", "one")]
         )

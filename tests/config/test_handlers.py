@@ -24,17 +24,17 @@ class AppCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.folder = new_folder(self)
         self.patch(sys, "path", [str(self.folder), *sys.path])
-        self.addCleanup(self.forget, set(sys.modules))
+        self.addCleanup(self.unload_modules, set(sys.modules))
 
-    def forget(self, before: set[str]) -> None:
+    def unload_modules(self, before: set[str]) -> None:
         for name in set(sys.modules) - before:
             del sys.modules[name]
 
-    def module(self, name: str, text: str) -> None:
+    def write_module(self, name: str, text: str) -> None:
         sys.modules.pop(name, None)
         (self.folder / f"{name}.py").write_text(text)
 
-    def refusal(self, *specs: str, app: str | None = None) -> str:
+    def error_message(self, *specs: str, app: str | None = None) -> str:
         error = self.assertRaises(ConfigError, self.labels, *specs, app=app)
         return str(error)
 
@@ -45,29 +45,31 @@ class AppCase(SynchronousTestCase):
 
 
 class HandlerTests(AppCase):
-    def test_a_bad_filter_is_refused_with_those_that_there_are(self) -> None:
-        told = self.refusal("deploy=true")
-        self.assertIn("--handler 'deploy=true': 'deploy' is not an event type; use *, user", told)
+    def test_an_invalid_filter_lists_the_event_types(self) -> None:
+        message = self.error_message("deploy=true")
+        self.assertIn(
+            "--handler 'deploy=true': 'deploy' is not an event type; use *, user", message
+        )
 
-    def test_a_script_is_looked_for_in_the_folder_where_it_will_be_run(self) -> None:
+    def test_a_script_is_found_in_the_rundir(self) -> None:
         (self.folder / "deploy.sh").touch(mode=0o755)
         self.assertEqual(self.labels("user=./deploy.sh now"), ["./deploy.sh now"])
 
 
 class ApplicationTests(AppCase):
     def test_handlers_of_an_application_come_before_scripts(self) -> None:
-        self.module("txserf_test_app", APP.format(name="first"))
+        self.write_module("txserf_test_app", APP.format(name="first"))
         self.assertEqual(
             self.labels("user=then", app="txserf_test_app:router"),
             ["txserf_test_app.first", "then"],
         )
 
-    def test_it_may_be_an_attribute_of_something(self) -> None:
-        self.module("txserf_test_app", APP.format(name="first"))
+    def test_the_router_may_be_a_nested_attribute(self) -> None:
+        self.write_module("txserf_test_app", APP.format(name="first"))
         self.assertEqual(self.labels(app="txserf_test_app:inner.routes"), ["txserf_test_app.first"])
 
-    def test_what_is_no_application_is_refused_with_the_reason_and_its_place(self) -> None:
-        for text, told in {
+    def test_a_broken_application_reports_the_reason_and_location(self) -> None:
+        for text, message in {
             'import txserf\nrouter = txserf.Router()\nrouter.add_script("./gone.sh")': "./gone.sh does not exist",
             "": "txserf_test_app does not define router",
             "router = [1]": "is not a txserf.Router, but a list",
@@ -78,15 +80,17 @@ class ApplicationTests(AppCase):
             "raise SystemExit(3)": "SystemExit: 3",
             "def __getattr__(name):\n    raise SystemExit(3)": "cannot read router: SystemExit: 3",
         }.items():
-            self.module("txserf_test_app", f"{text}  # {len(text)}")
-            refusal = self.refusal(app="txserf_test_app:router")
-            self.assertIn(told, refusal)
+            self.write_module("txserf_test_app", f"{text}  # {len(text)}")
+            refusal = self.error_message(app="txserf_test_app:router")
+            self.assertIn(message, refusal)
             self.assertNotIn("\n", refusal)
 
-    def test_a_name_that_is_no_module_and_attribute_is_refused(self) -> None:
+    def test_an_invalid_application_name_is_rejected(self) -> None:
         for app in ("txserf_test_app", "txserf_test_app:", ":router", ""):
-            self.assertIn("--app must be MODULE:NAME", self.refusal(app=app))
+            self.assertIn("--app must be MODULE:NAME", self.error_message(app=app))
         for name in ("txserf_nowhere", "txserf_nowhere.ops"):
-            self.assertIn(": there is no module txserf_nowhere", self.refusal(app=f"{name}:router"))
+            self.assertIn(
+                ": there is no module txserf_nowhere", self.error_message(app=f"{name}:router")
+            )
         for name in (".ops", "a b", "..", "a/b"):
-            self.assertIn(f"--app {name}:router: ", self.refusal(app=f"{name}:router"))
+            self.assertIn(f"--app {name}:router: ", self.error_message(app=f"{name}:router"))

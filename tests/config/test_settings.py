@@ -17,23 +17,23 @@ from txserf.config.settings import SETTINGS, ConfigError
 
 
 class FileCase(SynchronousTestCase):
-    def file(self, text: str | bytes, name: str = "txserf.toml") -> Path:
+    def write_file(self, text: str | bytes, name: str = "txserf.toml") -> Path:
         """Write a file."""
         path = new_folder(self) / name
         path.write_bytes(text.encode() if isinstance(text, str) else text)
         return path
 
-    def refusal(self, text: str | bytes) -> str:
+    def error_message(self, text: str | bytes) -> str:
         """Return the error for a file with this text, with FILE in place of its path."""
-        path = self.file(text)
-        told = str(self.assertRaises(ConfigError, settings.load, path))
-        self.assertIn(str(path), told)
-        return told.replace(str(path), "FILE")
+        path = self.write_file(text)
+        message = str(self.assertRaises(ConfigError, settings.load, path))
+        self.assertIn(str(path), message)
+        return message.replace(str(path), "FILE")
 
 
 class LoadTests(FileCase):
     def test_the_keys_are_the_names_of_the_options(self) -> None:
-        path = self.file(
+        path = self.write_file(
             'agent = "db1,db2"\nhandler = ["user:deploy=./deploy.sh"]\nhandler-timeout = 2.5\n'
         )
         self.assertEqual(
@@ -41,39 +41,41 @@ class LoadTests(FileCase):
             {"agent": "db1,db2", "handler": ("user:deploy=./deploy.sh",), "handler-timeout": 2.5},
         )
 
-    def test_every_option_may_be_in_it_but_the_files_own_name(self) -> None:
-        for row in SETTINGS:
-            value = row.default or {str: "x", bool: True}.get(row.kind.type, 1)
-            if row.kind.multiple:
+    def test_the_file_accepts_every_option_except_config(self) -> None:
+        for setting in SETTINGS:
+            value = setting.default or {str: "x", bool: True}.get(setting.kind.type, 1)
+            if setting.kind.multiple:
                 value = []
-            text = f"{row.name} = {json.dumps(value)}"
-            if row.name == "config":
-                self.assertIn("there is no option 'config'", self.refusal(text))
+            text = f"{setting.name} = {json.dumps(value)}"
+            if setting.name == "config":
+                self.assertIn("there is no option 'config'", self.error_message(text))
             else:
-                self.assertEqual(list(settings.load(self.file(text))), [row.name])
+                self.assertEqual(list(settings.load(self.write_file(text))), [setting.name])
 
-    def test_an_unknown_key_that_is_near_to_a_known_one_is_refused_with_that(self) -> None:
+    def test_a_misspelled_key_gets_a_suggestion(self) -> None:
         for key, known in {
             "agents": "agent",
             "agnet": "agent",
             "Handler": "handler",
             "log_format": "log-format",
         }.items():
-            told = self.refusal(f'{key} = "x"')
-            self.assertIn(f"FILE: there is no option {key!r} (did you mean {known}?)", told)
+            message = self.error_message(f'{key} = "x"')
+            self.assertIn(f"FILE: there is no option {key!r} (did you mean {known}?)", message)
 
     def test_a_table_is_refused_by_name(self) -> None:
-        told = "there is no option 'txserf'; write options at the top of the file, not in a table"
-        self.assertIn(told, self.refusal('[txserf]\nagent = "x"'))
+        message = (
+            "there is no option 'txserf'; write options at the top of the file, not in a table"
+        )
+        self.assertIn(message, self.error_message('[txserf]\nagent = "x"'))
 
     def test_a_port_may_be_a_number(self) -> None:
-        self.assertEqual(settings.load(self.file("http = 9100")), {"http": "9100"})
-        self.assertEqual(settings.load(self.file('http = "tcp:9100"')), {"http": "tcp:9100"})
+        self.assertEqual(settings.load(self.write_file("http = 9100")), {"http": "9100"})
+        self.assertEqual(settings.load(self.write_file('http = "tcp:9100"')), {"http": "tcp:9100"})
         for wrong in ("0", "65536", "true"):
-            self.assertIn("http must be text or a port", self.refusal(f"http = {wrong}"))
+            self.assertIn("http must be text or a port", self.error_message(f"http = {wrong}"))
 
-    def test_a_wrong_value_is_refused_with_what_the_option_takes(self) -> None:
-        for text, told in {
+    def test_an_invalid_value_reports_the_expected_type(self) -> None:
+        for text, message in {
             "agent = 7373": "agent must be text",
             "handler = [1]": "handler must be a list of text",
             "concurrency = 0": "concurrency must be a whole number above 0",
@@ -90,27 +92,27 @@ class LoadTests(FileCase):
             'log-format = "xml"': "log-format must be text or json",
             "template = [1]": "template must be an array of tables",
         }.items():
-            self.assertEqual(self.refusal(text), f"FILE: {told}")
+            self.assertEqual(self.error_message(text), f"FILE: {message}")
 
-    def test_a_refusal_shows_no_value_that_may_hold_a_key(self) -> None:
+    def test_errors_do_not_show_values(self) -> None:
         for text in (
             'agent = ["serf://a?AuthKey=s3cret"]',
             'agent = "serf://a?AuthKey=s3cret',
             "s3cret = 1\x00",
         ):
-            self.assertNotIn("s3cret", self.refusal(text).replace("'s3cret'", "NAME"))
+            self.assertNotIn("s3cret", self.error_message(text).replace("'s3cret'", "NAME"))
 
-    def test_what_is_not_toml_is_refused_with_its_place(self) -> None:
-        self.assertIn("FILE is not TOML: ", self.refusal("agent = = 1"))
-        self.assertIn("line 1", self.refusal("agent = = 1"))
+    def test_a_syntax_error_names_its_line(self) -> None:
+        self.assertIn("FILE is not TOML: ", self.error_message("agent = = 1"))
+        self.assertIn("line 1", self.error_message("agent = = 1"))
 
-    def test_what_is_nested_too_deep_is_refused(self) -> None:
+    def test_deep_nesting_is_rejected(self) -> None:
         for text in ("[" * 5000, "[" * 5000 + "]" * 5000, "{a = " * 5000):
             self.assertEqual(
-                self.refusal(f"handler = {text}"), "FILE is not TOML: it is nested too deeply"
+                self.error_message(f"handler = {text}"), "FILE is not TOML: it is nested too deeply"
             )
 
-    def test_what_is_no_regular_file_is_refused_and_not_waited_for(self) -> None:
+    def test_a_special_file_is_rejected_without_blocking(self) -> None:
         path = new_folder(self) / "fifo"
         os.mkfifo(path)
         for name, kind in (
@@ -118,45 +120,51 @@ class LoadTests(FileCase):
             (path.parent, "a directory"),
             (Path("/dev/zero"), "a device"),
         ):
-            told = str(self.assertRaises(ConfigError, settings.load, name))
-            self.assertEqual(told, f"cannot read {name}: it is {kind}")
+            message = str(self.assertRaises(ConfigError, settings.load, name))
+            self.assertEqual(message, f"cannot read {name}: it is {kind}")
 
-    def test_what_is_not_utf8_is_refused(self) -> None:
-        self.assertIn("FILE is not TOML: ", self.refusal(b'agent = "\xff"'))
+    def test_invalid_utf8_is_rejected(self) -> None:
+        self.assertIn("FILE is not TOML: ", self.error_message(b'agent = "\xff"'))
 
-    def test_a_file_that_is_not_there_is_refused(self) -> None:
-        told = str(self.assertRaises(ConfigError, settings.load, Path("/nowhere/txserf.toml")))
-        self.assertEqual(told, "cannot read /nowhere/txserf.toml: No such file or directory")
+    def test_a_missing_file_is_rejected(self) -> None:
+        message = str(self.assertRaises(ConfigError, settings.load, Path("/nowhere/txserf.toml")))
+        self.assertEqual(message, "cannot read /nowhere/txserf.toml: No such file or directory")
 
-    def test_where_nothing_reads_toml_the_extra_is_named(self) -> None:
-        path = self.file("")
+    def test_a_missing_toml_parser_is_named(self) -> None:
+        path = self.write_file("")
         with mock.patch.dict(sys.modules, {"tomllib": None, "tomli": None}):
-            told = str(self.assertRaises(ConfigError, settings.load, path))
-        self.assertRegex(told, r"^--config needs tomli; run: pip install tomli$")
+            message = str(self.assertRaises(ConfigError, settings.load, path))
+        self.assertRegex(message, r"^--config needs tomli; run: pip install tomli$")
 
 
-class CheckTests(SynchronousTestCase):
-    def refusal(self, **given: object) -> str:
-        return str(self.assertRaises(ConfigError, ConfigLoader(given).load))
+class ValidationTests(SynchronousTestCase):
+    def error_message(self, **arguments: object) -> str:
+        return str(self.assertRaises(ConfigError, ConfigLoader(arguments).load))
 
     def test_options_of_the_embedded_cluster_need_it(self) -> None:
         for name in ("embedded_port", "embedded_quiet"):
-            self.assertIn("need --embedded", self.refusal(**{name: 1}))
+            self.assertIn("need --embedded", self.error_message(**{name: 1}))
 
     def test_the_port_of_the_last_embedded_agent_has_to_exist(self) -> None:
-        self.assertIn("--embedded-port is too high", self.refusal(embedded=2, embedded_port=65535))
+        self.assertIn(
+            "--embedded-port is too high", self.error_message(embedded=2, embedded_port=65535)
+        )
 
     def test_agents_are_real_or_embedded(self) -> None:
-        self.assertIn("not both", self.refusal(agent="a", embedded=1))
+        self.assertIn("not both", self.error_message(agent="a", embedded=1))
 
     def test_a_state_needs_handlers(self) -> None:
-        self.assertIn("--state needs", self.refusal(state="/tmp/x"))
+        self.assertIn("--state needs", self.error_message(state="/tmp/x"))
 
-    def test_the_folder_of_a_state_has_to_be_there(self) -> None:
-        self.assertIn("no directory /nowhere", self.refusal(state="/nowhere/x", handler=["true"]))
+    def test_the_directory_of_the_state_file_must_exist(self) -> None:
+        self.assertIn(
+            "no directory /nowhere", self.error_message(state="/nowhere/x", handler=["true"])
+        )
         link = new_folder(self) / "link"
         link.symlink_to("/nowhere/x")
-        self.assertIn("no directory /nowhere", self.refusal(state=str(link), handler=["true"]))
+        self.assertIn(
+            "no directory /nowhere", self.error_message(state=str(link), handler=["true"])
+        )
 
     def test_a_state_is_a_regular_file(self) -> None:
         folder = new_folder(self)
@@ -169,22 +177,23 @@ class CheckTests(SynchronousTestCase):
             str(folder / "link"): "a FIFO",
         }.items():
             self.assertEqual(
-                self.refusal(state=path, handler=["true"]), f"--state {path} is {kind}, not a file"
+                self.error_message(state=path, handler=["true"]),
+                f"--state {path} is {kind}, not a file",
             )
 
-    def test_a_state_that_the_system_refuses_is_refused_by_name(self) -> None:
+    def test_an_invalid_state_path_reports_the_os_error(self) -> None:
         folder = new_folder(self)
         (folder / "file").touch()
         (folder / "loop").symlink_to("loop")
-        for path, told in {
+        for path, message in {
             f"/{'a' * 5000}": "File name too long",
             str(folder / "file" / "x"): "Not a directory",
             str(folder / "loop"): "Too many levels of symbolic links",
             "/tmp/a\0b": "null",
         }.items():
-            self.assertIn(told, self.refusal(state=path, handler=["true"]))
+            self.assertIn(message, self.error_message(state=path, handler=["true"]))
 
-    def test_a_state_may_be_there_already_or_not_and_may_be_a_link(self) -> None:
+    def test_the_state_file_may_be_new_or_a_link(self) -> None:
         folder = new_folder(self)
         (folder / "file").touch()
         (folder / "link").symlink_to("file")

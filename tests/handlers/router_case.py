@@ -20,7 +20,7 @@ class RouterCase(SynchronousTestCase):
 
     :ivar serf: connected to ``n1``, where the router works.
     :ivar peer: connected to ``n2``; sends the events and queries.
-    :ivar got: a list for the handlers of a test to put their events in.
+    :ivar received: a list for the handlers of a test to put their events in.
     :ivar log: the log events of the test.
     """
 
@@ -32,18 +32,18 @@ class RouterCase(SynchronousTestCase):
         self.serf.startService()
         self.peer = Serf([self.cluster.agents["n2"].endpoint()], reactor=self.clock)
         self.router = Router()
-        self.got: list[Any] = []
+        self.received: list[Any] = []
         self.log = Log(self)
         self.addCleanup(self.close)
 
     def close(self) -> None:
         self.serf.close()
         self.peer.close()
-        self.turn(1.0)
+        self.advance(1.0)
         self.cluster.close()
-        self.turn(20.0)
+        self.advance(20.0)
 
-    def turn(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         for _ in range(round(seconds / 0.02)):
             self.clock.advance(0.02)
 
@@ -51,18 +51,18 @@ class RouterCase(SynchronousTestCase):
         service = self.router.bind(serf or self.serf, **options)
         service.startService()
         self.addCleanup(service.stopService)
-        self.turn(0.5)
+        self.advance(0.5)
         self.assertIs(service.unready, None)
         return service
 
     def send(self, *names: str, payload: bytes = b"") -> None:
         for name in names:
             self.peer.event(name, payload, coalesce=False)
-        self.turn(0.5)
+        self.advance(0.5)
 
-    def ask(self, name: str) -> QueryResult:
+    def query(self, name: str) -> QueryResult:
         answer = Deferred.fromCoroutine(self.result_of(self.peer.query(name, timeout=1.0)))
-        self.turn(2.0)
+        self.advance(2.0)
         return self.successResultOf(answer)
 
     async def result_of(self, query: Query) -> QueryResult:
@@ -71,5 +71,5 @@ class RouterCase(SynchronousTestCase):
     def logged(self, part: str) -> list[str]:
         return [text for text in self.log.texts if part in text]
 
-    def names(self) -> list[str]:
-        return [event.name for event in self.got]
+    def received_names(self) -> list[str]:
+        return [event.name for event in self.received]

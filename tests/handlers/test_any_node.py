@@ -64,7 +64,7 @@ def test_advertising_needs_any_node(two_hosts: Serf) -> None:
     assert two_hosts.advertise({"http": "8080"}, any_node=True).tags == {"http": "8080"}
 
 
-def test_embedded_agents_do_not_need_it() -> None:
+def test_embedded_agents_do_not_need_any_node() -> None:
     clock = Clock()
     serf = Serf(EmbeddedCluster(clock, nodes=2).endpoints(), reactor=clock)
     router = Router()

@@ -23,43 +23,43 @@ class DuplicateTests(RouterCase):
     def feed(self, service: RouterService, *events: Event) -> None:
         for event in events:
             service._event_received(event)
-        self.turn(0.5)
+        self.advance(0.5)
 
-    def test_two_queries_of_one_ltime_and_name_are_two_questions(self) -> None:
-        self.router.query()(self.got.append)
+    def test_queries_are_not_deduplicated(self) -> None:
+        self.router.query()(self.received.append)
         service = self.bind()
         self.feed(service, QueryEvent(1, "q", b"", 1), QueryEvent(2, "q", b"", 1))
-        self.assertEqual(len(self.got), 2)
+        self.assertEqual(len(self.received), 2)
 
     def test_a_restart_handles_nothing_twice_and_skips_nothing(self) -> None:
         state = new_folder(self) / "state"
-        self.router.user_event()(self.got.append)
+        self.router.user_event()(self.received.append)
         service = self.bind(state=state)
         self.send("a", "b")
         self.successResultOf(service.stopService())
-        again = self.bind(state=state)
+        restarted = self.bind(state=state)
         self.feed(
-            again, UserEvent("a", b"", 1), UserEvent("b", b"", 2), UserEvent("missed", b"", 2)
+            restarted, UserEvent("a", b"", 1), UserEvent("b", b"", 2), UserEvent("missed", b"", 2)
         )
         self.send("c")
-        self.assertEqual(self.names(), ["a", "b", "missed", "c"])
+        self.assertEqual(self.received_names(), ["a", "b", "missed", "c"])
         self.assertEqual({path.name for path in state.parent.iterdir()}, {"state", "state.lock"})
 
-    def test_what_was_cut_off_at_work_is_not_taken_as_handled(self) -> None:
+    def test_a_cancelled_event_can_be_repeated(self) -> None:
         state = new_folder(self) / "state"
 
         @self.router.user_event()
         def hangs(event: UserEvent) -> Deferred[None]:
-            self.got.append(event)
+            self.received.append(event)
             return Deferred()
 
         service = self.bind(state=state, drain=0.5)
         self.send("a")
         service.stopService()
-        self.turn(1.0)
+        self.advance(1.0)
         service.startService()
         self.feed(service, UserEvent("a", b"", 1))
-        self.assertEqual(self.names(), ["a", "a"])
+        self.assertEqual(self.received_names(), ["a", "a"])
 
     def test_a_state_file_is_locked_until_the_last_handler_has_ended(self) -> None:
         state = new_folder(self) / "state"
@@ -82,34 +82,34 @@ class DuplicateTests(RouterCase):
         cluster = EmbeddedCluster(self.clock, nodes=nodes)
         serf = Serf(cluster.endpoints(), reactor=self.clock)
         service = self.bind(serf, state=state)
-        self.turn(after)
+        self.advance(after)
         serf.event("deploy")
-        self.turn(0.5)
+        self.advance(0.5)
         service.stopService()
-        self.turn(0.5)
+        self.advance(0.5)
 
     def test_a_restarted_cluster_can_repeat_an_event_after_a_minute(self) -> None:
         state = new_folder(self) / "state"
-        self.router.user_event()(self.got.append)
+        self.router.user_event()(self.received.append)
         self.deploy_on_new_cluster(state, nodes=2, after=0)
         self.deploy_on_new_cluster(state, nodes=2, after=55)
-        self.assertEqual((len(self.got), len(self.logged("is skipped"))), (1, 1))
+        self.assertEqual((len(self.received), len(self.logged("is skipped"))), (1, 1))
         self.deploy_on_new_cluster(state, nodes=2, after=65)
-        self.assertEqual(len(self.got), 2)
+        self.assertEqual(len(self.received), 2)
 
-    def test_a_restarted_part_of_a_cluster_cannot(self) -> None:
+    def test_a_partly_restarted_cluster_cannot_repeat_an_event(self) -> None:
         state = new_folder(self) / "state"
-        self.router.user_event()(self.got.append)
+        self.router.user_event()(self.received.append)
         for nodes in (5, 2, 1):
             self.deploy_on_new_cluster(state, nodes, after=130)
-        self.assertEqual(len(self.got), 1)
+        self.assertEqual(len(self.received), 1)
 
-    def test_an_agent_that_was_always_alone_can_repeat_it_immediately(self) -> None:
+    def test_a_single_node_can_repeat_an_event_immediately(self) -> None:
         state = new_folder(self) / "state"
-        self.router.user_event()(self.got.append)
+        self.router.user_event()(self.received.append)
         for _ in range(3):
             self.deploy_on_new_cluster(state, nodes=1, after=0)
-        self.assertEqual(len(self.got), 3)
+        self.assertEqual(len(self.received), 3)
 
 
 DEPLOY = UserEvent("deploy", b"s3cret", 5)
@@ -126,9 +126,9 @@ class DeduplicatorCase(SynchronousTestCase):
         self.deduplicator = Deduplicator(self.serf, self.path)
         self.deduplicator.open()
         self.addCleanup(lambda: self.deduplicator.close())
-        self.observe("alive alive alive", event_clock=1, seconds=5)
+        self.poll("alive alive alive", event_clock=1, seconds=5)
 
-    def observe(self, statuses: str, event_clock: int, seconds: int) -> None:
+    def poll(self, statuses: str, event_clock: int, seconds: int) -> None:
         numbered = enumerate(statuses.split(), 1)
         members = [Member.new(f"n{number}", status=status) for number, status in numbered]
         for _ in range(seconds // 5):
@@ -156,34 +156,34 @@ class RuleTests(DeduplicatorCase):
         self.handle(DEPLOY)
         self.restart()
 
-    def test_the_minute_begins_again_after_a_partition(self) -> None:
-        self.observe("alive alive alive", event_clock=1, seconds=30)
-        self.observe("failed alive alive", event_clock=1, seconds=300)
-        self.observe("alive alive alive", event_clock=1, seconds=55)
+    def test_a_partition_restarts_the_sync_period(self) -> None:
+        self.poll("alive alive alive", event_clock=1, seconds=30)
+        self.poll("failed alive alive", event_clock=1, seconds=300)
+        self.poll("alive alive alive", event_clock=1, seconds=55)
         self.assertTrue(self.skips(DEPLOY))
 
     def test_an_event_that_the_clock_has_passed_is_never_forgotten(self) -> None:
-        self.observe("alive alive alive", event_clock=6, seconds=300)
+        self.poll("alive alive alive", event_clock=6, seconds=300)
         self.assertTrue(self.skips(DEPLOY))
 
-    def test_nobody_waits_for_a_member_that_has_left(self) -> None:
-        self.observe("alive alive left", event_clock=5, seconds=65)
+    def test_a_left_member_does_not_delay_expiry(self) -> None:
+        self.poll("alive alive left", event_clock=5, seconds=65)
         self.restart()
         self.assertFalse(self.skips(DEPLOY))
 
-    def test_nobody_waits_for_a_member_that_was_reaped_before_the_restart(self) -> None:
-        self.observe("alive alive", event_clock=6, seconds=65)
+    def test_a_reaped_member_does_not_delay_expiry(self) -> None:
+        self.poll("alive alive", event_clock=6, seconds=65)
         self.restart()
-        self.observe("alive alive", event_clock=1, seconds=65)
+        self.poll("alive alive", event_clock=1, seconds=65)
         self.assertFalse(self.skips(DEPLOY))
 
-    def test_an_agent_that_hears_gossip_before_it_has_rejoined_is_not_alone(self) -> None:
-        self.observe("alive", event_clock=6, seconds=30)
+    def test_gossip_before_a_rejoin_is_deduplicated(self) -> None:
+        self.poll("alive", event_clock=6, seconds=30)
         self.assertTrue(self.skips(DEPLOY))
 
 
 class FileTests(DeduplicatorCase):
-    def test_it_keeps_finished_events_without_names_and_payloads(self) -> None:
+    def test_finished_events_are_saved_without_names_and_payloads(self) -> None:
         events = [UserEvent(name, b"s3cret", 5) for name in ("", "x\ny", "\udcff", "s3cret")]
         self.restart()
         self.deduplicator.mark_started(DEPLOY)
@@ -193,21 +193,21 @@ class FileTests(DeduplicatorCase):
         self.assertNotIn("s3cret", self.path.read_text())
         self.assertEqual(self.path.stat().st_mode & 0o777, 0o600)
 
-    def test_a_line_that_was_cut_off_harms_no_other(self) -> None:
+    def test_a_truncated_line_is_skipped(self) -> None:
         with self.path.open("a") as file:
             file.write("\nmembers [12")
         self.handle(DEPLOY)
         self.restart()
         self.assertTrue(self.skips(DEPLOY))
 
-    def test_it_does_not_grow_without_end(self) -> None:
+    def test_the_file_size_is_bounded(self) -> None:
         events = [UserEvent("a", b"", ltime) for ltime in range(10_000)]
         self.handle(*events)
         self.restart()
         self.assertEqual(list(filter(self.skips, events)), events[-2048:])
         self.assertLess(self.path.stat().st_size, 110_000)
 
-    def test_another_kind_of_file_fails_the_start_and_stays_as_it_is(self) -> None:
+    def test_a_foreign_file_is_rejected_and_not_modified(self) -> None:
         self.path.write_text("{}")
         self.assertRaisesRegex(SerfError, "not a state file", self.restart)
         self.assertEqual(self.path.read_text(), "{}")

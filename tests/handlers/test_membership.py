@@ -18,15 +18,15 @@ class MembershipTests(RouterCase):
 
         return lines
 
-    def test_the_living_members_are_one_join_and_a_late_event_does_not_repeat_it(self) -> None:
+    def test_existing_members_join_only_once(self) -> None:
         existing = self.record(existing=True)
         changes = self.record()
         self.cluster.fail("n2")
-        self.turn(5)
+        self.advance(5)
         self.cluster.add("n3")
-        self.turn(0.3)
+        self.advance(0.3)
         self.bind()
-        self.turn(10)
+        self.advance(10)
         self.assertEqual(existing, ["join n1 n3"])
         self.assertEqual(changes, ["join n3"])
 
@@ -36,62 +36,62 @@ class MembershipTests(RouterCase):
     def test_after_a_gap_handlers_receive_what_has_changed(self) -> None:
         self.cluster.add("n3")
         self.cluster.add("n4")
-        self.turn(5)
+        self.advance(5)
         changes = self.record()
         self.bind()
         self.serf.close()
         self.peer.set_tags({"version": "2"})
         self.cluster.fail("n3")
         self.cluster.leave("n4")
-        self.turn(10)
+        self.advance(10)
         self.cluster.add("n5")  # its event arrives after the member list
-        self.turn(0.3)
+        self.advance(0.3)
         self.serf.startService()
         for seconds in (0.3, 10):
-            self.turn(seconds)
+            self.advance(seconds)
             self.assertEqual(changes, ["failed n3", "leave n4", "join n5", "update n2"])
 
-    def test_the_failure_of_the_own_node_is_not_missed(self) -> None:
+    def test_the_failure_of_the_local_node_is_reported(self) -> None:
         changes = self.record()
         own, other = self.cluster.endpoints()
         silent = Endpoint()  # the other agent reports the failure while the router tries this one
         self.bind(Serf([own, silent, other], reactor=self.clock))
         self.cluster.fail("n1")
-        self.turn(10)
+        self.advance(10)
         self.assertEqual(changes, ["failed n1"])
 
     def test_a_silent_return_with_new_tags_is_an_update(self) -> None:
         changes = self.record()
         self.bind()
         self.cluster.restart("n2", {"version": "2"})
-        self.turn(10)
+        self.advance(10)
         self.assertEqual(changes, ["update n2"])
 
     def test_resync_sets_how_soon_a_silent_return_is_found(self) -> None:
         changes = self.record()
         self.bind(resync=30)
         self.cluster.restart("n2", {"version": "2"})
-        self.turn(29)
+        self.advance(29)
         self.assertEqual(changes, [])
-        self.turn(6)
+        self.advance(6)
         self.assertEqual(changes, ["update n2"])
 
     def test_a_join_that_the_agent_merges_with_an_update_is_not_lost(self) -> None:
         changes = self.record()
         self.bind()
         new = Serf(self.cluster.add("n3").endpoint(), reactor=self.clock)
-        self.turn(0.3)
+        self.advance(0.3)
         new.set_tags({"http": "80"})
-        self.turn(10)
+        self.advance(10)
         self.assertEqual(changes, ["join n3", "update n3"])
 
-    def test_members_that_a_restarted_agent_does_not_know_fail_only_after_a_minute(self) -> None:
+    def test_members_unknown_to_a_restarted_agent_fail_after_a_minute(self) -> None:
         changes = self.record()
         self.bind()
         (restarted,) = EmbeddedCluster(self.clock).endpoints()
         self.serf.factory.hosts = (Host(endpoint=restarted),)
         self.cluster.fail("n1")
-        self.turn(59)
+        self.advance(59)
         self.assertEqual(changes, [])
-        self.turn(30)
+        self.advance(30)
         self.assertEqual(changes, ["failed n2", "reap n2"])

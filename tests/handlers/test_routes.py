@@ -17,7 +17,7 @@ class MatchingTests(SynchronousTestCase):
     def matched(self, router: Router, event: Event) -> list[object]:
         return [handler.label.rpartition(".")[2] for handler in router.routes().handlers(event)]
 
-    def test_wildcards_match_names_with_anything_in_them(self) -> None:
+    def test_wildcards_match_any_character(self) -> None:
         router = Router()
 
         @router.user_event("web-*", "a?c", "[xy]")
@@ -28,17 +28,17 @@ class MatchingTests(SynchronousTestCase):
         for name in ("Web-1", "ac", "z", "xy"):
             self.assertEqual(self.matched(router, UserEvent(name)), [], name)
 
-    def test_all_handlers_of_an_event_are_in_the_order_of_their_adding(self) -> None:
-        router, more = Router(), Router()
+    def test_handlers_run_in_registration_order(self) -> None:
+        router, included = Router(), Router()
         router.user_event("b")(one)
         router.any(two)
         router.add_script("user:b=three")
-        more.user_event()(one)
-        router.include(more)
+        included.user_event()(one)
+        router.include(included)
         self.assertEqual(self.matched(router, UserEvent("b")), ["one", "two", "three", "one"])
         self.assertEqual(self.matched(router, MemberEvent("reap", ())), ["two"])
 
-    def test_a_function_comes_once_though_several_of_its_names_match(self) -> None:
+    def test_a_function_runs_once_if_several_names_match(self) -> None:
         router = Router()
         router.user_event("web-*", "web-1", "web-1")(one)
         router.user_event("web-1")(two)
@@ -48,7 +48,7 @@ class MatchingTests(SynchronousTestCase):
             self.matched(router, UserEvent("web-1")), ["one", "two", "one", "three", "three"]
         )
 
-    def test_names_from_the_network_do_not_fill_the_memory(self) -> None:
+    def test_the_cache_is_bounded(self) -> None:
         router = Router()
         router.user_event()(one)
         routes: Routes = router.routes()

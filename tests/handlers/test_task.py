@@ -19,7 +19,7 @@ from txserf.handlers.handler import FunctionHandler
 from txserf.handlers.task import describe
 
 
-class Noted(Observer):
+class RecordingObserver(Observer):
     def __init__(self) -> None:
         self.calls: list[tuple[Any, ...]] = []
 
@@ -36,7 +36,7 @@ class Noted(Observer):
         self.calls.append((type, handler.rpartition(".")[2], outcome.value, round(duration, 1)))
 
 
-class BadObserver(Observer):
+class FailingObserver(Observer):
     """Raises in each of its methods."""
 
     def __init__(self) -> None:
@@ -46,8 +46,8 @@ class BadObserver(Observer):
         raise ZeroDivisionError
 
 
-class EndTests(RouterCase):
-    def test_the_observer_hears_of_each_handler_with_its_time(self) -> None:
+class OutcomeTests(RouterCase):
+    def test_the_observer_receives_outcomes_and_durations(self) -> None:
         @self.router.user_event("a")
         def at_once(event: UserEvent) -> None: ...
 
@@ -66,15 +66,15 @@ class EndTests(RouterCase):
         async def value(event: UserEvent) -> str:
             return "which nobody asked for"
 
-        observer = Noted()
+        observer = RecordingObserver()
         service = self.bind(observer=observer, timeout=1.0)
         self.send("a")
-        self.turn(0.5)
+        self.advance(0.5)
         self.cluster.agents["n1"].drop_connections()
-        self.turn(1.0)
+        self.advance(1.0)
         service._event_received(UserEvent("a", b"", 1))
         self.send("a")
-        self.turn(2.0)
+        self.advance(2.0)
         ended = [("user", "bad", "failed", 0), ("user", "value", "ok", 0)]
         self.assertEqual(
             observer.calls,
@@ -86,7 +86,7 @@ class EndTests(RouterCase):
         )  # fmt: skip
         self.flushLoggedErrors(ZeroDivisionError)
 
-    def test_an_event_ends_as_the_worst_of_its_handlers(self) -> None:
+    def test_an_event_has_the_worst_outcome_of_its_handlers(self) -> None:
         @self.router.user_event("slow")
         def slow(event: UserEvent) -> Deferred[None]:
             return Deferred()
@@ -98,13 +98,13 @@ class EndTests(RouterCase):
         self.router.user_event()(lambda event: None)
         self.bind(timeout=1.0)
         self.send("bad", "slow")
-        self.turn(1.0)
+        self.advance(1.0)
         results = [text.rpartition(": ")[2] for text in self.logged(" handled in ")]
         self.assertEqual(results, ["failed", "timeout"])
         self.assertEqual(len(self.logged("user 'slow' (LTime 2) handled in 1.0")), 1)
         self.flushLoggedErrors(ZeroDivisionError)
 
-    def test_a_generator_that_a_handler_returns_is_an_error_for_it_never_runs(self) -> None:
+    def test_returning_a_generator_is_an_error(self) -> None:
         def generator(event: UserEvent) -> Any:
             yield
 
@@ -114,7 +114,7 @@ class EndTests(RouterCase):
         self.assertEqual(len(self.logged("returned a generator, which did not run")), 1)
         self.assertEqual(len(self.flushLoggedErrors()), 1)
 
-    def test_what_ends_after_it_was_given_up_is_told_once_and_answers_nothing(self) -> None:
+    def test_a_result_after_the_timeout_is_ignored(self) -> None:
         late: Deferred[bytes] = Deferred()
 
         @self.router.query("q")
@@ -125,73 +125,71 @@ class EndTests(RouterCase):
                 return await late
             return b""
 
-        observer = Noted()
+        observer = RecordingObserver()
         self.bind(observer=observer, timeout=0.5)
-        asked = Deferred.fromCoroutine(self.result_of(self.peer.query("q", timeout=2.0)))
-        self.turn(1.0)
+        result = Deferred.fromCoroutine(self.result_of(self.peer.query("q", timeout=2.0)))
+        self.advance(1.0)
         late.callback(b"late")
-        self.turn(2.0)
-        self.assertEqual(self.successResultOf(asked).responses, {})
+        self.advance(2.0)
+        self.assertEqual(self.successResultOf(result).responses, {})
         self.assertEqual([call[2] for call in observer.calls[1:]], ["timeout"])
 
-    def test_an_answer_that_comes_behind_a_loss_is_an_error_in_the_log(self) -> None:
-        held: Deferred[bytes] = Deferred()
-        self.router.query("q")(lambda event: held)
-        self.router.user_event()(self.got.append)
+    def test_answering_after_a_lost_connection_logs_an_error(self) -> None:
+        pending: Deferred[bytes] = Deferred()
+        self.router.query("q")(lambda event: pending)
+        self.router.user_event()(self.received.append)
         self.bind()
         self.peer.query("q", timeout=10.0).addErrback(Failure.trap, Disconnected)
-        self.turn(0.5)
+        self.advance(0.5)
         self.cluster.agents["n1"].drop_connections()
-        self.turn(1.0)
-        held.callback(b"0.31")
+        self.advance(1.0)
+        pending.callback(b"0.31")
         self.assertEqual(len(self.logged("that delivered the query was lost")), 1)
         self.send("a")
-        self.assertEqual(self.names(), ["a"])
+        self.assertEqual(self.received_names(), ["a"])
 
 
-class UsersErrorTests(RouterCase):
+class UserErrorTests(RouterCase):
     """Errors of users' code do not disturb the service, and the log shows them as they are."""
 
-    def test_what_is_no_exception_is_a_failure_like_any_other(self) -> None:
-        for mistake in (SystemExit, asyncio.CancelledError):
+    def test_a_base_exception_fails_only_its_handler(self) -> None:
+        for error in (SystemExit, asyncio.CancelledError):
 
-            def raises(event: UserEvent, mistake: type[BaseException] = mistake) -> None:
-                raise mistake
+            def raises(event: UserEvent, error: type[BaseException] = error) -> None:
+                raise error
 
-            async def raises_later(
-                event: UserEvent, mistake: type[BaseException] = mistake
-            ) -> None:
+            async def raises_later(event: UserEvent, error: type[BaseException] = error) -> None:
                 wait: Deferred[None] = Deferred()
                 self.clock.callLater(0.1, wait.callback, None)
                 await wait
-                raise mistake
+                raise error
 
-            def failed(event: UserEvent, mistake: type[BaseException] = mistake) -> Deferred[None]:
-                return fail(mistake())
+            def failed(event: UserEvent, error: type[BaseException] = error) -> Deferred[None]:
+                return fail(error())
 
             for function in (raises, raises_later, failed):
                 self.router.user_event()(function)
-        self.router.user_event()(self.got.append)
+        self.router.user_event()(self.received.append)
         service = self.bind()
         self.send("a")
-        self.turn(1.0)
-        self.assertEqual((self.names(), service.working), (["a"], 0))
-        for mistake in (SystemExit, asyncio.CancelledError):
-            self.assertEqual(len(self.flushLoggedErrors(mistake)), 3)
+        self.advance(1.0)
+        self.assertEqual((self.received_names(), service.working), (["a"], 0))
+        for error in (SystemExit, asyncio.CancelledError):
+            self.assertEqual(len(self.flushLoggedErrors(error)), 3)
 
-    def test_an_observer_that_fails_disturbs_nobody(self) -> None:
-        self.router.user_event()(self.got.append)
-        service = self.bind(observer=BadObserver())
+    def test_a_failing_observer_does_not_affect_handlers(self) -> None:
+        self.router.user_event()(self.received.append)
+        service = self.bind(observer=FailingObserver())
         self.send("a")
         self.cluster.agents["n1"].drop_connections()
-        self.turn(1.0)
-        service._event_received(self.got[0])
-        self.turn(1.5)
+        self.advance(1.0)
+        service._event_received(self.received[0])
+        self.advance(1.5)
         self.send("b")
-        self.assertEqual(self.names(), ["a", "b"])
+        self.assertEqual(self.received_names(), ["a", "b"])
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 6)
 
-    def test_an_error_of_a_users_function_is_logged_with_its_text_and_place(self) -> None:
+    def test_an_exception_is_logged_with_its_traceback(self) -> None:
         @self.router.user_event()
         def bad(event: UserEvent) -> None:
             dict[str, str]()["version"]
@@ -202,18 +200,18 @@ class UsersErrorTests(RouterCase):
         self.assertEqual(failure.getErrorMessage(), "'version'")
         self.assertIn("in bad", failure.getTraceback())
 
-    def test_the_reason_of_a_function_that_took_too_long_is_logged(self) -> None:
+    def test_a_timeout_logs_the_error_of_the_canceller(self) -> None:
         self.router.user_event()(
             lambda event: Deferred(lambda late: late.errback(OSError("no route")))
         )
         self.bind(timeout=0.5)
         self.send("a")
-        self.turn(1.0)
+        self.advance(1.0)
         self.assertEqual(
             len(self.logged("took too long and was cancelled after 0.500 s: no route")), 1
         )
 
-    def test_the_words_of_an_agent_are_logged(self) -> None:
+    def test_the_message_of_an_rpc_error_is_logged(self) -> None:
         @self.router.user_event()
         def refused(event: UserEvent) -> None:
             raise RpcError(command="join", message="no\nroute")
@@ -223,7 +221,7 @@ class UsersErrorTests(RouterCase):
         self.assertEqual(len(self.logged("refused: join: no route")), 1)
         self.assertEqual(len(self.flushLoggedErrors(RpcError)), 1)
 
-    def test_what_no_encoding_has_breaks_no_log(self) -> None:
+    def test_surrogates_do_not_break_the_log(self) -> None:
         @self.router.any
         def bad(event: Any) -> None:
             raise ValueError("\udcff")
@@ -240,7 +238,7 @@ class UsersErrorTests(RouterCase):
         service = self.bind()
         service._event_received(MemberEvent("leave", (Member.new("\udcff"),)))
         service._event_received(UserEvent("\udcff", b"", 1))
-        self.turn(1.0)
+        self.advance(1.0)
         file.flush()
         text = file.buffer.getvalue().decode()
         self.assertIn("ValueError: \\udcff", text)
@@ -251,19 +249,19 @@ class UsersErrorTests(RouterCase):
 
 
 class BlockingTests(RouterCase):
-    def test_a_handler_that_blocks_for_long_is_a_warning(self) -> None:
+    def test_a_blocking_handler_logs_a_warning(self) -> None:
         @self.router.user_event("a", "b")
         def slow(event: UserEvent) -> None:
             self.clock.rightNow += 1.5 if event.name == "a" else 0.9
 
         self.bind()
         self.send("a", "b")
-        (told,) = self.logged("blocked")
+        (warning,) = self.logged("blocked")
         self.assertRegex(
-            told, r"slow blocked the reactor for 1\.5 s; use deferToThread\(\) for slow calls$"
+            warning, r"slow blocked the reactor for 1\.5 s; use deferToThread\(\) for slow calls$"
         )
 
-    def test_a_coroutine_function_is_named_wherever_it_blocks(self) -> None:
+    def test_blocking_is_detected_after_every_await(self) -> None:
         @self.router.user_event()
         async def slow(event: UserEvent) -> None:
             self.clock.rightNow += 1.5
@@ -272,9 +270,9 @@ class BlockingTests(RouterCase):
 
         self.bind()
         self.send("a")
-        told = [text.partition("slow ")[2] for text in self.log.texts if "blocked" in text]
+        warning = [text.partition("slow ")[2] for text in self.log.texts if "blocked" in text]
         self.assertEqual(
-            [text.partition(";")[0] for text in told],
+            [text.partition(";")[0] for text in warning],
             [f"blocked the reactor for {seconds} s" for seconds in (1.5, 2.5)],
         )
 
@@ -291,9 +289,9 @@ class NameTests(RouterCase):
             "member-failed of 'n0', 'n1', 'n2', 'n3', 'n4', 1 more",
         )
 
-    def test_a_function_is_called_by_its_module_and_name_and_anything_else_by_its_class(
+    def test_a_label_is_the_qualified_name(
         self,
     ) -> None:
         for function in (describe, partial(partial(describe), 1)):
             self.assertEqual(FunctionHandler(function).label, "txserf.handlers.task.describe")
-        self.assertEqual(FunctionHandler(self.got.append).label, "?.list.append")
+        self.assertEqual(FunctionHandler(self.received.append).label, "?.list.append")

@@ -23,17 +23,17 @@ class OptionsCase(SynchronousTestCase):
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(self.folder)
 
-    def options(self, *arguments: str, **twistd: Any) -> Options:
+    def load_options(self, *arguments: str, **twistd: Any) -> Options:
         parent = ServerOptions()
         parent.update(twistd)
         options = Options(parent)
-        command = click.Command("run", params=[row.to_click_option() for row in SETTINGS])
+        command = click.Command("run", params=[setting.to_click_option() for setting in SETTINGS])
         options.load(command.make_context("run", list(arguments)).params)
         return options
 
-    def refusal(self, *arguments: str, **twistd: Any) -> str:
-        return str(self.assertRaises(ConfigError, self.options, *arguments, **twistd))
+    def error_message(self, *arguments: str, **twistd: Any) -> str:
+        return str(self.assertRaises(ConfigError, self.load_options, *arguments, **twistd))
 
-    def file(self, text: str, name: str = "c.toml") -> str:
+    def write_file(self, text: str, name: str = "c.toml") -> str:
         (self.folder / name).write_text(text)
         return name

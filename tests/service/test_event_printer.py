@@ -8,11 +8,11 @@ from txserf.formatting.records import as_text
 from txserf.service.event_printer import EventPrinter
 
 
-class FollowerTests(SerfCase):
+class EventPrinterTests(SerfCase):
     def test_members_come_first_then_events_and_gaps(self) -> None:
         lines: list[str] = []
-        follower = EventPrinter(self.serf, lines.append, as_text)
-        follower.startService()
+        printer = EventPrinter(self.serf, lines.append, as_text)
+        printer.startService()
         stream = self.accept_stream()
         self.agent.reply(self.expect_request("members").seq, MEMBERS)
         self.agent.reply(stream, user_event("deploy"))
@@ -22,4 +22,4 @@ class FollowerTests(SerfCase):
         self.reconnect()
         self.accept_stream()
         self.assertIn("gap of ", lines[-1])
-        follower.stopService()
+        printer.stopService()

@@ -27,7 +27,7 @@ class LineTests(SynchronousTestCase):
     def lines(self) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self.output.getvalue().splitlines()]
 
-    def test_an_event_is_an_object_with_its_own_fields_behind_the_four_that_all_have(self) -> None:
+    def test_the_standard_fields_come_first(self) -> None:
         self.logger.info(
             "{event} handled", event="user 'a'", type="user", duration=0.25, result="ok", none=None
         )
@@ -48,14 +48,14 @@ class LineTests(SynchronousTestCase):
             },
         )
 
-    def test_fields_that_are_no_scalars_are_left_out(self) -> None:
+    def test_only_scalar_fields_are_included(self) -> None:
         self.logger.info(
             "x", event=UserEvent("a", b"payload"), list=[1], bytes=b"1", nan=float("nan")
         )
         (line,) = self.lines()
         self.assertEqual(sorted(line), ["level", "namespace", "text", "time"])
 
-    def test_it_is_a_line_of_ascii_whatever_an_event_is_called(self) -> None:
+    def test_every_event_is_one_line_of_ascii(self) -> None:
         self.logger.info("{event}", event=describe(UserEvent("a\nb\u2028\udcff\x1b", b"")))
         text = self.output.getvalue()
         self.assertTrue(text.isascii())
@@ -70,7 +70,7 @@ class LineTests(SynchronousTestCase):
         self.assertEqual((line["level"], line["text"]), ("critical", "it failed"))
         self.assertIn("ValueError: oh", line["traceback"])
 
-    def test_what_the_old_log_says_is_an_object_of_four(self) -> None:
+    def test_a_legacy_event_has_only_the_standard_fields(self) -> None:
         seen = Log(self)
         log.msg("Starting", system="x", number=1)
         log.err(Failure(OSError("old")), "why")
@@ -85,7 +85,7 @@ class LineTests(SynchronousTestCase):
 
 
 class FileTests(SynchronousTestCase):
-    def test_a_log_file_is_rotated_by_the_signal_that_rotates_that_of_twistd(self) -> None:
+    def test_a_log_file_installs_a_handler_for_sigusr1(self) -> None:
         before = signal.signal(signal.SIGUSR1, signal.SIG_DFL)
         self.addCleanup(signal.signal, signal.SIGUSR1, before)
         path = new_folder(self) / "log"

@@ -57,12 +57,12 @@ class ReloadCase(RouterCase):
 
 
 class SignalTests(ReloadCase):
-    def test_the_signal_reloads(self) -> None:
+    def test_sighup_reloads(self) -> None:
         self.reloader()
         os.kill(os.getpid(), signal.SIGHUP)
         self.assertEqual(len(self.logged("reloaded: ")), 1)
 
-    def test_it_does_not_end_a_program_that_is_still_loading(self) -> None:
+    def test_sighup_during_startup_is_ignored(self) -> None:
         command = [sys.executable, "-X", "importtime", "-m", "txserf", "run", "--embedded", "1"]
         nothing = subprocess.DEVNULL
         with subprocess.Popen(
@@ -75,21 +75,21 @@ class SignalTests(ReloadCase):
             program.communicate()
         self.assertEqual(program.returncode, -signal.SIGTERM)
 
-    def test_it_reloads_on_a_terminal_and_ends_if_that_is_closed(self) -> None:
+    def test_sighup_terminates_only_if_the_terminal_is_closed(self) -> None:
         terminals = {0, 1, 2}
         self.patch(os, "isatty", terminals.__contains__)
-        ended: list[int] = []
+        received: list[int] = []
         self.addCleanup(signal.signal, signal.SIGTERM, signal.getsignal(signal.SIGTERM))
-        signal.signal(signal.SIGTERM, lambda number, frame: ended.append(number))
+        signal.signal(signal.SIGTERM, lambda number, frame: received.append(number))
         self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_DFL))
         self.reloader()
         os.kill(os.getpid(), signal.SIGHUP)
-        self.assertEqual((len(self.logged("reloaded: ")), ended), (1, []))
+        self.assertEqual((len(self.logged("reloaded: ")), received), (1, []))
         terminals.clear()
         os.kill(os.getpid(), signal.SIGHUP)
-        self.assertEqual((len(self.logged("reloaded: ")), ended), (1, [signal.SIGTERM]))
+        self.assertEqual((len(self.logged("reloaded: ")), received), (1, [signal.SIGTERM]))
 
-    def test_with_nohup_it_outlives_its_terminal(self) -> None:
+    def test_under_nohup_the_service_outlives_its_terminal(self) -> None:
         terminals = {0}
         self.patch(os, "isatty", terminals.__contains__)
         self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_IGN))
@@ -98,17 +98,17 @@ class SignalTests(ReloadCase):
         os.kill(os.getpid(), signal.SIGHUP)
         self.assertEqual(len(self.logged("reloaded: ")), 1)
 
-    def test_a_stop_gives_the_signal_back(self) -> None:
-        def others(*_: object) -> None: ...
+    def test_stopping_restores_the_signal_handler(self) -> None:
+        def custom_handler(*_: object) -> None: ...
 
-        for before in (others, signal.SIG_IGN, signal.SIG_DFL):
-            self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, before))
+        for previous in (custom_handler, signal.SIG_IGN, signal.SIG_DFL):
+            self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, previous))
             service = self.router.bind(self.serf)
             reloader = Reloader(self.options, service, self.templates, reactor=FakeReactor())
             reloader.startService()
-            self.assertNotEqual(signal.getsignal(signal.SIGHUP), before)
+            self.assertNotEqual(signal.getsignal(signal.SIGHUP), previous)
             reloader.stopService()
-            self.assertEqual(signal.getsignal(signal.SIGHUP), before)
+            self.assertEqual(signal.getsignal(signal.SIGHUP), previous)
 
 
 class ReloadTests(ReloadCase):
@@ -140,7 +140,7 @@ class ReloadTests(ReloadCase):
 
     def test_a_reload_with_a_mistake_changes_nothing(self) -> None:
         reloader = self.reloader("http = 9100")
-        before = self.options.config
+        previous = self.options.config
         Path("token").write_text("t0ken")
         mistakes = [
             'handler = ["./missing.sh"]',
@@ -150,7 +150,7 @@ class ReloadTests(ReloadCase):
         for mistake in mistakes:
             self.configure("http = 9100", 'http-token-file = "token"', "concurrency = 7", mistake)
             reloader.reload()
-        self.assertIs(self.options.config, before)
+        self.assertIs(self.options.config, previous)
         self.assertEqual(self.service.concurrency, 1)
         self.assertEqual(len(self.logged("the reload failed and changed nothing")), len(mistakes))
 
@@ -195,7 +195,7 @@ class SecretTests(ReloadCase):
         self.assertEqual(self.secrets(), ("new", b"new"))
         self.assertEqual(self.templates.serf.factory.hosts, self.serf.factory.hosts)
 
-    def test_secrets_that_only_root_can_read_stay_and_do_not_block_the_reload(self) -> None:
+    def test_unreadable_secrets_keep_their_old_values(self) -> None:
         self.deny_access()
         self.reload()
         self.assertEqual(self.secrets(), ("old", b"old"))
@@ -207,7 +207,7 @@ class SecretTests(ReloadCase):
         self.reload()
         self.assertIsNone(self.options.config.http_token)
 
-    def test_emptying_the_token_file_revokes_the_token_even_if_only_root_can_read_it(self) -> None:
+    def test_emptying_an_unreadable_token_file_revokes_the_token(self) -> None:
         Path("token").write_text("")
         self.deny_access()
         self.reload()

@@ -87,8 +87,8 @@ def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[
 
 @pytest.mark.parametrize(("runner", "option"), [(TWISTD, "--http"), (TWIST, "--embedded-port")])
 def test_a_port_in_use_fails_the_start(runner: list[str], option: str, tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = str(taken.getsockname()[1])
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = str(listener.getsockname()[1])
         result = run_python(tmp_path, *runner, "txserf", "--embedded", "1", option, port)
     assert result.returncode == 1
     assert f"127.0.0.1:{port}" in result.stderr
@@ -109,7 +109,7 @@ def test_a_failure_sets_the_exit_code_and_skips_no_cleanup(tmp_path: Path) -> No
     assert (result.returncode, result.stdout) == (1, "cleaned up\n")
 
 
-def test_the_demo_runs_and_writes_a_file_without_the_calls_of_posix(tmp_path: Path) -> None:
+def test_the_demo_runs_without_posix(tmp_path: Path) -> None:
     (tmp_path / "ops.py").write_text(STOPS_AFTER_WRITING)
     (tmp_path / "t.j2").write_text("{{ agent.name }}")
     options = ["--app", "ops:router", "--template", "t.j2:out", "--state", "state"]

@@ -22,7 +22,7 @@ from txserf.service.options import Options
 PAGE = (Path(__file__).parents[2] / "docs" / "service.rst").read_text()
 
 
-def block(language: str, holds: str = "") -> str:
+def code_block(language: str, holds: str = "") -> str:
     """Return the page's only block of a language that holds that text."""
     blocks = re.findall(rf"^\.\. code-block:: {language}\n\n((?:    .*\n|\n)+)", PAGE, re.MULTILINE)
     (found,) = [text for text in blocks if holds in text]
@@ -35,68 +35,70 @@ def commands() -> list[list[str]]:
     return [shlex.split(line)[1:] for line in re.findall(r"^ +(twistd .*)$", joined, re.MULTILINE)]
 
 
-class PageTests(SynchronousTestCase):
+class DocumentationTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.folder = new_folder(self)
         self.addCleanup(os.chdir, os.getcwd())
         self.addCleanup(setattr, sys, "path", list(sys.path))
         os.chdir(self.folder)
 
-    def file(self, name: str, text: str, mode: int = 0o644) -> str:
+    def write_file(self, name: str, text: str, mode: int = 0o644) -> str:
         path = self.folder / name
         path.parent.mkdir(exist_ok=True)
         path.write_text(text)
         path.chmod(mode)
         return str(path)
 
-    def taken(self, words: list[str]) -> Options:
+    def parse(self, arguments: list[str]) -> Options:
         """Parse the arguments with ``twistd``, and return txserf's options."""
-        if "--uid" in words:  # the page's user does not exist on every machine
-            words[words.index("--uid") + 1] = "0"
+        if "--uid" in arguments:  # the page's user does not exist on every machine
+            arguments[arguments.index("--uid") + 1] = "0"
         twistd: Any = ServerOptions()
-        twistd.parseOptions(words)
+        twistd.parseOptions(arguments)
         options: Options = twistd.subOptions
         return options
 
-    def test_the_file_is_taken(self) -> None:
+    def test_the_config_file_is_accepted(self) -> None:
         for name in ("haproxy.cfg.j2", "deploy", "page-someone"):
-            self.file(name, "", 0o755)
-        text = re.sub(r"/(etc/txserf|etc/haproxy|usr/local/bin)/", f"{self.folder}/", block("toml"))
-        options = self.taken(["txserf", "--config", self.file("txserf.toml", text)])
+            self.write_file(name, "", 0o755)
+        text = re.sub(
+            r"/(etc/txserf|etc/haproxy|usr/local/bin)/", f"{self.folder}/", code_block("toml")
+        )
+        options = self.parse(["txserf", "--config", self.write_file("txserf.toml", text)])
         self.assertEqual((len(options.config.handler), options.config.concurrency), (2, 4))
-        (wanted,) = options.config.template
-        self.assertTrue(wanted.check and wanted.reload)
+        (template,) = options.config.template
+        self.assertTrue(template.check and template.reload)
 
-    def test_every_command_line_is_taken(self) -> None:
-        self.file("deploy.sh", "", 0o755)
-        self.file("mypackage/__init__.py", "")
-        self.file("mypackage/ops.py", "import txserf\nrouter = txserf.Router()")
+    def test_every_command_line_is_accepted(self) -> None:
+        self.write_file("deploy.sh", "", 0o755)
+        self.write_file("mypackage/__init__.py", "")
+        self.write_file("mypackage/ops.py", "import txserf\nrouter = txserf.Router()")
         self.addCleanup(
             lambda: [sys.modules.pop(name, None) for name in ("mypackage", "mypackage.ops")]
         )
         lines = commands()
         self.assertGreater(len(lines), 1)
-        for words in lines:
-            self.taken(words)
+        for arguments in lines:
+            self.parse(arguments)
 
-    def test_the_unit_starts_it_and_reloads_it(self) -> None:
+    def test_the_systemd_unit_starts_and_reloads_the_service(self) -> None:
         unit = configparser.ConfigParser(interpolation=None)
         unit.optionxform = str  # type: ignore[assignment,method-assign]  # as configparser's own pages say
-        unit.read_string(block("ini"))
-        program, *words = shlex.split(unit["Service"]["ExecStart"])
-        self.assertEqual((Path(program).name, words.pop(0)), ("txserf", "run"))
-        self.file("txserf.toml", "")
-        options = self.taken(["txserf", *(word.replace("/etc/", "") for word in words)])
+        unit.read_string(code_block("ini"))
+        program, *arguments = shlex.split(unit["Service"]["ExecStart"])
+        self.assertEqual((Path(program).name, arguments.pop(0)), ("txserf", "run"))
+        self.write_file("txserf.toml", "")
+        options = self.parse(["txserf", *(word.replace("/etc/", "") for word in arguments)])
         self.assertIsNotNone(options.config.config)
         self.assertEqual(unit["Service"]["ExecReload"].split(), ["/bin/kill", "-HUP", "$MAINPID"])
         self.assertGreater(int(unit["Service"]["TimeoutStopSec"]), constant.DRAIN_TIMEOUT)
 
-    def test_the_options_of_the_pod_are_taken(self) -> None:
+    def test_the_options_of_the_pod_are_accepted(self) -> None:
         page = (Path(__file__).parents[2] / "docs" / "container.rst").read_text()
-        (words,) = re.findall(r"args: (\[.*\])", page)
-        key = self.file("key", "s3cret", 0o440)
-        options = self.taken(["txserf", *json.loads(words.replace("/etc/serf/key", key))])
+        (arguments,) = re.findall(r"args: (\[.*\])", page)
+        key = self.write_file("key", "s3cret", 0o440)
+        options = self.parse(["txserf", *json.loads(arguments.replace("/etc/serf/key", key))])
         self.assertEqual(options.config.http, "tcp:9100")
 
-    def test_the_drain_is_as_long_as_it_says(self) -> None:
+    def test_the_documented_drain_timeout_is_the_default(self) -> None:
         self.assertIn(f"(for at most {constant.DRAIN_TIMEOUT:g} seconds)", " ".join(PAGE.split()))

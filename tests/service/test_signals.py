@@ -23,17 +23,17 @@ class FakeReactor(Clock):
 
 class ForcedExitTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.told: list[object] = []
-        self.reactors: Callable[[int, object], None] = lambda number, frame: self.told.append(
-            number
+        self.calls: list[object] = []
+        self.reactor_handler: Callable[[int, object], None] = lambda number, frame: (
+            self.calls.append(number)
         )
         for number in (signal.SIGINT, signal.SIGTERM):
-            self.addCleanup(signal.signal, number, signal.signal(number, self.reactors))
+            self.addCleanup(signal.signal, number, signal.signal(number, self.reactor_handler))
         self.reactor = FakeReactor()
         self.interrupts = ForcedExitService(
-            self.reactor, exit=lambda number: self.told.append(("ends", number))
+            self.reactor, exit=lambda number: self.calls.append(("ends", number))
         )
-        self.patch(signals, "kill_all", lambda: self.told.append("kills scripts"))
+        self.patch(signals, "kill_all", lambda: self.calls.append("kills scripts"))
         self.parent = MultiService()
         self.interrupts.setServiceParent(self.parent)
 
@@ -43,41 +43,43 @@ class ForcedExitTests(SynchronousTestCase):
             os.kill(os.getpid(), number)
             self.reactor.advance(1.0)
 
-    def test_the_first_one_is_the_reactor_s_and_the_second_one_ends_the_process(self) -> None:
+    def test_the_second_signal_forces_an_exit(self) -> None:
         self.parent.startService()
         self.send(signal.SIGTERM)
-        self.assertEqual(self.told, [signal.SIGTERM])
+        self.assertEqual(self.calls, [signal.SIGTERM])
         self.send(signal.SIGINT)
-        self.assertEqual(self.told, [signal.SIGTERM, "kills scripts", ("ends", signal.SIGINT)])
+        self.assertEqual(self.calls, [signal.SIGTERM, "kills scripts", ("ends", signal.SIGINT)])
 
-    def test_one_that_arrives_twice_at_the_same_time_counts_once(self) -> None:
+    def test_an_immediate_repetition_is_ignored(self) -> None:
         self.parent.startService()
         os.kill(os.getpid(), signal.SIGTERM)
         os.kill(os.getpid(), signal.SIGTERM)
-        self.assertEqual(self.told, [signal.SIGTERM])
+        self.assertEqual(self.calls, [signal.SIGTERM])
 
-    def test_during_a_stop_of_another_cause_the_first_one_ends_it(self) -> None:
+    def test_the_first_signal_forces_an_exit_while_stopping(self) -> None:
         self.parent.startService()
         self.parent.running = False
         self.send(signal.SIGTERM)
-        self.assertEqual(self.told, ["kills scripts", ("ends", signal.SIGTERM)])
+        self.assertEqual(self.calls, ["kills scripts", ("ends", signal.SIGTERM)])
 
-    def test_a_third_one_is_the_system_s(self) -> None:
-        at_the_end: list[object] = []
+    def test_the_third_signal_has_its_default_action(self) -> None:
+        handlers_at_exit: list[object] = []
         numbers = (signal.SIGINT, signal.SIGTERM)
-        self.patch(signals, "kill_all", lambda: at_the_end.extend(map(signal.getsignal, numbers)))
+        self.patch(
+            signals, "kill_all", lambda: handlers_at_exit.extend(map(signal.getsignal, numbers))
+        )
         self.parent.startService()
         self.send(signal.SIGTERM, signal.SIGTERM)
-        self.assertEqual(at_the_end, [signal.SIG_DFL] * 2)
+        self.assertEqual(handlers_at_exit, [signal.SIG_DFL] * 2)
 
-    def test_a_stop_gives_the_signals_back(self) -> None:
+    def test_stopping_restores_the_signal_handlers(self) -> None:
         self.parent.startService()
-        self.assertNotEqual(signal.getsignal(signal.SIGINT), self.reactors)
+        self.assertNotEqual(signal.getsignal(signal.SIGINT), self.reactor_handler)
         self.parent.stopService()
-        self.assertEqual(signal.getsignal(signal.SIGINT), self.reactors)
-        self.assertEqual(signal.getsignal(signal.SIGTERM), self.reactors)
+        self.assertEqual(signal.getsignal(signal.SIGINT), self.reactor_handler)
+        self.assertEqual(signal.getsignal(signal.SIGTERM), self.reactor_handler)
 
-    def test_a_signal_that_is_ignored_stays_so(self) -> None:
+    def test_an_ignored_signal_stays_ignored(self) -> None:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         self.parent.startService()
         self.assertEqual(signal.getsignal(signal.SIGINT), signal.SIG_IGN)

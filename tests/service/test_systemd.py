@@ -32,14 +32,14 @@ class NotifierTests(SynchronousTestCase):
         self.receiver = listen(self.path)
         self.addCleanup(self.receiver.close)
 
-    def started(self, **environ: str) -> SystemdNotifier:
+    def start_notifier(self, **environ: str) -> SystemdNotifier:
         self.patch(os, "environ", environ)
         notifier = SystemdNotifier(self.serf, lambda: self.reason)
         notifier.startService()
         self.addCleanup(notifier.stopService)
         return notifier
 
-    def told(self) -> list[str]:
+    def read_messages(self) -> list[str]:
         """Return the messages that came since the last call."""
         messages = []
         while True:
@@ -48,56 +48,58 @@ class NotifierTests(SynchronousTestCase):
             except BlockingIOError:
                 return messages
 
-    def test_it_is_ready_once_events_are_handled_and_a_status_says_why_not(self) -> None:
-        self.started(NOTIFY_SOCKET=self.path)
-        self.assertEqual(self.told(), ["STATUS=not connected"])
+    def test_readiness_and_status_changes_are_reported(self) -> None:
+        self.start_notifier(NOTIFY_SOCKET=self.path)
+        self.assertEqual(self.read_messages(), ["STATUS=not connected"])
         self.serf.startService()
         self.addCleanup(self.serf.close)
         self.endpoint.accept_and_handshake()
         self.reason = None
         self.clock.advance(1)
         host = self.serf.factory.hosts[0].label
-        self.assertEqual(self.told(), [f"READY=1\nSTATUS=connected to {host}"])
+        self.assertEqual(self.read_messages(), [f"READY=1\nSTATUS=connected to {host}"])
         self.clock.pump([1] * 5)
-        self.assertEqual(self.told(), [])
+        self.assertEqual(self.read_messages(), [])
         self.reason = "not connected: lost"
         self.clock.advance(1)
-        self.assertEqual(self.told(), ["STATUS=not connected: lost"])
+        self.assertEqual(self.read_messages(), ["STATUS=not connected: lost"])
 
-    def test_a_reload_before_it_is_ready_says_nothing_of_that(self) -> None:
-        notifier = self.started(NOTIFY_SOCKET=self.path)
-        self.told()
+    def test_a_reload_before_readiness_is_not_reported(self) -> None:
+        notifier = self.start_notifier(NOTIFY_SOCKET=self.path)
+        self.read_messages()
         with notifier.reloading():
             pass
-        self.assertEqual(self.told(), [])
+        self.assertEqual(self.read_messages(), [])
 
-    def test_the_watchdog_is_told_at_half_of_its_time(self) -> None:
-        self.started(NOTIFY_SOCKET=self.path, WATCHDOG_USEC="20000000")
-        self.told()
+    def test_the_watchdog_is_notified_twice_per_timeout(self) -> None:
+        self.start_notifier(NOTIFY_SOCKET=self.path, WATCHDOG_USEC="20000000")
+        self.read_messages()
         self.clock.pump([9.5, 0.5, 9.5, 0.5])
-        self.assertEqual(self.told(), ["WATCHDOG=1"] * 2)
+        self.assertEqual(self.read_messages(), ["WATCHDOG=1"] * 2)
 
     def test_an_abstract_address_begins_with_an_at_sign(self) -> None:
         self.receiver = listen(f"\0{self.path}")
         self.addCleanup(self.receiver.close)
-        self.started(NOTIFY_SOCKET=f"@{self.path}")
-        self.assertEqual(self.told(), ["STATUS=not connected"])
+        self.start_notifier(NOTIFY_SOCKET=f"@{self.path}")
+        self.assertEqual(self.read_messages(), ["STATUS=not connected"])
 
-    def test_what_systemd_has_no_room_for_is_told_later(self) -> None:
+    def test_a_report_is_retried_if_the_socket_is_full(self) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as other:
             other.setblocking(False)
             with self.assertRaises(BlockingIOError):
                 while True:
                     other.sendto(b"", self.path)
-        self.started(NOTIFY_SOCKET=self.path)
-        self.assertNotIn("STATUS=not connected", self.told())
+        self.start_notifier(NOTIFY_SOCKET=self.path)
+        self.assertNotIn("STATUS=not connected", self.read_messages())
         self.clock.advance(1)
-        self.assertEqual(self.told(), ["STATUS=not connected"])
+        self.assertEqual(self.read_messages(), ["STATUS=not connected"])
 
-    def test_scripts_do_not_inherit_its_variables(self) -> None:
-        self.started(NOTIFY_SOCKET=self.path, WATCHDOG_USEC="20000000", WATCHDOG_PID="7", HOME="/")
+    def test_scripts_do_not_inherit_the_variables_of_systemd(self) -> None:
+        self.start_notifier(
+            NOTIFY_SOCKET=self.path, WATCHDOG_USEC="20000000", WATCHDOG_PID="7", HOME="/"
+        )
         self.assertEqual(dict(os.environ), {"HOME": "/"})
 
     def test_without_systemd_nothing_runs(self) -> None:
-        self.started()
+        self.start_notifier()
         self.assertEqual(self.clock.getDelayedCalls(), [])

@@ -15,17 +15,17 @@ from txserf.service.templates import TemplateConfig, TemplateService
 class OptionTests(OptionsCase):
     def setUp(self) -> None:
         super().setUp()
-        self.file("{{ agent.name }}", "t.j2")
+        self.write_file("{{ agent.name }}", "t.j2")
 
-    def chosen(self, *arguments: str) -> list[TemplateConfig]:
-        return list(self.options(*arguments).config.template)
+    def parse_templates(self, *arguments: str) -> list[TemplateConfig]:
+        return list(self.load_options(*arguments).config.template)
 
     def path(self, name: str) -> str:
         return os.path.join(os.getcwd(), name)
 
-    def test_an_option_has_source_destination_and_perhaps_a_reload(self) -> None:
+    def test_the_reload_command_is_optional(self) -> None:
         self.assertEqual(
-            self.chosen("--template", "t.j2:out", "--template", "t.j2:other:echo a:b"),
+            self.parse_templates("--template", "t.j2:out", "--template", "t.j2:other:echo a:b"),
             [
                 TemplateConfig(self.path("t.j2"), self.path("out")),
                 TemplateConfig(self.path("t.j2"), self.path("other"), reload="echo a:b"),
@@ -33,7 +33,7 @@ class OptionTests(OptionsCase):
         )
 
     def test_a_table_of_the_file_has_all_arguments(self) -> None:
-        name = self.file(
+        name = self.write_file(
             '[[template]]\nsource = "t.j2"\ndestination = "out"\ncheck = "c %s"\nreload = "r"\nsettle = 2\n'
             'at-most = 20.5\nmode = "0640"\n[[template]]\nsource = "t.j2"\ndestination = "other"\n'
         )
@@ -45,7 +45,7 @@ class OptionTests(OptionsCase):
             "mode": "0640",
         }
         self.assertEqual(
-            self.chosen("--config", name),
+            self.parse_templates("--config", name),
             [
                 TemplateConfig(self.path("t.j2"), self.path("out"), **options),
                 TemplateConfig(self.path("t.j2"), self.path("other")),
@@ -53,21 +53,21 @@ class OptionTests(OptionsCase):
         )
 
     def test_the_command_line_wins_over_the_file(self) -> None:
-        name = self.file('[[template]]\nsource = "t.j2"\ndestination = "out"')
-        (wanted,) = self.chosen("--config", name, "--template", "t.j2:here")
+        name = self.write_file('[[template]]\nsource = "t.j2"\ndestination = "out"')
+        (wanted,) = self.parse_templates("--config", name, "--template", "t.j2:here")
         self.assertEqual(wanted.destination, self.path("here"))
 
     def test_the_umask_of_twistd_applies_to_new_files_only(self) -> None:
-        self.file("", "old")
-        options = self.options("--template", "t.j2:new", "--template", "t.j2:old", umask=0o027)
+        self.write_file("", "old")
+        options = self.load_options("--template", "t.j2:new", "--template", "t.j2:old", umask=0o027)
         self.assertEqual([template.mode for template in options.config.template], ["640", None])
 
-    def test_without_any_there_are_none(self) -> None:
-        self.assertEqual(self.chosen(), [])
+    def test_there_are_no_templates_by_default(self) -> None:
+        self.assertEqual(self.parse_templates(), [])
 
-    def test_what_can_not_work_is_refused_by_name(self) -> None:
-        self.file("a\n{% endif %}", "wrong.j2")
-        for spec, told in {
+    def test_an_invalid_template_is_rejected(self) -> None:
+        self.write_file("a\n{% endif %}", "wrong.j2")
+        for spec, message in {
             "t.j2": "--template must be SRC:DEST or SRC:DEST:RELOAD, not 't.j2'",
             ":out": "--template must be SRC:DEST",
             "t.j2:": "--template must be SRC:DEST",
@@ -75,30 +75,32 @@ class OptionTests(OptionsCase):
             "none.j2:out": "none.j2: No such file",
             "wrong.j2:out": "wrong.j2, line 2: ",
         }.items():
-            self.assertIn(told, self.refusal("--template", spec))
-        both = 'source = "t.j2"\ndestination = "out"\n'
-        for table, told in {
+            self.assertIn(message, self.error_message("--template", spec))
+        required = 'source = "t.j2"\ndestination = "out"\n'
+        for table, message in {
             'source = "t.j2"': "template: Object missing required field `destination`",
             'destination = "t.j2"': "template: Object missing required field `source`",
-            both + 'relaod = "x"': "template: Object contains unknown field `relaod`",
-            both + "mode = 640": "template: Expected `str | null`, got `int` - at `$[0].mode`",
-            both + 'mode = "9"': "template: Expected `str` matching regex",
-            both + "at-most = 0.5": "must not be greater than at_most",
-            both + "[[template]]\n" + both: "two templates have the destination",
+            required + 'relaod = "x"': "template: Object contains unknown field `relaod`",
+            required + "mode = 640": "template: Expected `str | null`, got `int` - at `$[0].mode`",
+            required + 'mode = "9"': "template: Expected `str` matching regex",
+            required + "at-most = 0.5": "must not be greater than at_most",
+            required + "[[template]]\n" + required: "two templates have the destination",
         }.items():
             self.assertIn(
-                told, self.refusal("--config", self.file(f"[[template]]\n{table}")), table
+                message,
+                self.error_message("--config", self.write_file(f"[[template]]\n{table}")),
+                table,
             )
         self.assertIn(
             "template must be an array of tables",
-            self.refusal("--config", self.file("template = 1")),
+            self.error_message("--config", self.write_file("template = 1")),
         )
 
     def test_a_reload_reads_the_templates_again(self) -> None:
-        options = self.options(
-            "--config", self.file('[[template]]\nsource = "t.j2"\ndestination = "out"')
+        options = self.load_options(
+            "--config", self.write_file('[[template]]\nsource = "t.j2"\ndestination = "out"')
         )
-        self.file('[[template]]\nsource = "t.j2"\ndestination = "more"')
+        self.write_file('[[template]]\nsource = "t.j2"\ndestination = "more"')
         config = options.loader.reload(options.config)
         self.assertEqual([each.destination for each in config.template], [self.path("more")])
 
@@ -114,7 +116,7 @@ class TemplatesTests(ViewCase):
     def wanted(self, name: str, **options: Any) -> TemplateConfig:
         return TemplateConfig(str(self.folder / "t.j2"), str(self.folder / name), **options)
 
-    def started(self, *wanted: TemplateConfig) -> TemplateService:
+    def start_templates(self, *wanted: TemplateConfig) -> TemplateService:
         self.templates = TemplateService(self.serf, wanted)
         self.templates.startService()
         self.run_for(0.5)
@@ -130,8 +132,8 @@ class TemplatesTests(ViewCase):
             path.name: path.read_text() for path in self.folder.iterdir() if path.name != "t.j2"
         }
 
-    def test_each_file_is_kept_until_the_stop(self) -> None:
-        self.started(self.wanted("a"), self.wanted("b"))
+    def test_files_are_updated_until_the_service_stops(self) -> None:
+        self.start_templates(self.wanted("a"), self.wanted("b"))
         self.assertEqual(self.files(), {"a": "n1 n2 n3 ", "b": "n1 n2 n3 "})
         self.nodes.fail("n3")
         self.run_for(8.0)
@@ -141,8 +143,8 @@ class TemplatesTests(ViewCase):
         self.run_for(8.0)
         self.assertEqual(self.files(), {"a": "n1 n2 ", "b": "n1 n2 "})
 
-    def test_a_reload_keeps_other_files_by_the_sources_as_they_are_now(self) -> None:
-        templates = self.started(self.wanted("a"), self.wanted("b"))
+    def test_a_reload_uses_the_new_sources_and_destinations(self) -> None:
+        templates = self.start_templates(self.wanted("a"), self.wanted("b"))
         (self.folder / "t.j2").write_text("{{ members | length }}")
         templates.replace([self.wanted("b"), self.wanted("c")])
         self.run_for(0.5)
@@ -152,15 +154,15 @@ class TemplatesTests(ViewCase):
     def test_a_reload_takes_effect_immediately_also_in_a_cluster_of_one(self) -> None:
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n4")
-        templates = self.started(self.wanted("a"))
+        templates = self.start_templates(self.wanted("a"))
         (self.folder / "t.j2").write_text("new")
         templates.replace([self.wanted("a")])
         self.run_for(0.5)
         self.assertEqual(self.files(), {"a": "new"})
         self.stop()
 
-    def test_without_any_there_is_no_view_until_a_reload_brings_some(self) -> None:
-        templates = self.started()
+    def test_the_view_runs_only_while_there_are_templates(self) -> None:
+        templates = self.start_templates()
         self.assertEqual(templates._view.running, 0)
         templates.replace([self.wanted("a")])
         self.run_for(0.5)
@@ -174,7 +176,7 @@ class TemplatesTests(ViewCase):
         self.stop()
 
     def test_a_source_that_became_invalid_during_a_reload_changes_nothing(self) -> None:
-        templates = self.started(self.wanted("a"))
+        templates = self.start_templates(self.wanted("a"))
         (self.folder / "t.j2").write_text("{{")
         self.assertRaises(InvalidRequest, templates.replace, [self.wanted("b")])
         self.nodes.fail("n3")
@@ -183,7 +185,7 @@ class TemplatesTests(ViewCase):
         self.stop()
 
     def test_the_service_is_unhealthy_while_a_file_cannot_be_written(self) -> None:
-        templates = self.started(self.wanted("missing/a"))
+        templates = self.start_templates(self.wanted("missing/a"))
         self.assertEqual(templates.unready, "a template has failed; see the log")
         (self.folder / "missing").mkdir()
         self.run_for(61.0)

@@ -40,7 +40,7 @@ class MetricsCase(RouterCase):
         """Return the live cluster of these metrics, started."""
         live = self.monitor
         live.startService()
-        self.addCleanup(self.turn, 0.5)
+        self.addCleanup(self.advance, 0.5)
         self.addCleanup(live.stopService)
         return live
 
@@ -66,11 +66,11 @@ class FormatTests(MetricsCase):
 
 class ConnectionTests(MetricsCase):
     def test_it_tells_whether_there_is_a_connection(self) -> None:
-        self.turn(0.5)
+        self.advance(0.5)
         self.assertEqual(self.value("txserf_connected"), 1)
         self.cluster.agents["n1"].drop_connections()
         self.cluster.fail("n1")
-        self.turn(0.2)
+        self.advance(0.2)
         self.assertEqual(self.value("txserf_connected"), 0)
 
     def test_another_host_than_before_is_a_failover_and_the_same_one_is_none(self) -> None:
@@ -78,18 +78,18 @@ class ConnectionTests(MetricsCase):
         self.addCleanup(serf.close)
         self.metrics = self.metrics_without_handlers(serf)
         serf.startService()
-        self.turn(0.5)
+        self.advance(0.5)
         self.assertEqual(
             (self.value("txserf_connections_total"), self.value("txserf_failovers_total")), (1, 0)
         )
         self.cluster.agents["n1"].drop_connections()
-        self.turn(0.5)
+        self.advance(0.5)
         self.assertEqual(
             (self.value("txserf_connections_total"), self.value("txserf_failovers_total")), (2, 1)
         )
         self.cluster.fail("n1")
         self.cluster.agents["n2"].drop_connections()
-        self.turn(5.0)
+        self.advance(5.0)
         self.assertEqual(
             (self.value("txserf_connections_total"), self.value("txserf_failovers_total")), (3, 1)
         )
@@ -97,10 +97,10 @@ class ConnectionTests(MetricsCase):
 
 class HandlerTests(MetricsCase):
     def test_events_are_counted_by_type_and_never_by_name(self) -> None:
-        self.router.any(self.got.append)
+        self.router.any(self.received.append)
         self.observed()
         self.send("secret-name", "b")
-        self.ask("load-name")
+        self.query("load-name")
         self.assertEqual(self.value('txserf_events_total{type="user"}'), 2)
         self.assertEqual(self.value('txserf_events_total{type="query"}'), 1)
         self.assertNotIn("-name", self.scrape())
@@ -116,7 +116,7 @@ class HandlerTests(MetricsCase):
 
         self.observed()
         self.send("a")
-        self.turn(0.5)
+        self.advance(0.5)
         self.flushLoggedErrors(ValueError)
         works_label = f'handler="{works.__module__}.{works.__qualname__}"'
         fails_label = f'handler="{fails.__module__}.{fails.__qualname__}"'
@@ -148,7 +148,7 @@ class HandlerTests(MetricsCase):
         self.assertEqual((self.value("txserf_working"), self.value("txserf_queued")), (1, 1))
 
     def test_records_that_can_not_be_read_are_counted(self) -> None:
-        self.router.any(self.got.append)
+        self.router.any(self.received.append)
         self.observed()
         self.patch(
             rpc.RPCSession,
@@ -159,46 +159,46 @@ class HandlerTests(MetricsCase):
         self.assertEqual(self.value("txserf_unreadable_total"), 2)
 
     def test_a_stream_that_came_back_is_a_gap(self) -> None:
-        self.router.any(self.got.append)
+        self.router.any(self.received.append)
         self.observed()
         self.assertEqual(self.value("txserf_gaps_total"), 0)
         self.cluster.agents["n1"].drop_connections()
-        self.turn(1.0)
+        self.advance(1.0)
         self.assertEqual(self.value("txserf_gaps_total"), 1)
 
     def test_duplicates_are_counted_by_type(self) -> None:
-        self.router.any(self.got.append)
+        self.router.any(self.received.append)
         service = self.observed()
         self.send("a")
-        service._event_received(self.got[0])
-        self.turn(0.1)
+        service._event_received(self.received[0])
+        self.advance(0.1)
         self.assertEqual(self.value('txserf_duplicates_total{type="user"}'), 1)
-        self.assertEqual(len(self.got), 1)
+        self.assertEqual(len(self.received), 1)
 
 
 class ClusterTests(MetricsCase):
     def test_members_are_counted_by_status(self) -> None:
         self.live()
         self.assertNotIn("serf_members{", self.scrape())  # none is known yet
-        self.turn(0.5)
+        self.advance(0.5)
         alive = len(self.cluster.agents)
         self.assertEqual(self.value('serf_members{status="alive"}'), alive)
         self.assertEqual(self.value('serf_members{status="failed"}'), 0)
         self.cluster.fail("n2")
-        self.turn(10.0)
+        self.advance(10.0)
         self.assertEqual(self.value('serf_members{status="alive"}'), alive - 1)
         self.assertEqual(self.value('serf_members{status="failed"}'), 1)
 
     def test_a_status_that_nobody_knows_is_another_one(self) -> None:
         live = self.live()
-        self.turn(0.5)
+        self.advance(0.5)
         self.patch(live, "by_status", lambda: Counter({"alive": 1, "evil": 2, "odd": 3}))
         self.assertEqual(self.value('serf_members{status="other"}'), 5)
         self.assertNotIn("evil", self.scrape())
 
     def test_events_of_the_agent_are_counted_by_type(self) -> None:
         self.live()
-        self.turn(0.5)
+        self.advance(0.5)
         self.assertEqual(self.value('serf_events_total{type="user"}'), 0)
         self.send("secret-name", "b")
         self.assertEqual(self.value('serf_events_total{type="user"}'), 2)
@@ -208,22 +208,22 @@ class ClusterTests(MetricsCase):
     def test_the_agent_is_up_while_it_tells_of_events(self) -> None:
         self.live()
         self.assertEqual(self.value("serf_agent_up"), 0)
-        self.turn(0.5)
+        self.advance(0.5)
         self.assertEqual(self.value("serf_agent_up"), 1)
         self.cluster.agents["n1"].drop_connections()
         self.cluster.fail("n1")
-        self.turn(0.2)
+        self.advance(0.2)
         self.assertEqual(self.value("serf_agent_up"), 0)
 
 
 class ExpositionTests(MetricsCase):
     def test_every_row_and_nothing_else_is_exposed(self) -> None:
-        self.router.any(self.got.append)
+        self.router.any(self.received.append)
         self.live()
         service = self.observed()
         self.send("a")
-        service._event_received(self.got[0])
-        self.turn(0.5)
+        service._event_received(self.received[0])
+        self.advance(0.5)
         told = dict(re.findall(r"^# TYPE (\S+) (\S+)$", self.scrape(), re.MULTILINE))
         told = {name: kind for name, kind in told.items() if not name.endswith("_created")}
         self.assertEqual(told, {row.name: row.kind for row in ROWS})
