@@ -11,18 +11,18 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Log, new_folder
 from tests.service.options_case import OptionsCase
-from txserf.config import agents as service_agents
+from txserf.config import agents
 from txserf.config.agents import MAX_KEY_SIZE, read_agents, read_key
 from txserf.config.settings import ConfigError
 from txserf.connection.hosts import Host
 
 
-def agents(text: str | None, key_file: str | None = None) -> tuple[Host, ...]:
+def parse_agents(text: str | None, key_file: str | None = None) -> tuple[Host, ...]:
     return read_agents(text, key_file)
 
 
 def labels(text: str) -> list[str]:
-    return [host.label for host in agents(text)]
+    return [host.label for host in parse_agents(text)]
 
 
 class EndpointTests(SynchronousTestCase):
@@ -30,21 +30,23 @@ class EndpointTests(SynchronousTestCase):
         self.patch(os, "environ", {"SERF_RPC_AUTH": "env"})
 
     def error_message(self, text: str) -> str:
-        return str(self.assertRaises(ConfigError, agents, text))
+        return str(self.assertRaises(ConfigError, parse_agents, text))
 
     def test_tls_without_pyopenssl_says_what_to_install(self) -> None:
-        self.patch(service_agents, "find_spec", lambda name: None)
+        self.patch(agents, "find_spec", lambda name: None)
         self.assertIn("run: pip install 'twisted[tls]'", self.error_message("tls:db1:x"))
 
     def test_endpoint_strings_are_parsed(self) -> None:
-        for text, kind, label in (
+        cases = (
             ("tcp:agent.example:7373", TCP4ClientEndpoint, "tcp:agent.example:7373"),
             ("TCP:host=agent.example:port=7373", TCP4ClientEndpoint, "tcp:agent.example:7373"),
             ("unix:/run/serf.sock", UNIXClientEndpoint, "unix:/run/serf.sock"),
-        ):
-            (host,) = agents(text)
+        )
+        for text, kind, label in cases:
+            (host,) = parse_agents(text)
             self.assertIsInstance(host.endpoint, kind)
-            self.assertEqual((host.label, host.auth_key), (label, "env"))
+            self.assertEqual(host.label, label)
+            self.assertEqual(host.auth_key, "env")
 
     def test_the_label_of_a_tls_endpoint_omits_its_options(self) -> None:
         folder = new_folder(self)
@@ -66,17 +68,20 @@ class EndpointTests(SynchronousTestCase):
 
     def test_a_host_may_be_named_like_an_endpoint_type(self) -> None:
         self.assertEqual(labels("tls:7373,unix:1,tcp"), ["tls:7373", "unix:1", "tcp:7373"])
-        self.assertEqual([host.endpoint for host in agents("tls:7373,unix:1,tcp")], [None] * 3)
+        self.assertEqual(
+            [host.endpoint for host in parse_agents("tls:7373,unix:1,tcp")], [None] * 3
+        )
 
     def test_an_invalid_endpoint_is_redacted_in_the_error(self) -> None:
-        for text, redacted in (
+        cases = (
             ("tcp:db1.example:s3cret", "'tcp:db1.example***'"),
             ("tcp:db1.example:7373:AuthKey=s3cret", "'tcp:db1.example***'"),
             ("tls:db1.example:7373?AuthKey=s3cret", "'tls:db1.example***'"),
             ("tls:s3cret@db1.example:7373:x", "'tls:***'"),
             ("tcp:s3cret", "'tcp:***'"),
             ("unix:/run/serf.sock:AuthKey=s3cret", "'unix:***'"),
-        ):
+        )
+        for text, redacted in cases:
             message = self.error_message(f"a,{text}")
             self.assertIn(f"--agent: {redacted} is not a client endpoint: ", message)
             self.assertNotIn("s3cret", message)
@@ -92,7 +97,7 @@ class EndpointTests(SynchronousTestCase):
 
     def test_an_invalid_environment_variable_is_named(self) -> None:
         self.patch(os, "environ", {"SERF_RPC_ADDR": "https://a?AuthKey=s3cret"})
-        message = str(self.assertRaises(ConfigError, agents, None))
+        message = str(self.assertRaises(ConfigError, parse_agents, None))
         self.assertTrue(message.startswith("$SERF_RPC_ADDR: 'https://a***' is not a host"), message)
         self.assertNotIn("s3cret", message)
 
@@ -114,13 +119,14 @@ class KeyFileTests(SynchronousTestCase):
         return message
 
     def test_the_key_is_the_only_line(self) -> None:
-        for data, key in (
+        cases = (
             (b"s3cret", "s3cret"),
             (b"s3cret\n", "s3cret"),
             (b"s3cret\r\n", "s3cret"),
             (b" s3 cret ,%&\n", " s3 cret ,%&"),
             (b"\xc3\xa9\xff", "\xe9\udcff"),
-        ):
+        )
+        for data, key in cases:
             for mode in (0o600, 0o400):
                 self.assertEqual(read_key(self.write_file(data, mode)), key)
 
@@ -131,7 +137,8 @@ class KeyFileTests(SynchronousTestCase):
         self.assertEqual(
             log.texts,
             [
-                f"--http-token-file {path} can be opened by other users (mode 0644); run: chmod 600 {path}"
+                f"--http-token-file {path} can be opened by other users (mode 0644); "
+                f"run: chmod 600 {path}"
             ],
         )
         self.assertNotIn("s3cret", log.everything)
@@ -139,14 +146,15 @@ class KeyFileTests(SynchronousTestCase):
     def test_a_file_owned_by_root_may_be_group_readable(self) -> None:
         """Secrets of Docker and Kubernetes and credentials of systemd are mounted in this way."""
         log = Log(self)
-        for owner, mode, warns in (
+        cases = (
             (0, 0o400, False),
             (0, 0o440, False),
             (0, 0o460, True),
             (0, 0o444, True),
             (1000, 0o400, False),
             (1000, 0o440, True),
-        ):
+        )
+        for owner, mode, warns in cases:
             path = self.write_file(b"s3cret", mode)
             status = mock.Mock(st_uid=owner, st_mode=path.stat().st_mode)
             with mock.patch.object(Path, "stat", return_value=status):
@@ -174,9 +182,9 @@ class KeyFileTests(SynchronousTestCase):
     def test_the_key_applies_to_hosts_without_their_own(self) -> None:
         self.patch(os, "environ", {"SERF_RPC_AUTH": "env"})
         path = str(self.write_file(b"file\n"))
-        hosts = agents("a,serf://b?AuthKey=own,unix:/run/x", path)
+        hosts = parse_agents("a,serf://b?AuthKey=own,unix:/run/x", path)
         self.assertEqual([host.auth_key for host in hosts], ["file", "own", "file"])
-        self.assertEqual([host.auth_key for host in agents(None, path)], ["file"])
+        self.assertEqual([host.auth_key for host in parse_agents(None, path)], ["file"])
         self.assertEqual(os.environ["SERF_RPC_AUTH"], "env")
 
 
@@ -191,6 +199,7 @@ class OptionTests(OptionsCase):
         self.assertEqual(
             [(host.label, host.auth_key) for host in options.config.hosts], [("tcp:h:1", "one")]
         )
+
         key.write_text("two")
         os.chdir("/")
         options.config = options.loader.reload(options.config)

@@ -19,6 +19,12 @@ def {name}(event): pass
 class inner: routes = router
 """
 
+APP_WITH_MISSING_SCRIPT = """
+import txserf
+router = txserf.Router()
+router.add_script("./gone.sh")
+"""
+
 
 class AppCase(SynchronousTestCase):
     def setUp(self) -> None:
@@ -69,21 +75,24 @@ class ApplicationTests(AppCase):
         self.assertEqual(self.labels(app="txserf_test_app:inner.routes"), ["txserf_test_app.first"])
 
     def test_a_broken_application_reports_the_reason_and_location(self) -> None:
-        for text, message in {
-            'import txserf\nrouter = txserf.Router()\nrouter.add_script("./gone.sh")': "./gone.sh does not exist",
+        cases = {
+            APP_WITH_MISSING_SCRIPT: "./gone.sh does not exist",
             "": "txserf_test_app does not define router",
             "router = [1]": "is not a txserf.Router, but a list",
-            "\nraise OSError('no luck\\nhere')": "cannot import txserf_test_app: OSError: no luck here",
+            "\nraise OSError('no luck\\nhere')": (
+                "cannot import txserf_test_app: OSError: no luck here"
+            ),
             "\n1 / 0": "txserf_test_app.py, line 2",
             "import txserf_nowhere": "No module named 'txserf_nowhere'",
             "def (:": "(txserf_test_app.py, line 1)",
             "raise SystemExit(3)": "SystemExit: 3",
             "def __getattr__(name):\n    raise SystemExit(3)": "cannot read router: SystemExit: 3",
-        }.items():
+        }
+        for text, message in cases.items():
             self.write_module("txserf_test_app", f"{text}  # {len(text)}")
-            refusal = self.error_message(app="txserf_test_app:router")
-            self.assertIn(message, refusal)
-            self.assertNotIn("\n", refusal)
+            error = self.error_message(app="txserf_test_app:router")
+            self.assertIn(message, error)
+            self.assertNotIn("\n", error)
 
     def test_an_invalid_application_name_is_rejected(self) -> None:
         for app in ("txserf_test_app", "txserf_test_app:", ":router", ""):

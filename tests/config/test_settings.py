@@ -18,9 +18,10 @@ from txserf.config.settings import SETTINGS, ConfigError
 
 class FileCase(SynchronousTestCase):
     def write_file(self, text: str | bytes, name: str = "txserf.toml") -> Path:
-        """Write a file."""
         path = new_folder(self) / name
-        path.write_bytes(text.encode() if isinstance(text, str) else text)
+        if isinstance(text, str):
+            text = text.encode()
+        path.write_bytes(text)
         return path
 
     def error_message(self, text: str | bytes) -> str:
@@ -53,12 +54,13 @@ class LoadTests(FileCase):
                 self.assertEqual(list(settings.load(self.write_file(text))), [setting.name])
 
     def test_a_misspelled_key_gets_a_suggestion(self) -> None:
-        for key, known in {
+        cases = {
             "agents": "agent",
             "agnet": "agent",
             "Handler": "handler",
             "log_format": "log-format",
-        }.items():
+        }
+        for key, known in cases.items():
             message = self.error_message(f'{key} = "x"')
             self.assertIn(f"FILE: there is no option {key!r} (did you mean {known}?)", message)
 
@@ -75,7 +77,7 @@ class LoadTests(FileCase):
             self.assertIn("http must be text or a port", self.error_message(f"http = {wrong}"))
 
     def test_an_invalid_value_reports_the_expected_type(self) -> None:
-        for text, message in {
+        cases = {
             "agent = 7373": "agent must be text",
             "handler = [1]": "handler must be a list of text",
             "concurrency = 0": "concurrency must be a whole number above 0",
@@ -91,15 +93,17 @@ class LoadTests(FileCase):
             "embedded-quiet = 1": "embedded-quiet must be true or false",
             'log-format = "xml"': "log-format must be text or json",
             "template = [1]": "template must be an array of tables",
-        }.items():
+        }
+        for text, message in cases.items():
             self.assertEqual(self.error_message(text), f"FILE: {message}")
 
     def test_errors_do_not_show_values(self) -> None:
-        for text in (
+        cases = (
             'agent = ["serf://a?AuthKey=s3cret"]',
             'agent = "serf://a?AuthKey=s3cret',
             "s3cret = 1\x00",
-        ):
+        )
+        for text in cases:
             self.assertNotIn("s3cret", self.error_message(text).replace("'s3cret'", "NAME"))
 
     def test_a_syntax_error_names_its_line(self) -> None:
@@ -115,11 +119,12 @@ class LoadTests(FileCase):
     def test_a_special_file_is_rejected_without_blocking(self) -> None:
         path = new_folder(self) / "fifo"
         os.mkfifo(path)
-        for name, kind in (
+        cases = (
             (path, "a FIFO"),
             (path.parent, "a directory"),
             (Path("/dev/zero"), "a device"),
-        ):
+        )
+        for name, kind in cases:
             message = str(self.assertRaises(ConfigError, settings.load, name))
             self.assertEqual(message, f"cannot read {name}: it is {kind}")
 
@@ -170,12 +175,13 @@ class ValidationTests(SynchronousTestCase):
         folder = new_folder(self)
         os.mkfifo(folder / "fifo")
         (folder / "link").symlink_to("fifo")
-        for path, kind in {
+        cases = {
             "/": "a directory",
             "/dev/null": "a device",
             str(folder / "fifo"): "a FIFO",
             str(folder / "link"): "a FIFO",
-        }.items():
+        }
+        for path, kind in cases.items():
             self.assertEqual(
                 self.error_message(state=path, handler=["true"]),
                 f"--state {path} is {kind}, not a file",
@@ -185,12 +191,13 @@ class ValidationTests(SynchronousTestCase):
         folder = new_folder(self)
         (folder / "file").touch()
         (folder / "loop").symlink_to("loop")
-        for path, message in {
+        cases = {
             f"/{'a' * 5000}": "File name too long",
             str(folder / "file" / "x"): "Not a directory",
             str(folder / "loop"): "Too many levels of symbolic links",
             "/tmp/a\0b": "null",
-        }.items():
+        }
+        for path, message in cases.items():
             self.assertIn(message, self.error_message(state=path, handler=["true"]))
 
     def test_the_state_file_may_be_new_or_a_link(self) -> None:

@@ -18,9 +18,9 @@ class RouterCase(SynchronousTestCase):
     """
     A test with a router, on an embedded cluster of two agents under a `Clock`.
 
-    :ivar serf: connected to ``n1``, where the router works.
+    :ivar serf: connected to ``n1``, where the router runs.
     :ivar peer: connected to ``n2``; sends the events and queries.
-    :ivar received: a list for the handlers of a test to put their events in.
+    :ivar received: the events that the handlers of a test have received.
     :ivar log: the log events of the test.
     """
 
@@ -28,7 +28,7 @@ class RouterCase(SynchronousTestCase):
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=2, seed=1)
         self.serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
-        self.serf.factory.jitter = 0  # an only host is tried again at once, and not within a second
+        self.serf.factory.jitter = 0  # reconnect without a random delay
         self.serf.startService()
         self.peer = Serf([self.cluster.agents["n2"].endpoint()], reactor=self.clock)
         self.router = Router()
@@ -73,3 +73,6 @@ class RouterCase(SynchronousTestCase):
 
     def received_names(self) -> list[str]:
         return [event.name for event in self.received]
+
+    def assert_logged(self, text: str, times: int = 1) -> None:
+        self.assertEqual(len(self.logged(text)), times, self.log.texts)

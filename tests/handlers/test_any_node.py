@@ -1,4 +1,4 @@
-"""With several hosts, a program acts for a node only if any node will do."""
+"""With several hosts, acting as a node requires ``any_node=True``."""
 
 from __future__ import annotations
 

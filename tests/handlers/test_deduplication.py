@@ -1,4 +1,4 @@
-"""Each event is handled once: one that comes again is recognised, after a restart too."""
+"""A replayed event is not handled again, even after a restart."""
 
 from __future__ import annotations
 
@@ -35,9 +35,12 @@ class DuplicateTests(RouterCase):
         state = new_folder(self) / "state"
         self.router.user_event()(self.received.append)
         service = self.bind(state=state)
+
         self.send("a", "b")
         self.successResultOf(service.stopService())
+
         restarted = self.bind(state=state)
+
         self.feed(
             restarted, UserEvent("a", b"", 1), UserEvent("b", b"", 2), UserEvent("missed", b"", 2)
         )
@@ -54,6 +57,7 @@ class DuplicateTests(RouterCase):
             return Deferred()
 
         service = self.bind(state=state, drain=0.5)
+
         self.send("a")
         service.stopService()
         self.advance(1.0)
@@ -68,6 +72,7 @@ class DuplicateTests(RouterCase):
         deploying: Deferred[None] = Deferred()
         self.router.user_event()(lambda event: deploying)
         first = self.bind(state=state)
+
         self.send("deploy")
         first.stopService()
         state.unlink()  # the lock holds anyway
@@ -93,7 +98,9 @@ class DuplicateTests(RouterCase):
         self.router.user_event()(self.received.append)
         self.deploy_on_new_cluster(state, nodes=2, after=0)
         self.deploy_on_new_cluster(state, nodes=2, after=55)
-        self.assertEqual((len(self.received), len(self.logged("is skipped"))), (1, 1))
+        self.assertEqual(len(self.received), 1)
+        self.assert_logged("is skipped")
+
         self.deploy_on_new_cluster(state, nodes=2, after=65)
         self.assertEqual(len(self.received), 2)
 
@@ -211,6 +218,7 @@ class FileTests(DeduplicatorCase):
         self.path.write_text("{}")
         self.assertRaisesRegex(SerfError, "not a state file", self.restart)
         self.assertEqual(self.path.read_text(), "{}")
+
         self.path.unlink()
         os.mkfifo(self.path)
         self.assertRaisesRegex(SerfError, "not a state file", self.restart)
@@ -223,6 +231,7 @@ class FileTests(DeduplicatorCase):
         self.handle(DEPLOY)
         self.assertEqual(victim.read_text(), "")
         self.assertIn("cannot save handled events", self.log.texts[-1])
+
         self.path.unlink()
         self.handle(UserEvent("next", b"", 6))
         self.restart()

@@ -23,6 +23,7 @@ class LocalNodeTests(RouterCase):
 
     def test_the_cache_is_used_while_the_agent_is_unreachable(self) -> None:
         service = self.bind()
+
         known = service.local_node()
         self.advance(0.5)
         self.cluster.fail("n1")
@@ -32,12 +33,14 @@ class LocalNodeTests(RouterCase):
     def test_the_cache_is_used_until_a_hanging_agent_resumes(self) -> None:
         self.router.query()(self.received.append)
         service = self.bind()
+
         service.local_node()
         self.advance(0.5)
         self.cluster.agents["n1"].pause()
         late = service.local_node()
         self.advance(3.0)
         self.assertEqual(self.successResultOf(late), LocalNode("n1", {}))
+
         self.cluster.agents["n1"].resume()
         self.serf.set_tags({"role": "web"})
         self.advance(0.5)

@@ -1,4 +1,4 @@
-"""Member handlers learn about every change once, whatever the agent leaves unsaid."""
+"""Member handlers receive every change once, even if the agent sends no event."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ class MembershipTests(RouterCase):
 
         @self.router.member_event(existing=existing)
         def append(event: MemberEvent) -> None:
-            lines.append(" ".join([event.kind, *(member.name for member in event.members)]))
+            names = " ".join(member.name for member in event.members)
+            lines.append(f"{event.kind} {names}")
 
         return lines
 
@@ -26,6 +27,7 @@ class MembershipTests(RouterCase):
         self.cluster.add("n3")
         self.advance(0.3)
         self.bind()
+
         self.advance(10)
         self.assertEqual(existing, ["join n1 n3"])
         self.assertEqual(changes, ["join n3"])
@@ -39,6 +41,7 @@ class MembershipTests(RouterCase):
         self.advance(5)
         changes = self.record()
         self.bind()
+
         self.serf.close()
         self.peer.set_tags({"version": "2"})
         self.cluster.fail("n3")
@@ -56,6 +59,7 @@ class MembershipTests(RouterCase):
         own, other = self.cluster.endpoints()
         silent = Endpoint()  # the other agent reports the failure while the router tries this one
         self.bind(Serf([own, silent, other], reactor=self.clock))
+
         self.cluster.fail("n1")
         self.advance(10)
         self.assertEqual(changes, ["failed n1"])
@@ -70,15 +74,18 @@ class MembershipTests(RouterCase):
     def test_resync_sets_how_soon_a_silent_return_is_found(self) -> None:
         changes = self.record()
         self.bind(resync=30)
+
         self.cluster.restart("n2", {"version": "2"})
         self.advance(29)
         self.assertEqual(changes, [])
+
         self.advance(6)
         self.assertEqual(changes, ["update n2"])
 
     def test_a_join_that_the_agent_merges_with_an_update_is_not_lost(self) -> None:
         changes = self.record()
         self.bind()
+
         new = Serf(self.cluster.add("n3").endpoint(), reactor=self.clock)
         self.advance(0.3)
         new.set_tags({"http": "80"})
@@ -88,10 +95,12 @@ class MembershipTests(RouterCase):
     def test_members_unknown_to_a_restarted_agent_fail_after_a_minute(self) -> None:
         changes = self.record()
         self.bind()
+
         (restarted,) = EmbeddedCluster(self.clock).endpoints()
         self.serf.factory.hosts = (Host(endpoint=restarted),)
         self.cluster.fail("n1")
         self.advance(59)
         self.assertEqual(changes, [])
+
         self.advance(30)
         self.assertEqual(changes, ["failed n2", "reap n2"])

@@ -29,7 +29,8 @@ class MatchingTests(SynchronousTestCase):
             self.assertEqual(self.matched(router, UserEvent(name)), [], name)
 
     def test_handlers_run_in_registration_order(self) -> None:
-        router, included = Router(), Router()
+        router = Router()
+        included = Router()
         router.user_event("b")(one)
         router.any(two)
         router.add_script("user:b=three")

@@ -1,4 +1,4 @@
-"""A router's service: stop, restart, loss, a full queue, other handlers."""
+"""Stopping, restarting and reconfiguring the service of a router."""
 
 from __future__ import annotations
 
@@ -26,35 +26,8 @@ from txserf import (
 
 
 class LifecycleTests(RouterCase):
-    def test_stopping_drains_the_queue(self) -> None:
-        pending = self.slow()
-        service = self.bind()
-        self.send("a", "b")
-        stopped = service.stopService()
-        self.send("late")
-        self.assertNoResult(stopped)
-        pending[0].callback(None)
-        self.assertNoResult(stopped)
-        pending[1].callback(None)
-        self.successResultOf(stopped)
-        self.assertEqual(self.received_names(), ["a", "b"])
-
-    def test_draining_has_a_timeout(self) -> None:
-        cancelled: list[object] = []
-        self.router.user_event()(lambda event: Deferred(cancelled.append))
-        self.router.user_event()(self.received.append)
-        service = self.bind(drain=2.0)
-        self.send("a", "b")
-        stopped = service.stopService()
-        self.advance(1.9)
-        self.assertNoResult(stopped)
-        self.advance(0.2)
-        self.successResultOf(stopped)
-        self.assertEqual((len(cancelled), self.received_names()), (1, []))
-        self.assertEqual(len(self.logged("events dropped: 1")), 1)
-
-    def slow(self) -> list[Deferred[None]]:
-        """Add a handler that returns Deferreds, and return the list of them. The test fires them."""
+    def add_slow_handler(self) -> list[Deferred[None]]:
+        """Add a handler, and return the list of its Deferreds, which the test has to fire."""
         pending: list[Deferred[None]] = []
 
         @self.router.user_event()
@@ -65,13 +38,50 @@ class LifecycleTests(RouterCase):
 
         return pending
 
-    def test_cancelling_one_stop_does_not_affect_the_others(self) -> None:
-        pending = self.slow()
+    def test_stopping_drains_the_queue(self) -> None:
+        pending = self.add_slow_handler()
         service = self.bind()
+
+        self.send("a", "b")
+        stopped = service.stopService()
+        self.send("late")
+        self.assertNoResult(stopped)
+
+        pending[0].callback(None)
+        self.assertNoResult(stopped)
+
+        pending[1].callback(None)
+        self.successResultOf(stopped)
+        self.assertEqual(self.received_names(), ["a", "b"])
+
+    def test_draining_has_a_timeout(self) -> None:
+        cancelled: list[object] = []
+        self.router.user_event()(lambda event: Deferred(cancelled.append))
+        self.router.user_event()(self.received.append)
+        service = self.bind(drain=2.0)
+
+        self.send("a", "b")
+        stopped = service.stopService()
+        self.advance(1.9)
+        self.assertNoResult(stopped)
+
+        self.advance(0.2)
+        self.successResultOf(stopped)
+        self.assertEqual(len(cancelled), 1)
+        self.assertEqual(self.received_names(), [])
+        self.assert_logged("events dropped: 1")
+
+    def test_cancelling_one_stop_does_not_affect_the_others(self) -> None:
+        pending = self.add_slow_handler()
+        service = self.bind()
+
         self.send("a")
-        first, second, third = (service.stopService() for _ in range(3))
+        first = service.stopService()
+        second = service.stopService()
+        third = service.stopService()
         second.cancel()
         self.failureResultOf(second, CancelledError)
+
         pending[0].callback(None)
         self.successResultOf(first)
         self.successResultOf(third)
@@ -83,27 +93,32 @@ class LifecycleTests(RouterCase):
             await service.stopService()
 
         service = self.bind(drain=2.0)
+
         self.router.user_event("b")(self.received.append)
         service.replace(self.router.routes())
         self.advance(0.5)
         self.send("b", "a")
         self.advance(2.5)
-        self.assertEqual(
-            (service.working, len(self.logged("stop was cancelled after 2.0"))), (0, 1)
-        )
+        self.assertEqual(service.working, 0)
+        self.assert_logged("stop was cancelled after 2.0")
         self.successResultOf(service.stopService())
 
     def test_a_restart_while_draining_keeps_the_handlers_running(self) -> None:
-        pending = self.slow()
+        pending = self.add_slow_handler()
         service = self.bind(drain=2.0)
+
         self.send("a")
         stopped = service.stopService()
         service.startService()
         self.successResultOf(stopped)
+
         self.advance(0.5)
         self.send("b")
         self.advance(3.0)
-        self.assertEqual((service.working, service.queued, len(pending)), (1, 1, 1))
+        self.assertEqual(service.working, 1)
+        self.assertEqual(service.queued, 1)
+        self.assertEqual(len(pending), 1)
+
         pending[0].callback(None)
         pending[1].callback(None)
         self.assertEqual(self.received_names(), ["a", "b"])
@@ -114,11 +129,15 @@ class LifecycleTests(RouterCase):
         @self.router.user_event()
         def handle(event: UserEvent) -> Deferred[None] | None:
             self.received.append(event)
-            return first if event.ltime == 1 else None
+            if event.ltime == 1:
+                return first
+            return None
 
         service = self.bind()
+
         for ltime in range(1, 3001):
             service._event_received(UserEvent("a", b"", ltime))
+
         first.callback(None)
         self.assertEqual([event.ltime for event in self.received], list(range(1, 3001)))
         self.assertEqual(service.working, 0)
@@ -127,6 +146,7 @@ class LifecycleTests(RouterCase):
         self.router.user_event()(self.received.append)
         service = self.bind()
         self.successResultOf(service.stopService())
+
         self.send("between")
         service.startService()
         self.advance(0.5)
@@ -136,20 +156,24 @@ class LifecycleTests(RouterCase):
     def test_the_service_resubscribes_when_its_serf_restarts(self) -> None:
         self.router.user_event()(self.received.append)
         service = self.bind()
+
         for name in ("a", "b"):
             self.serf.close()
             self.advance(0.5)
             self.serf.startService()
             self.advance(0.5)
             self.send(name)
-        self.assertEqual((self.received_names(), service.unready), (["a", "b"], None))
+        self.assertEqual(self.received_names(), ["a", "b"])
+        self.assertIsNone(service.unready)
+
         self.serf.close()
         self.advance(0.5)
         service.stopService()
         self.serf.startService()
         self.advance(0.5)
         self.send("not for it")
-        self.assertEqual((self.received_names(), service.unready), (["a", "b"], "not running"))
+        self.assertEqual(self.received_names(), ["a", "b"])
+        self.assertEqual(service.unready, "not running")
 
     def test_the_service_closes_its_own_serf_after_draining(self) -> None:
         pending: list[Deferred[None]] = []
@@ -160,15 +184,16 @@ class LifecycleTests(RouterCase):
             await pending[0]
             return b"in time"
 
-        service = self.bind(
-            serf := Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
-        )
+        serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
+        service = self.bind(serf)
+
         query = self.peer.query("q", timeout=5.0, expect=1)
         answer = Deferred.fromCoroutine(self.result_of(query))
         self.advance(0.5)
         stopped = service.stopService()
         self.advance(0.5)
         self.assertTrue(serf.running)
+
         pending[0].callback(None)
         self.advance(0.5)
         self.successResultOf(stopped)
@@ -208,73 +233,85 @@ class LifecycleTests(RouterCase):
     def test_handling_continues_after_a_lost_connection(self) -> None:
         self.router.user_event()(self.received.append)
         service = self.bind()
+
         self.cluster.agents["n1"].drop_connections()
         self.clock.advance(0.0)
         self.advance(1.0)
         self.send("a")
-        self.assertEqual((self.received_names(), service.unready), (["a"], None))
-        self.assertEqual(
-            len(self.logged("interrupted for up to 0.480 s; events may be missing")), 1
-        )
+        self.assertEqual(self.received_names(), ["a"])
+        self.assertIsNone(service.unready)
+        self.assert_logged("interrupted for up to 0.480 s; events may be missing")
 
     def test_when_active_fires_after_subscribing(self) -> None:
         self.router.user_event()(self.received.append)
         service = self.router.bind(self.serf)
         self.failureResultOf(service.when_active(), Disconnected)
         self.assertEqual(service.unreadable, 0)
+
         service.startService()
         active = service.when_active()
         self.assertNoResult(active)
+
         self.advance(0.5)
         self.successResultOf(active)
         self.successResultOf(service.when_active())
+
         cancelled = self.router.bind(self.serf)
         cancelled.startService()
         waiting = cancelled.when_active()
         waiting.cancel()
         self.failureResultOf(waiting, CancelledError)
+
         ended = cancelled.when_active()
         cancelled.stopService()
         self.failureResultOf(ended, Disconnected)
         self.successResultOf(service.stopService())
 
     def test_new_limits_apply_to_queued_events(self) -> None:
-        pending = self.slow()
+        pending = self.add_slow_handler()
         service = self.bind(timeout=None)
+
         self.send("a", "b", "c")
-        service.concurrency, service.handler_timeout = 2, 1.0
+        service.concurrency = 2
+        service.handler_timeout = 1.0
         service.replace(self.router.routes())
         self.assertEqual(len(pending), 2)
+
         self.advance(1.1)
-        self.assertEqual(
-            [len(pending), *(result.called for result in pending)], [3, False, True, False]
-        )
+        self.assertEqual([result.called for result in pending], [False, True, False])
 
     def test_events_without_a_handler_are_not_queued(self) -> None:
-        pending = self.slow()
+        pending = self.add_slow_handler()
         service = self.bind(buffer=1)
+
         self.send("a", "b")
         self.peer.query("nobody answers", timeout=1.0).addErrback(Failure.trap, Disconnected)
         self.advance(0.5)
-        self.assertEqual((len(pending), service.queued, service.dropped), (1, 1, 0))
-        for ended in (0, 1):
-            pending[ended].callback(None)
+        self.assertEqual(len(pending), 1)
+        self.assertEqual(service.queued, 1)
+        self.assertEqual(service.dropped, 0)
+
+        pending[0].callback(None)
+        pending[1].callback(None)
 
     def test_new_handlers_apply_to_queued_but_not_to_running_events(self) -> None:
-        pending = self.slow()
+        pending = self.add_slow_handler()
         self.router.user_event()(lambda event: self.received.append(UserEvent(f"old {event.name}")))
         service = self.bind()
+
         self.send("a", "b")
         other = Router()
         other.user_event("b", "c")(self.received.append)
         service.replace(other.routes())
         pending[0].callback(None)
         self.send("c")
-        self.assertEqual((self.received_names(), len(pending)), (["a", "old a", "b", "c"], 1))
+        self.assertEqual(self.received_names(), ["a", "old a", "b", "c"])
+        self.assertEqual(len(pending), 1)
 
     def test_unready_gives_the_reason(self) -> None:
         self.router.user_event()(self.received.append)
         service = self.bind()
+
         self.cluster.fail("n1")
         self.advance(1.0)
         self.assertIn("not connected", str(service.unready))
@@ -284,6 +321,7 @@ class LifecycleTests(RouterCase):
     def test_starting_twice_opens_one_stream(self) -> None:
         self.router.query()(self.received.append)
         service = self.bind()
+
         service.startService()
         self.advance(0.5)
         self.query("q")
@@ -296,6 +334,7 @@ class SharedHandlerTests(RouterCase):
         self.router.query("deploy")(lambda event: Deferred())
         self.router.query("load")(lambda event: "0.31")
         self.bind()
+
         self.query("deploy")
         self.assertEqual(self.query("load").responses, {"n1": b"0.31"})
 
@@ -311,14 +350,17 @@ class SharedHandlerTests(RouterCase):
             return running[-1]
 
         service = self.bind(drain=1.0)
+
         for name in ("deploy", "rollback", "deploy"):
             self.query(name)
         self.assertEqual(self.received_names(), ["deploy"])
+
         running[0].callback(None)
         stopped = service.stopService()
         self.advance(1.1)
         self.successResultOf(stopped)
-        self.assertEqual((self.received_names(), service.dropped), (["deploy", "rollback"], 1))
+        self.assertEqual(self.received_names(), ["deploy", "rollback"])
+        self.assertEqual(service.dropped, 1)
 
 
 class TimerTests(SerfCase):
@@ -334,6 +376,7 @@ class TimerTests(SerfCase):
         self.agent.reply(self.expect_request("stats").seq, {})
         for name in ("a", "b"):
             self.agent.reply(seq, user_event(name))
+
         stopped = service.stopService()
         pending.callback(None)
         self.successResultOf(stopped)  # tearDown() checks that no timer is left
@@ -354,7 +397,8 @@ class FailureTests(SerfCase):
     def test_a_rejected_key_after_reconnecting_is_reported(self) -> None:
         self.accept_stream()
         self.assertEqual(self.log.texts.count("ready: handling events"), 1)
-        self.clock.advance(2.0)  # after a connection that was lost sooner, it waits before it dials
+
+        self.clock.advance(2.0)  # losing a younger connection would cause a backoff
         self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key="k"),)
         self.agent.lose()
         self.agent = self.endpoint.accept()
@@ -375,6 +419,7 @@ class FailureTests(SerfCase):
     def test_closing_during_a_connection_loss_is_not_reported(self) -> None:
         connection = self.serf.factory.open_connection
         assert connection is not None
+
         connection.abort(ConnectionLost("no answer"))
         self.serf.close()
         self.agent.finish_closing()

@@ -1,4 +1,4 @@
-"""The end of handlers: their time limit, the calls of the observer, and the log."""
+"""The outcomes of handlers: timeouts, reports to the observer, and the log."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
-from txserf.handlers import Observer, Outcome
+from txserf.handlers import Observer, Outcome, work
 from txserf.handlers.handler import FunctionHandler
 from txserf.handlers.task import describe
 
@@ -33,23 +33,23 @@ class RecordingObserver(Observer):
         self.calls.append(("resumed",))
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
-        self.calls.append((type, handler.rpartition(".")[2], outcome.value, round(duration, 1)))
+        name = handler.rpartition(".")[2]
+        self.calls.append((type, name, outcome.value, round(duration, 1)))
 
 
 class FailingObserver(Observer):
     """Raises in each of its methods."""
 
-    def __init__(self) -> None:
-        self.arrived = self.duplicate = self.resumed = self.ended = self.fail  # type: ignore[method-assign,assignment]
-
-    def fail(self, *arguments: object) -> None:
+    def fail(self, *args: object, **kwargs: object) -> None:
         raise ZeroDivisionError
+
+    arrived = duplicate = resumed = ended = fail
 
 
 class OutcomeTests(RouterCase):
     def test_the_observer_receives_outcomes_and_durations(self) -> None:
         @self.router.user_event("a")
-        def at_once(event: UserEvent) -> None: ...
+        def immediate(event: UserEvent) -> None: ...
 
         @self.router.user_event("a")
         def later(event: UserEvent) -> Deferred[None]:
@@ -68,6 +68,7 @@ class OutcomeTests(RouterCase):
 
         observer = RecordingObserver()
         service = self.bind(observer=observer, timeout=1.0)
+
         self.send("a")
         self.advance(0.5)
         self.cluster.agents["n1"].drop_connections()
@@ -79,11 +80,18 @@ class OutcomeTests(RouterCase):
         self.assertEqual(
             observer.calls,
             [
-                ("arrived", "user"), ("user", "at_once", "ok", 0), ("user", "later", "ok", 0.4), *ended,
-                ("resumed",), ("duplicate", "user"),
-                ("arrived", "user"), ("user", "at_once", "ok", 0), ("user", "later", "timeout", 1.0), *ended,
+                ("arrived", "user"),
+                ("user", "immediate", "ok", 0),
+                ("user", "later", "ok", 0.4),
+                *ended,
+                ("resumed",),
+                ("duplicate", "user"),
+                ("arrived", "user"),
+                ("user", "immediate", "ok", 0),
+                ("user", "later", "timeout", 1.0),
+                *ended,
             ],
-        )  # fmt: skip
+        )
         self.flushLoggedErrors(ZeroDivisionError)
 
     def test_an_event_has_the_worst_outcome_of_its_handlers(self) -> None:
@@ -97,11 +105,12 @@ class OutcomeTests(RouterCase):
 
         self.router.user_event()(lambda event: None)
         self.bind(timeout=1.0)
+
         self.send("bad", "slow")
         self.advance(1.0)
         results = [text.rpartition(": ")[2] for text in self.logged(" handled in ")]
         self.assertEqual(results, ["failed", "timeout"])
-        self.assertEqual(len(self.logged("user 'slow' (LTime 2) handled in 1.0")), 1)
+        self.assert_logged("user 'slow' (LTime 2) handled in 1.0")
         self.flushLoggedErrors(ZeroDivisionError)
 
     def test_returning_a_generator_is_an_error(self) -> None:
@@ -110,8 +119,9 @@ class OutcomeTests(RouterCase):
 
         self.router.user_event()(lambda event: generator(event))
         self.bind()
+
         self.send("a")
-        self.assertEqual(len(self.logged("returned a generator, which did not run")), 1)
+        self.assert_logged("returned a generator, which did not run")
         self.assertEqual(len(self.flushLoggedErrors()), 1)
 
     def test_a_result_after_the_timeout_is_ignored(self) -> None:
@@ -127,6 +137,7 @@ class OutcomeTests(RouterCase):
 
         observer = RecordingObserver()
         self.bind(observer=observer, timeout=0.5)
+
         result = Deferred.fromCoroutine(self.result_of(self.peer.query("q", timeout=2.0)))
         self.advance(1.0)
         late.callback(b"late")
@@ -139,12 +150,14 @@ class OutcomeTests(RouterCase):
         self.router.query("q")(lambda event: pending)
         self.router.user_event()(self.received.append)
         self.bind()
+
         self.peer.query("q", timeout=10.0).addErrback(Failure.trap, Disconnected)
         self.advance(0.5)
         self.cluster.agents["n1"].drop_connections()
         self.advance(1.0)
         pending.callback(b"0.31")
-        self.assertEqual(len(self.logged("that delivered the query was lost")), 1)
+        self.assert_logged("that delivered the query was lost")
+
         self.send("a")
         self.assertEqual(self.received_names(), ["a"])
 
@@ -169,17 +182,21 @@ class UserErrorTests(RouterCase):
 
             for function in (raises, raises_later, failed):
                 self.router.user_event()(function)
+
         self.router.user_event()(self.received.append)
         service = self.bind()
+
         self.send("a")
         self.advance(1.0)
-        self.assertEqual((self.received_names(), service.working), (["a"], 0))
+        self.assertEqual(self.received_names(), ["a"])
+        self.assertEqual(service.working, 0)
         for error in (SystemExit, asyncio.CancelledError):
             self.assertEqual(len(self.flushLoggedErrors(error)), 3)
 
     def test_a_failing_observer_does_not_affect_handlers(self) -> None:
         self.router.user_event()(self.received.append)
         service = self.bind(observer=FailingObserver())
+
         self.send("a")
         self.cluster.agents["n1"].drop_connections()
         self.advance(1.0)
@@ -195,21 +212,22 @@ class UserErrorTests(RouterCase):
             dict[str, str]()["version"]
 
         self.bind()
+
         self.send("a")
         (failure,) = self.flushLoggedErrors(KeyError)
         self.assertEqual(failure.getErrorMessage(), "'version'")
         self.assertIn("in bad", failure.getTraceback())
 
     def test_a_timeout_logs_the_error_of_the_canceller(self) -> None:
-        self.router.user_event()(
-            lambda event: Deferred(lambda late: late.errback(OSError("no route")))
-        )
+        def cancel(deferred: Deferred[None]) -> None:
+            deferred.errback(OSError("no route"))
+
+        self.router.user_event()(lambda event: Deferred(cancel))
         self.bind(timeout=0.5)
+
         self.send("a")
         self.advance(1.0)
-        self.assertEqual(
-            len(self.logged("took too long and was cancelled after 0.500 s: no route")), 1
-        )
+        self.assert_logged("took too long and was cancelled after 0.500 s: no route")
 
     def test_the_message_of_an_rpc_error_is_logged(self) -> None:
         @self.router.user_event()
@@ -218,7 +236,7 @@ class UserErrorTests(RouterCase):
 
         self.bind()
         self.send("a")
-        self.assertEqual(len(self.logged("refused: join: no route")), 1)
+        self.assert_logged("refused: join: no route")
         self.assertEqual(len(self.flushLoggedErrors(RpcError)), 1)
 
     def test_surrogates_do_not_break_the_log(self) -> None:
@@ -236,6 +254,7 @@ class UserErrorTests(RouterCase):
         globalLogPublisher.addObserver(observer)
         self.addCleanup(globalLogPublisher.removeObserver, observer)
         service = self.bind()
+
         service._event_received(MemberEvent("leave", (Member.new("\udcff"),)))
         service._event_received(UserEvent("\udcff", b"", 1))
         self.advance(1.0)
@@ -252,7 +271,8 @@ class BlockingTests(RouterCase):
     def test_a_blocking_handler_logs_a_warning(self) -> None:
         @self.router.user_event("a", "b")
         def slow(event: UserEvent) -> None:
-            self.clock.rightNow += 1.5 if event.name == "a" else 0.9
+            durations = {"a": 1.5, "b": 0.9}
+            self.clock.rightNow += durations[event.name]
 
         self.bind()
         self.send("a", "b")
@@ -269,20 +289,21 @@ class BlockingTests(RouterCase):
             self.clock.rightNow += 2.5
 
         self.bind()
+
         self.send("a")
-        warning = [text.partition("slow ")[2] for text in self.log.texts if "blocked" in text]
-        self.assertEqual(
-            [text.partition(";")[0] for text in warning],
-            [f"blocked the reactor for {seconds} s" for seconds in (1.5, 2.5)],
-        )
+        first, second = self.logged("blocked")
+        self.assertIn("slow blocked the reactor for 1.5 s;", first)
+        self.assertIn("slow blocked the reactor for 2.5 s;", second)
 
 
 class NameTests(RouterCase):
     def test_an_event_is_named_in_one_line_without_its_payload(self) -> None:
         self.assertEqual(describe(UserEvent("a\nb", b"s3cret", 7)), r"user 'a\nb' (LTime 7)")
         self.assertEqual(describe(QueryEvent(3, "q", b"s3cret", 8)), "query 'q' (LTime 8)")
+
         few = tuple(Member.new(f"n{number}\n") for number in range(2))
         self.assertEqual(describe(MemberEvent("join", few)), r"member-join of 'n0\n', 'n1\n'")
+
         many = tuple(Member.new(f"n{number}") for number in range(6))
         self.assertEqual(
             describe(MemberEvent("failed", many)),
@@ -295,3 +316,8 @@ class NameTests(RouterCase):
         for function in (describe, partial(partial(describe), 1)):
             self.assertEqual(FunctionHandler(function).label, "txserf.handlers.task.describe")
         self.assertEqual(FunctionHandler(self.received.append).label, "?.list.append")
+
+
+def test_the_former_import_path_still_works() -> None:
+    assert work.Observer is Observer
+    assert work.Outcome is Outcome

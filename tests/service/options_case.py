@@ -1,4 +1,4 @@
-"""The base class for tests of the options of `twistd txserf`: a temporary folder and a command line."""
+"""The base class for tests that load options in a temporary directory."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ class OptionsCase(SynchronousTestCase):
         parent = ServerOptions()
         parent.update(twistd)
         options = Options(parent)
-        command = click.Command("run", params=[setting.to_click_option() for setting in SETTINGS])
+        parameters: list[click.Parameter] = [setting.to_click_option() for setting in SETTINGS]
+        command = click.Command("run", params=parameters)
         options.load(command.make_context("run", list(arguments)).params)
         return options
 

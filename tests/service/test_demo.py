@@ -1,4 +1,4 @@
-"""The events that ``--embedded`` makes by itself."""
+"""The events that ``--embedded`` simulates."""
 
 from __future__ import annotations
 
@@ -59,7 +59,9 @@ class DemoTests(SynchronousTestCase):
         events = [line.split() for at, line in self.lines if at > 0.5]
         kinds = ["user", "member-update", "member-failed", "member-failed", "user", "member-join"]
         self.assertEqual([words[0] for words in events][:6], kinds)
-        self.assertEqual((events[0][3], events[4][3]), ("2.4.1", "2.4.0"))
+        self.assertEqual(events[0][3], "2.4.1")
+        self.assertEqual(events[4][3], "2.4.0")
+
         updated = sorted(events[1][1:])
         self.assertEqual(len(updated), 10)
         self.assertEqual(sorted(events[2][1:] + events[3][1:]), updated)

@@ -19,6 +19,7 @@ class EventPrinterTests(SerfCase):
         self.assertEqual(
             [line.split()[:2] for line in lines], [["member", "n1"], ["user", "deploy"]]
         )
+
         self.reconnect()
         self.accept_stream()
         self.assertIn("gap of ", lines[-1])

@@ -59,7 +59,8 @@ class LineTests(SynchronousTestCase):
         self.logger.info("{event}", event=describe(UserEvent("a\nb\u2028\udcff\x1b", b"")))
         text = self.output.getvalue()
         self.assertTrue(text.isascii())
-        self.assertEqual((text.count("\n"), text[-1]), (1, "\n"))
+        self.assertEqual(text.count("\n"), 1)
+        self.assertEqual(text[-1], "\n")
 
     def test_a_failure_has_its_traceback(self) -> None:
         try:
@@ -67,7 +68,8 @@ class LineTests(SynchronousTestCase):
         except ValueError:
             self.logger.failure("it failed")
         (line,) = self.lines()
-        self.assertEqual((line["level"], line["text"]), ("critical", "it failed"))
+        self.assertEqual(line["level"], "critical")
+        self.assertEqual(line["text"], "it failed")
         self.assertIn("ValueError: oh", line["traceback"])
 
     def test_a_legacy_event_has_only_the_standard_fields(self) -> None:
@@ -77,10 +79,10 @@ class LineTests(SynchronousTestCase):
         self.flushLoggedErrors(OSError)
         for event in seen.events:
             self.publisher(event)
+
         message, error = self.lines()
-        self.assertEqual(
-            (message["text"], sorted(message)), ("Starting", ["level", "namespace", "text", "time"])
-        )
+        self.assertEqual(message["text"], "Starting")
+        self.assertEqual(sorted(message), ["level", "namespace", "text", "time"])
         self.assertIn("OSError: old", error["text"])
 
 

@@ -1,13 +1,15 @@
-"""The command line of `twistd txserf`: the options, and the refusals."""
+"""The command line of ``twistd txserf``, and its errors."""
 
 from __future__ import annotations
 
 import contextlib
 import io
 import os
+import re
 import sys
 import traceback
 from pathlib import Path
+from typing import Any
 
 from twisted.application.app import ServerOptions
 from twisted.python.usage import UsageError
@@ -29,7 +31,8 @@ class OptionsTests(OptionsCase):
         message = " ".join(out.getvalue().split())
         for setting in settings.SETTINGS:
             self.assertIn(f"--{setting.name}", message)
-            self.assertIn(setting.help.split(",")[0].split(" or ")[0].split(" '")[0][:30], message)
+            first_clause = re.split(r",| or | '", setting.help)[0]
+            self.assertIn(first_clause[:30], message)
             if setting.default:
                 self.assertIn(f"[default: {setting.default_text}]", message)
 
@@ -40,22 +43,26 @@ class OptionsTests(OptionsCase):
     def test_script_rpc_auth_applies_to_all_scripts(
         self,
     ) -> None:
-        def given(*arguments: str) -> list[bool]:
+        def rpc_auth_flags(*arguments: str) -> list[bool]:
             router = self.load_options("--handler", "one", *arguments).config.router
-            return [handler.rpc_auth for handler in router.routes().handlers(UserEvent("x"))]  # type: ignore[attr-defined]
+            handlers: Any = router.routes().handlers(UserEvent("x"))
+            return [handler.rpc_auth for handler in handlers]
 
-        self.assertEqual(given(), [False])
-        self.assertEqual(given("--script-rpc-auth"), [True])
-        self.assertEqual(given("--config", self.write_file("script-rpc-auth = true")), [True])
+        self.assertEqual(rpc_auth_flags(), [False])
+        self.assertEqual(rpc_auth_flags("--script-rpc-auth"), [True])
+        self.assertEqual(
+            rpc_auth_flags("--config", self.write_file("script-rpc-auth = true")), [True]
+        )
 
     def test_under_twistd_a_mistake_exits_with_one_line(self) -> None:
-        for given, message in {
+        cases = {
             "--concurrency=0": "--concurrency must be a whole number above 0, not '0'",
             "--agents": "No such option",
             "members": "Got unexpected extra argument",
-        }.items():
+        }
+        for argument, message in cases.items():
             error = str(
-                self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [given])
+                self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [argument])
             )
             self.assertTrue(error.startswith(f"txserf: {message}"), error)
             self.assertTrue(error.endswith("; see 'twistd txserf --help'"), error)
@@ -63,11 +70,13 @@ class OptionsTests(OptionsCase):
 
     def test_each_option_of_the_command_line_wins_over_the_file(self) -> None:
         name = self.write_file(
-            'handler = ["a", "b"]\nconcurrency = 3\nhandler-timeout = 4\nembedded-quiet = true\nembedded = 2'
+            'handler = ["a", "b"]\nconcurrency = 3\nhandler-timeout = 4\n'
+            "embedded-quiet = true\nembedded = 2"
         )
         options = self.load_options("--config", name, "--handler", "c", "--concurrency", "5")
         self.assertEqual(options.config.handler, ("c",))
-        self.assertEqual([options.config.concurrency, options.config.handler_timeout], [5, 4])
+        self.assertEqual(options.config.concurrency, 5)
+        self.assertEqual(options.config.handler_timeout, 4)
         self.assertIs(options.config.embedded_quiet, True)
 
     def test_zero_on_the_command_line_wins_too(self) -> None:
@@ -91,6 +100,7 @@ class OptionsTests(OptionsCase):
             "--config", self.write_file('state = "s"\nhandler = ["./run.sh"]'), rundir="work"
         )
         self.assertEqual(options.config.state, str(self.folder / "s"))
+
         os.chdir("work")
         self.assertEqual(options.loader.reload(options.config).warnings, ())
         self.assertIn(
@@ -98,35 +108,28 @@ class OptionsTests(OptionsCase):
         )
 
     def test_an_invalid_option_is_named_in_the_error(self) -> None:
-        for arguments, message in {
-            ("--handler", "nonsense=true"): "--handler 'nonsense=true'",
-            ("--app", "txserf_nowhere:x"): "--app txserf_nowhere:x: there is no module",
-            ("--agent", "a:0"): "--agent: ",
-            ("--auth-key-file", "nowhere"): "cannot read --auth-key-file ",
-            (
-                "--auth-key-file",
-                "k",
-                "--embedded",
-                "1",
-            ): "use either --auth-key-file or --embedded, not both",
-            ("--agent", "tcp:a:x"): "--agent: 'tcp:a***' is not a client endpoint: ValueError",
-            ("--http", "nonsense"): "--http: 'nonsense'",
-            ("--http-token-file", "t"): "--http-token-file needs --http",
-            ("--http", "9100", "--http-token-file", "nowhere"): "--http-token-file ",
-            ("--state", "nowhere/s", "--handler", "x"): "--state ",
-            ("--http-allowed-host", "a"): "--http-allowed-host needs --http",
-            ("--resync", "0"): "--resync must be a number of seconds above 0",
-            ("--state", "s"): "--state needs",
-            ("--config", "nowhere.toml"): "cannot read ",
-            ("--concurrency", "0"): "--concurrency must be a whole number above 0, not '0'",
-            (
-                "--handler-timeout",
-                "soon",
-            ): "--handler-timeout must be a number of seconds, not 'soon'",
-            ("--handler-timeout", "nan"): "--handler-timeout must be a number of seconds",
-            ("--log-format", "xml"): "--log-format must be text or json",
-        }.items():
-            self.assertIn(message, self.error_message(*arguments))
+        cases = {
+            "--handler nonsense=true": "--handler 'nonsense=true'",
+            "--app txserf_nowhere:x": "--app txserf_nowhere:x: there is no module",
+            "--agent a:0": "--agent: ",
+            "--auth-key-file nowhere": "cannot read --auth-key-file ",
+            "--auth-key-file k --embedded 1": "use either --auth-key-file or --embedded, not both",
+            "--agent tcp:a:x": "--agent: 'tcp:a***' is not a client endpoint: ValueError",
+            "--http nonsense": "--http: 'nonsense'",
+            "--http-token-file t": "--http-token-file needs --http",
+            "--http 9100 --http-token-file nowhere": "--http-token-file ",
+            "--state nowhere/s --handler x": "--state ",
+            "--http-allowed-host a": "--http-allowed-host needs --http",
+            "--resync 0": "--resync must be a number of seconds above 0",
+            "--state s": "--state needs",
+            "--config nowhere.toml": "cannot read ",
+            "--concurrency 0": "--concurrency must be a whole number above 0, not '0'",
+            "--handler-timeout soon": "--handler-timeout must be a number of seconds, not 'soon'",
+            "--handler-timeout nan": "--handler-timeout must be a number of seconds",
+            "--log-format xml": "--log-format must be text or json",
+        }
+        for arguments, message in cases.items():
+            self.assertIn(message, self.error_message(*arguments.split()))
 
     def test_the_token_of_the_site_is_read_from_a_file(self) -> None:
         path = self.folder / "token"
@@ -145,19 +148,12 @@ class OptionsTests(OptionsCase):
     def test_reprs_and_tracebacks_hide_the_key(self) -> None:
         options = self.load_options("--agent", "serf://h?AuthKey=s3cret")
         self.assertNotIn("s3cret", repr(options.config))
-        error = self.assertRaises(
-            ConfigError,
-            self.load_options,
-            "--agent",
-            "serf://h?AuthKey=s3cret",
-            "--concurrency",
-            "1",
-            "--state",
-            "s",
-        )
-        message = traceback.TracebackException.from_exception(error, capture_locals=True).format()
-        ours = "".join(line for line in message if "s3cret" in line and str(PACKAGE) in line)
-        self.assertEqual(ours, "")
+
+        arguments = "--agent serf://h?AuthKey=s3cret --concurrency 1 --state s".split()
+        error = self.assertRaises(ConfigError, self.load_options, *arguments)
+        lines = traceback.TracebackException.from_exception(error, capture_locals=True).format()
+        leaks = "".join(line for line in lines if "s3cret" in line and str(PACKAGE) in line)
+        self.assertEqual(leaks, "")
 
     def test_a_json_log_conflicts_with_syslog_and_logger(self) -> None:
         for name in ("syslog", "logger"):

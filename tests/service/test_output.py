@@ -17,12 +17,12 @@ class OutputTests(SynchronousTestCase):
         os.set_blocking(self.reader, False)
         self.stream = os.fdopen(writer, "w")
         self.addCleanup(self.stream.close)
-        self.output = BackgroundWriter(self.stream)
-        self.read = b""
+        self.writer = BackgroundWriter(self.stream)
+        self.received = b""
 
     def read_chunk(self) -> bool:
         try:
-            self.read += os.read(self.reader, 1 << 20)
+            self.received += os.read(self.reader, 1 << 20)
         except BlockingIOError:
             return False
         return True
@@ -31,15 +31,16 @@ class OutputTests(SynchronousTestCase):
         log = Log(self)
         lines = [f"{number:099}\n" for number in range(20_000)]
         for line in lines:
-            self.output.write(line)
+            self.writer.write(line)
         self.assertTrue(holds_in_time(lambda: self.read_chunk() or bool(log.texts)))
         self.assertTrue(holds_in_time(lambda: not self.read_chunk() and bool(log.texts)))
-        read = self.read.decode().splitlines(keepends=True)
+
+        read = self.received.decode().splitlines(keepends=True)
         self.assertEqual(read, sorted(set(read)))
         self.assertGreater(len(read), 10_000)
-        warnings = [
-            text.split(" ", 1) for text in log.texts
-        ]  # more than once, if the pipe was read in between
+
+        # There are several warnings if the pipe was read in between.
+        warnings = [text.split(" ", 1) for text in log.texts]
         self.assertEqual(
             {text for _, text in warnings}, {"lines were left out, because nobody read the output"}
         )
@@ -47,9 +48,9 @@ class OutputTests(SynchronousTestCase):
 
     def test_a_closed_pipe_fails_the_next_write(self) -> None:
         os.close(self.reader)
-        self.output.write("a\n")
-        self.assertTrue(self.output.wait_until_written(20.0))
-        self.assertRaises(BrokenPipeError, self.output.write, "b\n")
+        self.writer.write("a\n")
+        self.assertTrue(self.writer.wait_until_written(20.0))
+        self.assertRaises(BrokenPipeError, self.writer.write, "b\n")
 
     def test_writing_resumes_after_a_full_disk(self) -> None:
         pipe = os.dup(self.stream.fileno())
@@ -57,11 +58,12 @@ class OutputTests(SynchronousTestCase):
         full = os.open("/dev/full", os.O_WRONLY)
         self.addCleanup(os.close, full)
         os.dup2(full, self.stream.fileno())
-        self.output.write("a\n")
-        self.assertTrue(self.output.wait_until_written(20.0))
-        self.assertRaises(OSError, self.output.write, "b\n")
+        self.writer.write("a\n")
+        self.assertTrue(self.writer.wait_until_written(20.0))
+        self.assertRaises(OSError, self.writer.write, "b\n")
+
         os.dup2(pipe, self.stream.fileno())
-        self.output.write("c\n")
-        self.assertTrue(self.output.wait_until_written(20.0))
+        self.writer.write("c\n")
+        self.assertTrue(self.writer.wait_until_written(20.0))
         self.assertTrue(self.read_chunk())
-        self.assertEqual(self.read, b"c\n")
+        self.assertEqual(self.received, b"c\n")

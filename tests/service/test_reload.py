@@ -11,17 +11,21 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from twisted.internet.interfaces import IReactorFromThreads
+from zope.interface import implementer
+
 from tests.fakes import new_folder
 from tests.handlers.router_case import RouterCase
 from txserf.service.options import Options
 from txserf.service.reload import Reloader
 
 
+@implementer(IReactorFromThreads)
 class FakeReactor:
-    """A reactor whose `callFromThread` calls the function at once."""
+    """A reactor whose `callFromThread` calls the function immediately."""
 
-    def callFromThread(self, function: Callable[[], object]) -> None:
-        function()
+    def callFromThread(self, callable: Callable[..., Any], *args: object, **kwargs: object) -> None:
+        callable(*args, **kwargs)
 
 
 APP = """
@@ -44,7 +48,7 @@ class ReloadCase(RouterCase):
     def configure(self, *lines: str) -> None:
         Path("txserf.toml").write_text("\n".join(lines))
 
-    def reloader(self, *lines: str) -> Reloader:
+    def start_reloader(self, *lines: str) -> Reloader:
         """Start a service with this configuration file, and return its reloader."""
         self.configure(*lines)
         self.options.parseOptions(["--config", "txserf.toml"])
@@ -57,16 +61,19 @@ class ReloadCase(RouterCase):
 
 
 class SignalTests(ReloadCase):
+    def set_signal_handler(self, signum: int, handler: Any) -> None:
+        previous = signal.signal(signum, handler)
+        self.addCleanup(signal.signal, signum, previous)
+
     def test_sighup_reloads(self) -> None:
-        self.reloader()
+        self.start_reloader()
         os.kill(os.getpid(), signal.SIGHUP)
-        self.assertEqual(len(self.logged("reloaded: ")), 1)
+        self.assert_logged("reloaded: ")
 
     def test_sighup_during_startup_is_ignored(self) -> None:
         command = [sys.executable, "-X", "importtime", "-m", "txserf", "run", "--embedded", "1"]
-        nothing = subprocess.DEVNULL
         with subprocess.Popen(
-            command, text=True, stdout=nothing, stderr=subprocess.PIPE
+            command, text=True, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
         ) as program:
             assert program.stderr is not None
             for part, number in (("click", signal.SIGHUP), ("ready: handling", signal.SIGTERM)):
@@ -79,30 +86,33 @@ class SignalTests(ReloadCase):
         terminals = {0, 1, 2}
         self.patch(os, "isatty", terminals.__contains__)
         received: list[int] = []
-        self.addCleanup(signal.signal, signal.SIGTERM, signal.getsignal(signal.SIGTERM))
-        signal.signal(signal.SIGTERM, lambda number, frame: received.append(number))
-        self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_DFL))
-        self.reloader()
+
+        self.set_signal_handler(signal.SIGTERM, lambda number, frame: received.append(number))
+        self.set_signal_handler(signal.SIGHUP, signal.SIG_DFL)
+        self.start_reloader()
         os.kill(os.getpid(), signal.SIGHUP)
-        self.assertEqual((len(self.logged("reloaded: ")), received), (1, []))
+        self.assert_logged("reloaded: ")
+        self.assertEqual(received, [])
+
         terminals.clear()
         os.kill(os.getpid(), signal.SIGHUP)
-        self.assertEqual((len(self.logged("reloaded: ")), received), (1, [signal.SIGTERM]))
+        self.assert_logged("reloaded: ")
+        self.assertEqual(received, [signal.SIGTERM])
 
     def test_under_nohup_the_service_outlives_its_terminal(self) -> None:
         terminals = {0}
         self.patch(os, "isatty", terminals.__contains__)
-        self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_IGN))
-        self.reloader()
+        self.set_signal_handler(signal.SIGHUP, signal.SIG_IGN)
+        self.start_reloader()
         terminals.clear()
         os.kill(os.getpid(), signal.SIGHUP)
-        self.assertEqual(len(self.logged("reloaded: ")), 1)
+        self.assert_logged("reloaded: ")
 
     def test_stopping_restores_the_signal_handler(self) -> None:
         def custom_handler(*_: object) -> None: ...
 
         for previous in (custom_handler, signal.SIG_IGN, signal.SIG_DFL):
-            self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, previous))
+            self.set_signal_handler(signal.SIGHUP, previous)
             service = self.router.bind(self.serf)
             reloader = Reloader(self.options, service, self.templates, reactor=FakeReactor())
             reloader.startService()
@@ -113,7 +123,7 @@ class SignalTests(ReloadCase):
 
 class ReloadTests(ReloadCase):
     def test_new_scripts_limits_and_templates_take_effect(self) -> None:
-        reloader = self.reloader('handler = ["user:a=true"]')
+        reloader = self.start_reloader('handler = ["user:a=true"]')
         Path("t.j2").touch()
         self.configure(
             'handler = ["user:b=true"]',
@@ -123,23 +133,25 @@ class ReloadTests(ReloadCase):
         )
         reloader.reload()
         self.assertEqual(repr(self.service), "<RouterService: user:b>")
-        self.assertEqual((self.service.concurrency, self.service.handler_timeout), (7, 2.5))
+        self.assertEqual(self.service.concurrency, 7)
+        self.assertEqual(self.service.handler_timeout, 2.5)
+
         (template,) = self.templates.replace.call_args.args[0]
         self.assertEqual(template.destination, os.path.abspath("out"))
         self.assertEqual(self.logged("restart"), [])
 
     def test_python_code_is_not_imported_again_and_handles_an_event_once(self) -> None:
         Path("txserf_test_ops.py").write_text(APP)
-        reloader = self.reloader('app = "txserf_test_ops:router"')
+        reloader = self.start_reloader('app = "txserf_test_ops:router"')
         module = sys.modules.pop("txserf_test_ops")
         reloader.reload()
         reloader.reload()
         self.send("deploy")
         self.assertEqual(len(module.received), 1)
-        self.assertEqual(len(self.logged("new Python code")), 2)
+        self.assert_logged("new Python code", times=2)
 
     def test_a_reload_with_a_mistake_changes_nothing(self) -> None:
-        reloader = self.reloader("http = 9100")
+        reloader = self.start_reloader("http = 9100")
         previous = self.options.config
         Path("token").write_text("t0ken")
         mistakes = [
@@ -152,10 +164,10 @@ class ReloadTests(ReloadCase):
             reloader.reload()
         self.assertIs(self.options.config, previous)
         self.assertEqual(self.service.concurrency, 1)
-        self.assertEqual(len(self.logged("the reload failed and changed nothing")), len(mistakes))
+        self.assert_logged("the reload failed and changed nothing", times=len(mistakes))
 
     def test_an_option_that_needs_a_restart_fails_the_whole_reload(self) -> None:
-        reloader = self.reloader('agent = "127.0.0.1:1"')
+        reloader = self.start_reloader('agent = "127.0.0.1:1"')
         self.configure(
             'agent = "serf://127.0.0.1?AuthKey=s3cret"', 'app = "a:b"', "concurrency = 2"
         )
@@ -172,7 +184,7 @@ class SecretTests(ReloadCase):
         Path("key").write_text("old")
         Path("token").write_text("old")
         lines = ['auth-key-file = "key"', "http = 9100", 'http-token-file = "token"']
-        self.reload = self.reloader(*lines).reload
+        self.reload = self.start_reloader(*lines).reload
         Path("key").write_text("new")
         Path("token").write_text("new")
 
@@ -180,7 +192,7 @@ class SecretTests(ReloadCase):
         return self.serf.factory.hosts[0].auth_key, self.options.config.http_token
 
     def deny_access(self) -> None:
-        """Make the secrets unreadable, also if root runs the tests."""
+        """Make the secrets unreadable, even if root runs the tests."""
         original = Path.open
 
         def checked_open(path: Path, *args: Any, **kwargs: Any) -> Any:
@@ -199,8 +211,8 @@ class SecretTests(ReloadCase):
         self.deny_access()
         self.reload()
         self.assertEqual(self.secrets(), ("old", b"old"))
-        self.assertEqual(len(self.logged("cannot read")), 2)
-        self.assertEqual(len(self.logged("reloaded")), 1)
+        self.assert_logged("cannot read", times=2)
+        self.assert_logged("reloaded")
 
     def test_deleting_the_token_file_revokes_the_token(self) -> None:
         Path("token").unlink()

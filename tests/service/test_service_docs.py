@@ -1,4 +1,4 @@
-"""The program accepts the options and the file that the page about ``txserf run`` shows."""
+"""The service accepts the options and files that the documentation shows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import textwrap
 from pathlib import Path
 from typing import Any
 
-from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]  # it is there on every system
+from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
@@ -22,10 +22,10 @@ from txserf.service.options import Options
 PAGE = (Path(__file__).parents[2] / "docs" / "service.rst").read_text()
 
 
-def code_block(language: str, holds: str = "") -> str:
-    """Return the page's only block of a language that holds that text."""
+def code_block(language: str, containing: str = "") -> str:
+    """Return the page's only block of a language that contains this text."""
     blocks = re.findall(rf"^\.\. code-block:: {language}\n\n((?:    .*\n|\n)+)", PAGE, re.MULTILINE)
-    (found,) = [text for text in blocks if holds in text]
+    (found,) = [text for text in blocks if containing in text]
     return textwrap.dedent(found)
 
 
@@ -61,11 +61,14 @@ class DocumentationTests(SynchronousTestCase):
     def test_the_config_file_is_accepted(self) -> None:
         for name in ("haproxy.cfg.j2", "deploy", "page-someone"):
             self.write_file(name, "", 0o755)
+
         text = re.sub(
             r"/(etc/txserf|etc/haproxy|usr/local/bin)/", f"{self.folder}/", code_block("toml")
         )
         options = self.parse(["txserf", "--config", self.write_file("txserf.toml", text)])
-        self.assertEqual((len(options.config.handler), options.config.concurrency), (2, 4))
+        self.assertEqual(len(options.config.handler), 2)
+        self.assertEqual(options.config.concurrency, 4)
+
         (template,) = options.config.template
         self.assertTrue(template.check and template.reload)
 
@@ -73,9 +76,9 @@ class DocumentationTests(SynchronousTestCase):
         self.write_file("deploy.sh", "", 0o755)
         self.write_file("mypackage/__init__.py", "")
         self.write_file("mypackage/ops.py", "import txserf\nrouter = txserf.Router()")
-        self.addCleanup(
-            lambda: [sys.modules.pop(name, None) for name in ("mypackage", "mypackage.ops")]
-        )
+        for name in ("mypackage", "mypackage.ops"):
+            self.addCleanup(sys.modules.pop, name, None)
+
         lines = commands()
         self.assertGreater(len(lines), 1)
         for arguments in lines:
@@ -83,10 +86,12 @@ class DocumentationTests(SynchronousTestCase):
 
     def test_the_systemd_unit_starts_and_reloads_the_service(self) -> None:
         unit = configparser.ConfigParser(interpolation=None)
-        unit.optionxform = str  # type: ignore[assignment,method-assign]  # as configparser's own pages say
+        unit.optionxform = str  # type: ignore[assignment,method-assign]  # keeps the case
         unit.read_string(code_block("ini"))
-        program, *arguments = shlex.split(unit["Service"]["ExecStart"])
-        self.assertEqual((Path(program).name, arguments.pop(0)), ("txserf", "run"))
+        program, command, *arguments = shlex.split(unit["Service"]["ExecStart"])
+        self.assertEqual(Path(program).name, "txserf")
+        self.assertEqual(command, "run")
+
         self.write_file("txserf.toml", "")
         options = self.parse(["txserf", *(word.replace("/etc/", "") for word in arguments)])
         self.assertIsNotNone(options.config.config)

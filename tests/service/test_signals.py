@@ -1,4 +1,4 @@
-"""A second signal ends the process; the first one, and all others, are left to whom they belong."""
+"""The first signal goes to the reactor, and the second one ends the process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from txserf.service.signals import ForcedExitService
 
 
 class FakeReactor(Clock):
-    """A reactor that calls at once what waits for its start."""
+    """A reactor that is already running."""
 
     def callWhenRunning(self, function: Callable[[], object]) -> None:
         function()
@@ -24,21 +24,23 @@ class FakeReactor(Clock):
 class ForcedExitTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.calls: list[object] = []
-        self.reactor_handler: Callable[[int, object], None] = lambda number, frame: (
-            self.calls.append(number)
-        )
         for number in (signal.SIGINT, signal.SIGTERM):
-            self.addCleanup(signal.signal, number, signal.signal(number, self.reactor_handler))
-        self.reactor = FakeReactor()
-        self.interrupts = ForcedExitService(
-            self.reactor, exit=lambda number: self.calls.append(("ends", number))
-        )
+            previous = signal.signal(number, self.reactor_handler)
+            self.addCleanup(signal.signal, number, previous)
         self.patch(signals, "kill_all", lambda: self.calls.append("kills scripts"))
+
+        self.reactor = FakeReactor()
         self.parent = MultiService()
-        self.interrupts.setServiceParent(self.parent)
+        ForcedExitService(self.reactor, exit=self.exit).setServiceParent(self.parent)
+
+    def reactor_handler(self, number: int, frame: object) -> None:
+        self.calls.append(number)
+
+    def exit(self, number: int) -> None:
+        self.calls.append(("ends", number))
 
     def send(self, *numbers: int) -> None:
-        """Send signals, one each second."""
+        """Send signals, one every second."""
         for number in numbers:
             os.kill(os.getpid(), number)
             self.reactor.advance(1.0)
@@ -64,10 +66,12 @@ class ForcedExitTests(SynchronousTestCase):
 
     def test_the_third_signal_has_its_default_action(self) -> None:
         handlers_at_exit: list[object] = []
-        numbers = (signal.SIGINT, signal.SIGTERM)
-        self.patch(
-            signals, "kill_all", lambda: handlers_at_exit.extend(map(signal.getsignal, numbers))
-        )
+
+        def record_handlers() -> None:
+            for number in (signal.SIGINT, signal.SIGTERM):
+                handlers_at_exit.append(signal.getsignal(number))
+
+        self.patch(signals, "kill_all", record_handlers)
         self.parent.startService()
         self.send(signal.SIGTERM, signal.SIGTERM)
         self.assertEqual(handlers_at_exit, [signal.SIG_DFL] * 2)

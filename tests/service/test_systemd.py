@@ -1,4 +1,4 @@
-"""What systemd is told, by a socket that a test listens on."""
+"""The notifications that the service sends to systemd."""
 
 from __future__ import annotations
 
@@ -51,6 +51,7 @@ class NotifierTests(SynchronousTestCase):
     def test_readiness_and_status_changes_are_reported(self) -> None:
         self.start_notifier(NOTIFY_SOCKET=self.path)
         self.assertEqual(self.read_messages(), ["STATUS=not connected"])
+
         self.serf.startService()
         self.addCleanup(self.serf.close)
         self.endpoint.accept_and_handshake()
@@ -58,8 +59,10 @@ class NotifierTests(SynchronousTestCase):
         self.clock.advance(1)
         host = self.serf.factory.hosts[0].label
         self.assertEqual(self.read_messages(), [f"READY=1\nSTATUS=connected to {host}"])
+
         self.clock.pump([1] * 5)
         self.assertEqual(self.read_messages(), [])
+
         self.reason = "not connected: lost"
         self.clock.advance(1)
         self.assertEqual(self.read_messages(), ["STATUS=not connected: lost"])

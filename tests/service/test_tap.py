@@ -1,4 +1,4 @@
-"""The service made from the options: its parts, their start and their stop."""
+"""The children of the service, and its log."""
 
 from __future__ import annotations
 
@@ -8,48 +8,50 @@ import signal
 import sys
 from typing import Any
 
-from twisted.application.service import Application, Service
-from twisted.internet.defer import Deferred
+from twisted.application.service import Application
 from twisted.logger import ILogObserver, Logger
-from twisted.trial.unittest import SynchronousTestCase
 
 from tests.service.options_case import OptionsCase
 from txserf.rpc.model import UserEvent
 from txserf.serf.serf import Serf
 from txserf.service import output, tap
 from txserf.service.event_printer import EventPrinter
-from txserf.service.lifecycle import MainService, SequentialMultiService
+from txserf.service.lifecycle import MainService
 
 
 class MakeServiceTests(OptionsCase):
-    def children(self, *arguments: str) -> list[str]:
+    def make_service(self, *arguments: str) -> Any:
+        return tap.makeService(self.load_options(*arguments, nodaemon=1, logfile="x"))
+
+    def child_names(self, *arguments: str) -> list[str]:
         """Return the names of the services that the options make."""
-        service: Any = tap.makeService(self.load_options(*arguments, nodaemon=1, logfile="x"))
+        service = self.make_service(*arguments)
         return [type(child).__name__ for child in service]
 
     def test_events_are_printed_without_handlers_and_templates(self) -> None:
-        for line, shows in {
+        cases = {
             "": True,
             f"--config {self.write_file('')}": True,
             "--embedded 1": True,
             "--http 9100": True,
             "--handler true": False,
             "--handler true --embedded 1": False,
-        }.items():
-            self.assertIs("EventPrinter" in self.children(*line.split()), shows, line)
+        }
+        for line, shows in cases.items():
+            self.assertIs("EventPrinter" in self.child_names(*line.split()), shows, line)
 
     def test_reloading_is_available_without_handlers(self) -> None:
-        self.assertIn("Reloader", self.children())
+        self.assertIn("Reloader", self.child_names())
 
     def test_the_web_server_outlives_the_handlers(self) -> None:
-        children = self.children("--handler", "true", "--http", "9100")
+        children = self.child_names("--handler", "true", "--http", "9100")
         self.assertEqual(
             children[:4], ["ForcedExitService", "Serf", "ClusterMonitor", "WebService"]
         )
 
     def test_views_share_the_resync_but_not_the_serf_of_handlers(self) -> None:
         arguments = "--agent 127.0.0.1:1,127.0.0.1:2 --http 9100 --resync 2".split()
-        service: Any = tap.makeService(self.load_options(*arguments, nodaemon=1, logfile="x"))
+        service = self.make_service(*arguments)
         children = {type(child).__name__: child for child in service}
         for view in (children["ClusterMonitor"].view, children["TemplateService"]._view):
             self.assertIsNot(view.serf, children["RouterService"].serf)
@@ -57,38 +59,18 @@ class MakeServiceTests(OptionsCase):
         self.assertEqual(children["RouterService"]._poller._resync, 2)
 
     def test_limits_and_state_reach_the_service(self) -> None:
-        options = self.load_options(
-            "--handler",
-            "true",
-            "--concurrency",
-            "4",
-            "--handler-timeout",
-            "0",
-            "--drain-timeout",
-            "2.5",
-            "--state",
-            "s",
-            nodaemon=1,
-            logfile="x",
-        )
-        service: Any = tap.makeService(options)
+        limits = "--concurrency 4 --handler-timeout 0 --drain-timeout 2.5 --state s".split()
+        service = self.make_service("--handler", "true", *limits)
         router_service = service.services[3]
-        self.assertEqual(
-            (
-                router_service.concurrency,
-                router_service.handler_timeout,
-                router_service._drain_timeout,
-            ),
-            (4, None, 2.5),
-        )
+        self.assertEqual(router_service.concurrency, 4)
+        self.assertIsNone(router_service.handler_timeout)
+        self.assertEqual(router_service._drain_timeout, 2.5)
         self.assertEqual(router_service._deduplicator._path, self.folder / "s")
 
     def test_simulated_agents_do_not_get_the_key_of_the_real_ones(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "real"})
         for port in ([], ["--embedded-port", "7373"]):
-            service: Any = tap.makeService(
-                self.load_options("--embedded", "1", *port, nodaemon=1, logfile="x")
-            )
+            service = self.make_service("--embedded", "1", *port)
             (serf,) = (child for child in service if isinstance(child, Serf))
             self.assertEqual([host.auth_key for host in serf.factory.hosts], [""])
 
@@ -97,7 +79,7 @@ class MakeServiceTests(OptionsCase):
         path = self.folder / "output"
         with path.open("w", encoding=encoding) as stdout:
             self.patch(sys, "__stdout__", stdout)
-            service: Any = tap.makeService(self.load_options(nodaemon=1, logfile="x"))
+            service = self.make_service()
             (printer,) = (child for child in service if isinstance(child, EventPrinter))
             printer._write(printer._format(UserEvent("\u914d\u5099-\xe9", b"v2", ltime=1)))
             output.flush_all()
@@ -168,56 +150,3 @@ class TerminalTests(OptionsCase):
         self.assertIn("all is well", self.read_stderr())
         for name in ("logfile", "syslog", "logger"):
             self.assertIsNone(self.observer("--embedded", "1", nodaemon=1, **{name: "x"}))
-
-
-class FakeService(Service):
-    """A service that records its stop. The test ends the stop."""
-
-    def __init__(self, name: str, stopped: list[str]) -> None:
-        self.setName(name)
-        self._stopped = stopped
-        self.stop_result: Deferred[None] = Deferred()
-
-    def stopService(self) -> Deferred[None]:
-        super().stopService()
-        self._stopped.append(str(self.name))
-        return self.stop_result
-
-
-class SequentialMultiServiceTests(SynchronousTestCase):
-    def setUp(self) -> None:
-        self.stopped: list[str] = []
-        self.service = SequentialMultiService()
-        self.children = [FakeService(name, self.stopped) for name in ("first", "second")]
-        for child in self.children:
-            child.setServiceParent(self.service)
-        self.service.startService()
-
-    def test_children_stop_one_by_one_in_reverse_order(self) -> None:
-        first, second = self.children
-        stopping = self.service.stopService()
-        self.assertEqual(self.stopped, ["second"])
-        second.stop_result.callback(None)
-        self.assertEqual(self.stopped, ["second", "first"])
-        self.assertNoResult(stopping)
-        first.stop_result.callback(None)
-        self.successResultOf(stopping)
-
-    def test_a_failed_stop_does_not_affect_other_children(self) -> None:
-        first, second = self.children
-        second.stop_result.errback(OSError())
-        first.stop_result.callback(None)
-        self.successResultOf(self.service.stopService())
-        self.assertEqual(self.stopped, ["second", "first"])
-        self.assertEqual(len(self.flushLoggedErrors(OSError)), 1)
-
-    def test_a_failed_start_stops_the_earlier_children(self) -> None:
-        service = SequentialMultiService()
-        children = [FakeService(name, self.stopped) for name in ("earlier", "failing", "later")]
-        for child in children:
-            child.stop_result.callback(None)
-            child.setServiceParent(service)
-        self.patch(children[1], "startService", lambda: service.fail(OSError()))
-        self.assertRaises(OSError, service.startService)
-        self.assertEqual(self.stopped, ["earlier"])
-        self.assertFalse(children[2].running)
