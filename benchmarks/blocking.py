@@ -18,7 +18,7 @@ from tests.agents import cluster
 from txserf import blocking
 
 MEMBERS = 20
-TURNS = 31
+ROUNDS = 31
 CALLS = 300
 
 
@@ -29,13 +29,13 @@ def main() -> None:
         blocking.Serf(agents[0].rpc) as serf,
     ):
         host, _, port = agents[0].rpc.rpartition(":")
-        other = SerfClient(host=host, port=int(port))
+        serfclient = SerfClient(host=host, port=int(port))
         view = blocking.ClusterView(serf).when_ready()
-        reached = [
-            compare("members()", serf.members, other.members, goal=0.6),
-            compare("view.select()", lambda: view.select(role="web"), other.members, goal=2.0),
+        goals_met = [
+            compare("members()", serf.members, serfclient.members, goal=0.6),
+            compare("view.select()", lambda: view.select(role="web"), serfclient.members, goal=2.0),
         ]
-    if not all(reached):
+    if not all(goals_met):
         sys.exit("a goal was missed")
 
 
@@ -43,7 +43,7 @@ def compare(
     name: str, ours: Callable[[], object], theirs: Callable[[], object], goal: float
 ) -> bool:
     """Print the median ratio of the rates, and return whether it reaches the goal."""
-    ratios = [timeit(theirs, number=CALLS) / timeit(ours, number=CALLS) for _ in range(TURNS)]
+    ratios = [timeit(theirs, number=CALLS) / timeit(ours, number=CALLS) for _ in range(ROUNDS)]
     ratio = statistics.median(ratios)
     print(f"{name} has {ratio:.2f} times the rate of serfclient; the goal is {goal}")
     return ratio >= goal

@@ -30,24 +30,24 @@ async def serf(address: str) -> AsyncIterator[Call]:
         yield face.members
 
 
-def ours(
+def time_txserf(
     calls: int,
-    connected: Callable[[str], AbstractAsyncContextManager[Call]],
+    connect: Callable[[str], AbstractAsyncContextManager[Call]],
     address: str,
     in_flight: int,
 ) -> float:
     """Return the seconds of *calls*, with *in_flight* of them at the same time."""
 
     async def measure() -> float:
-        async with connected(address) as call:
-            left = iter(range(calls))
+        async with connect(address) as call:
+            remaining = iter(range(calls))
 
-            async def lane() -> None:
-                for _ in left:
+            async def worker() -> None:
+                for _ in remaining:
                     await call()
 
             start = time.perf_counter()
-            await gatherResults([Deferred.fromCoroutine(lane()) for _ in range(in_flight)])
+            await gatherResults([Deferred.fromCoroutine(worker()) for _ in range(in_flight)])
             return time.perf_counter() - start
 
     return run(measure)
@@ -72,7 +72,7 @@ def run(function: Callable[[], Coroutine[Any, Any, float]]) -> float:
     return results[0]
 
 
-def go(calls: int, program: str, address: str, in_flight: int) -> float:
+def time_go_client(calls: int, program: str, address: str, in_flight: int) -> float:
     """Return the seconds that Serf's own Go client needs."""
     return float(subprocess.check_output([program, address, str(in_flight), str(calls)]))
 

@@ -19,25 +19,25 @@ import (
 
 func main() {
 	inFlight, _ := strconv.Atoi(os.Args[2])
-	left, _ := strconv.ParseInt(os.Args[3], 10, 64)
+	remaining, _ := strconv.ParseInt(os.Args[3], 10, 64)
 	agent, err := client.NewRPCClient(os.Args[1])
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer agent.Close()
-	var lanes sync.WaitGroup
+	var workers sync.WaitGroup
 	start := time.Now()
-	for lane := 0; lane < inFlight; lane++ {
-		lanes.Add(1)
+	for worker := 0; worker < inFlight; worker++ {
+		workers.Add(1)
 		go func() {
-			defer lanes.Done()
-			for atomic.AddInt64(&left, -1) >= 0 {
+			defer workers.Done()
+			for atomic.AddInt64(&remaining, -1) >= 0 {
 				if _, err := agent.Members(); err != nil {
 					log.Fatal(err)
 				}
 			}
 		}()
 	}
-	lanes.Wait()
+	workers.Wait()
 	fmt.Println(time.Since(start).Seconds())
 }

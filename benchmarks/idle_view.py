@@ -11,7 +11,7 @@ import random
 import time
 
 import txserf
-from benchmarks.decoding import connected, fed
+from benchmarks.decoding import connect_to_fake_agent, time_receiving
 from tests.fakes import MEMBER, reply
 from txserf.rpc import codec
 
@@ -24,7 +24,7 @@ def idle_share(size: int) -> float:
     members = [{**MEMBER, "Name": f"node-{number:06}", "Tags": TAGS} for number in range(size)]
     random.shuffle(members)  # agents do not sort them
     body = codec.pack({"Members": members})
-    serf, agent = connected(txserf.Serf)
+    serf, agent = connect_to_fake_agent(txserf.Serf)
     view = txserf.ClusterView(serf)
     view.startService()
 
@@ -32,7 +32,7 @@ def idle_share(size: int) -> float:
     for _ in range(SECONDS):
         for request in agent.read_requests():
             if request.command == "members":
-                fed(agent.protocol.dataReceived, reply(request.seq) + body)
+                time_receiving(agent.protocol.dataReceived, reply(request.seq) + body)
             else:
                 agent.reply(request.seq)
         serf.clock.advance(1)

@@ -27,7 +27,7 @@ async def main(reactor: Any, program: str, *arguments: str) -> None:
             if isinstance(event, txserf.Gap):
                 print("the agent was away: an event may have been missed", flush=True)
             else:
-                out, err, code = await getProcessOutputAndValue(
+                stdout, stderr, code = await getProcessOutputAndValue(
                     program, arguments, env=os.environ, reactor=reactor, stdinBytes=event.payload
                 )
                 print(

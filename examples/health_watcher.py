@@ -16,7 +16,7 @@ from twisted.internet.task import react
 import txserf
 
 
-class Health:
+class StatusPrinter:
     """Prints each change of a member's status; keeps the last one."""
 
     def __init__(self) -> None:
@@ -34,18 +34,18 @@ class Health:
 
 
 async def main(reactor: Any) -> None:
-    health = Health()
+    printer = StatusPrinter()
     async with txserf.Serf() as serf:
         # Subscribe before asking for the members: no change is missed in between.
         events = serf.stream("member-join,member-leave,member-failed,member-update", gaps=True)
         await events.when_active()
-        health.update(await serf.members())
+        printer.update(await serf.members())
         async for event in events:
             if isinstance(event, txserf.Gap):
                 print(f"{event.resumed_at - event.lost_at:.1f} s without an agent", flush=True)
-                health.update(await serf.members())
+                printer.update(await serf.members())
             else:
-                health.update(event.members)
+                printer.update(event.members)
 
 
 if __name__ == "__main__":

@@ -21,14 +21,14 @@ class Serf:
         return cls(crawler)
 
     async def opened(self):
-        self.serf.stream("user").add_callback(self.follow)
+        self.serf.stream("user").add_callback(self.event_received)
         await self.proxies.when_ready()
 
     async def closed(self):
         await self.proxies.close()
         await self.serf.close()
 
-    async def follow(self, event):
+    async def event_received(self, event):
         if event.name == "crawl-also":
             self.crawler.engine.crawl(scrapy.Request(event.payload.decode()))
         elif event.name == "crawl-stop":

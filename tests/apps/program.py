@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples" / "applications"
 
 
-def needs(*packages: str) -> pytest.MarkDecorator:
+def requires(*packages: str) -> pytest.MarkDecorator:
     """Skip tests without these packages. ``.ci/run`` installs them in an environment of their own."""
     missing = [package for package in packages if find_spec(package) is None]
     return pytest.mark.skipif(
@@ -33,7 +33,7 @@ class Program:
     def __init__(
         self, argv: Sequence[str | Path], folder: Path, agents: list[Agent], log: str
     ) -> None:
-        self._output = folder / log
+        self._log_file = folder / log
         programs = os.pathsep.join(
             (str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath))
         )
@@ -48,14 +48,14 @@ class Program:
                 "SERF_RPC_ADDR": addresses,
             },
             stdin=subprocess.DEVNULL,
-            stdout=self._output.open("a"),
+            stdout=self._log_file.open("a"),
             stderr=subprocess.STDOUT,
             start_new_session=True,
         )
 
     @property
     def output(self) -> str:
-        return self._output.read_text()
+        return self._log_file.read_text()
 
     def terminate(self) -> int:
         """Send SIGTERM, and return the exit code. The output must not contain a traceback."""
@@ -64,13 +64,13 @@ class Program:
         assert "Traceback" not in self.output, self.output
         return code
 
-    def says(self, *texts: str) -> None:
+    def wait_for_output(self, *texts: str) -> None:
         """Wait until its output contains each of the texts. These programs start slowly on a busy machine."""
         assert holds_in_time(lambda: all(text in self.output for text in texts), 90), self.output
 
 
 @contextmanager
-def running(
+def run_program(
     *argv: str | Path, folder: Path, agents: list[Agent], log: str = "output"
 ) -> Iterator[Program]:
     """Run a program, and end it and its children."""

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.agents import cluster, holds_in_time
-from tests.apps.program import EXAMPLES, needs, running
+from tests.apps.program import EXAMPLES, requires, run_program
 
-pytestmark = [pytest.mark.real, needs("buildbot")]
+pytestmark = [pytest.mark.real, requires("buildbot")]
 
 
 def test_an_event_starts_a_build_on_a_worker_that_is_alive(tmp_path: Path) -> None:
@@ -27,7 +27,7 @@ def test_an_event_starts_a_build_on_a_worker_that_is_alive(tmp_path: Path) -> No
         agents[0].kill()
         assert holds_in_time(lambda: "failed" in agents[1].serf("members"))
         start = buildbot, "start", "--nodaemon", master
-        with running(*start, folder=master, agents=agents, log="twistd.log") as program:
-            program.says("BuildMaster is running")
+        with run_program(*start, folder=master, agents=agents, log="twistd.log") as program:
+            program.wait_for_output("BuildMaster is running")
             agents[1].serf("event", "deploy", "v2")
-            program.says("deploying v2", "workers/n2/deploy")
+            program.wait_for_output("deploying v2", "workers/n2/deploy")

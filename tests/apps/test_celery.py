@@ -6,10 +6,10 @@ import shutil
 from pathlib import Path
 
 from tests.agents import Agent, holds_in_time
-from tests.apps.program import EXAMPLES, needs, running
+from tests.apps.program import EXAMPLES, requires, run_program
 from txserf import blocking
 
-pytestmark = needs("celery")
+pytestmark = requires("celery")
 
 CONFIG = """
 broker_url = "filesystem://"
@@ -23,21 +23,21 @@ def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> No
     (tmp_path / "celeryconfig.py").write_text(CONFIG)
     (tmp_path / "queue").mkdir()
 
-    def check(version: str) -> None:
+    def check_deploy(version: str) -> None:
         assert holds_in_time(lambda: "celery" in serf.me().tags, 90), worker.output
         serf.set_tags({"role": "web"})
         with serf.stream("user:deployed", timeout=60) as deployed:
             serf.event("deploy", version)
             assert next(deployed).payload == version.encode()
-        worker.says(f"deploying '{version}' to ['n1']")
+        worker.wait_for_output(f"deploying '{version}' to ['n1']")
 
     argv = "celery -A tasks --config celeryconfig worker --pool prefork --concurrency 1".split()
     with (
-        running(*argv, folder=tmp_path, agents=[agent]) as worker,
+        run_program(*argv, folder=tmp_path, agents=[agent]) as worker,
         blocking.Serf(agent.rpc) as serf,
     ):
-        check("v1")
+        check_deploy("v1")
         agent.restart()
-        check("v2")
+        check_deploy("v2")
         assert worker.terminate() == 0
         assert "celery" not in serf.me().tags

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.agents import Agent
-from tests.apps.program import EXAMPLES, Program, needs, running
+from tests.apps.program import EXAMPLES, Program, requires, run_program
 from tests.apps.web_server import check_in_gunicorn
 
-pytestmark = needs("django", "gunicorn")
+pytestmark = requires("django", "gunicorn")
 
 TESTS = """
 from django.test import TestCase
@@ -58,23 +58,23 @@ def test_a_handler_stores_the_events_of_a_view_across_a_restart(
         with closing(sqlite3.connect(project / "db.sqlite3")) as database:
             return (version,) in database.execute("SELECT version FROM shop_deploy").fetchall()
 
-    with running("django-admin", "migrate", "--run-syncdb", folder=project, agents=[]) as migrate:
+    with run_program("django-admin", "migrate", "--run-syncdb", folder=project, agents=[]) as migrate:
         assert migrate.process.wait() == 0, migrate.output
-    with running("django-admin", "handle_events", folder=project, agents=[agent]) as command:
+    with run_program("django-admin", "handle_events", folder=project, agents=[agent]) as command:
         application = "django.core.wsgi:get_wsgi_application()"
         check_in_gunicorn(application, folder=project, agent=agent, received=received)
         assert command.terminate() == 0
 
 
 def test_parallel_tests_pass_across_a_restart(project: Path, agent: Agent) -> None:
-    with running("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
-        tests.says("First waits", "Second waits")
+    with run_program("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
+        tests.wait_for_output("First waits", "Second waits")
         agent.restart()
         assert tests.process.wait(60) == 0, tests.output
 
 
 def test_parallel_tests_end_on_sigterm(project: Path, agent: Agent) -> None:
-    with running("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
-        tests.says("First waits", "Second waits")
+    with run_program("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
+        tests.wait_for_output("First waits", "Second waits")
         os.killpg(tests.process.pid, signal.SIGTERM)  # Django does not pass it on to its workers
         assert tests.process.wait(20) == -signal.SIGTERM

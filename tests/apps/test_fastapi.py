@@ -6,16 +6,16 @@ import shutil
 import sys
 from pathlib import Path
 
-from tests.apps.program import EXAMPLES, needs, running
+from tests.apps.program import EXAMPLES, requires, run_program
 
-pytestmark = needs("fastapi", "httpx2", "pytest_asyncio")
+pytestmark = requires("fastapi", "httpx2", "pytest_asyncio")
 
 
 def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path) -> None:
     for name in ("web.py", "test_web.py", "test_live_view.py"):
         shutil.copy(EXAMPLES / name, tmp_path)
-    with running(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:
-        program.says("3 passed")
+    with run_program(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:
+        program.wait_for_output("3 passed")
 
 
 def test_the_fixture_serf_works_with_pytest_asyncio(tmp_path: Path) -> None:
@@ -26,7 +26,7 @@ def test_the_fixture_serf_works_with_pytest_asyncio(tmp_path: Path) -> None:
         "async def test_it(serf, turn):\n"
         "    assert len(await txserf.aio.from_twisted(serf.members())) == 1\n"
     )
-    with running(sys.executable, "-m", "pytest", "-s", folder=tmp_path, agents=[]) as program:
-        program.says("2 passed")
+    with run_program(sys.executable, "-m", "pytest", "-s", folder=tmp_path, agents=[]) as program:
+        program.wait_for_output("2 passed")
         program.process.wait()
         assert "Traceback" not in program.output

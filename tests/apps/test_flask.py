@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.agents import Agent
-from tests.apps.program import EXAMPLES, Program, needs
+from tests.apps.program import EXAMPLES, Program, requires
 from tests.apps.web_server import check_in_gunicorn
 
-pytestmark = needs("flask", "gunicorn", "gevent")
+pytestmark = requires("flask", "gunicorn", "gevent")
 
 
 @pytest.mark.parametrize("worker", ["sync", "gevent"])

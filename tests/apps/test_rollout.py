@@ -17,7 +17,7 @@ from twisted.trial.unittest import TestCase
 import txserf
 from tests.agents import Agent, holds_in_time, serf_binary
 from tests.agents import cluster as real_cluster
-from tests.apps.program import Program, running
+from tests.apps.program import Program, run_program
 from tests.apps.rollout import make_service
 from txserf.embedded import EmbeddedCluster
 
@@ -64,7 +64,7 @@ class RolloutTests(TestCase):
 @pytest.mark.real
 def test_it_passes_its_tests_with_trial(tmp_path: Path) -> None:
     serf_binary()  # skips this test if there is none
-    with running("trial", __name__, folder=tmp_path, agents=[]) as trial:
+    with run_program("trial", __name__, folder=tmp_path, agents=[]) as trial:
         trial.process.wait()
         assert "PASSED (successes=2)" in trial.output
 
@@ -73,10 +73,10 @@ def test_it_passes_its_tests_with_trial(tmp_path: Path) -> None:
 def daemon(folder: Path, agent: Agent) -> Iterator[Program]:
     """Run the application in the background, as twistd does by default."""
     folder.mkdir()
-    with running("twistd", "-y", TAC, folder=folder, agents=[agent], log="twistd.log") as twistd:
+    with run_program("twistd", "-y", TAC, folder=folder, agents=[agent], log="twistd.log") as twistd:
         try:
             assert twistd.process.wait() == 0, twistd.output
-            twistd.says("subscribed")
+            twistd.wait_for_output("subscribed")
             yield twistd
         finally:
             if (folder / "twistd.pid").exists():
@@ -93,14 +93,14 @@ def test_daemons_restart_in_turn_and_still_answer_after_sigterm(
     n1, n2 = two_agents
     with daemon(tmp_path / "n1", n1) as first, daemon(tmp_path / "n2", n2) as second:
         n2.serf("event", "-coalesce=false", "rollout", "n2")
-        first.says("restarting")
+        first.wait_for_output("restarting")
         send_signal(tmp_path / "n1", signal.SIGTERM)
-        first.says("Received SIGTERM")
+        first.wait_for_output("Received SIGTERM")
         assert "restarting" not in second.output
 
         (tmp_path / "n1" / "restarted").touch()
-        second.says("restarting")
+        second.wait_for_output("restarting")
         (tmp_path / "n2" / "restarted").touch()
         assert holds_in_time(lambda: "rollout=done" in n2.serf("members")), second.output
-        first.says("Server Shut Down")
+        first.wait_for_output("Server Shut Down")
         assert "Traceback" not in first.output + second.output

@@ -11,21 +11,21 @@ from pathlib import Path
 import pytest
 
 from tests.agents import cluster, holds_in_time
-from tests.apps.program import EXAMPLES, needs, running
+from tests.apps.program import EXAMPLES, requires, run_program
 
-pytestmark = [pytest.mark.real, needs("scrapy")]
+pytestmark = [pytest.mark.real, requires("scrapy")]
 
 
 @contextmanager
-def proxy(asked: list[str]) -> Iterator[int]:
+def run_proxy(requested_urls: list[str]) -> Iterator[int]:
     """Run a proxy, and yield its port. It answers for every site, with a page that links to another one."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            asked.append(self.path)
+            requested_urls.append(self.path)
             self.send_response(200)
             self.end_headers()
-            self.wfile.write(b"<title>page</title><a href='%d'>" % len(asked))
+            self.wfile.write(b"<title>page</title><a href='%d'>" % len(requested_urls))
 
         def log_message(self, *_: object) -> None:
             pass
@@ -52,16 +52,16 @@ class Spider(scrapy.Spider):
 """
 
 
-def test_a_crawl_goes_through_a_living_proxy_and_follows_events(tmp_path: Path) -> None:
-    asked: list[str] = []
+def test_a_crawl_uses_a_proxy_of_the_cluster_and_follows_events(tmp_path: Path) -> None:
+    requested_urls: list[str] = []
     middleware = (EXAMPLES / "serf_middleware.py").read_text()
     (tmp_path / "spider.py").write_text(SPIDER)
-    with proxy(asked) as port, cluster(1, tags=[{"role": "proxy"}]) as agents:
+    with run_proxy(requested_urls) as port, cluster(1, tags=[{"role": "proxy"}]) as agents:
         (tmp_path / "serf_middleware.py").write_text(middleware.replace("3128", str(port)))
-        with running("scrapy", "runspider", "spider.py", folder=tmp_path, agents=agents) as crawl:
-            assert holds_in_time(lambda: len(asked) > 2), crawl.output
+        with run_program("scrapy", "runspider", "spider.py", folder=tmp_path, agents=agents) as crawl:
+            assert holds_in_time(lambda: len(requested_urls) > 2), crawl.output
             agents[0].serf("event", "crawl-also", "http://other.invalid/")
-            assert holds_in_time(lambda: "http://other.invalid/" in asked), crawl.output
+            assert holds_in_time(lambda: "http://other.invalid/" in requested_urls), crawl.output
             agents[0].serf("event", "crawl-stop")
             assert crawl.process.wait(20) == 0, crawl.output
             assert "Spider closed (serf)" in crawl.output

@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 from tests.agents import Agent, holds_in_time
-from tests.apps.program import EXAMPLES, running
+from tests.apps.program import EXAMPLES, run_program
 
 
 def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent: Agent) -> None:
@@ -16,13 +16,13 @@ def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent:
         port = str(free.getsockname()[1])
     (tmp_path / "node.tac").write_text((EXAMPLES / "node.tac").read_text().replace("8080", port))
 
-    def names() -> list[str]:
-        with urlopen(f"http://127.0.0.1:{port}/") as answer:
-            return [member["name"] for member in json.load(answer)]
+    def member_names() -> list[str]:
+        with urlopen(f"http://127.0.0.1:{port}/") as response:
+            return [member["name"] for member in json.load(response)]
 
-    with running("twistd", "-ny", "node.tac", folder=tmp_path, agents=[agent]) as program:
-        program.says("Site starting")
-        assert holds_in_time(lambda: names() == ["n1"]), program.output
+    with run_program("twistd", "-ny", "node.tac", folder=tmp_path, agents=[agent]) as program:
+        program.wait_for_output("Site starting")
+        assert holds_in_time(lambda: member_names() == ["n1"]), program.output
         assert "1 alive" in agent.serf("query", "-timeout=1s", "members")
         program.process.terminate()
         program.process.wait(20)

@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 from tests.agents import Agent, free_ports, holds_in_time
-from tests.apps.program import Program, running
+from tests.apps.program import Program, run_program
 
 
 def check_in_gunicorn(
@@ -25,7 +25,7 @@ def check_in_gunicorn(
         with build_opener(ProxyHandler({})).open(f"http://{address}/{path}", data, 60) as response:
             return bytes(response.read())
 
-    def check(version: str) -> None:
+    def check_members_and_deploy(version: str) -> None:
         def deploy() -> bool:  # repeated, because the receivers may not have subscribed yet
             request(f"deploy/{version}", b"")
             return received(server, version)
@@ -36,9 +36,9 @@ def check_in_gunicorn(
         assert holds_in_time(deploy), server.output
 
     argv = ["gunicorn", "--preload", "--workers=2", f"--bind={address}", *arguments]
-    with running(*argv, folder=folder, agents=[agent]) as server:
-        server.says("Booting worker")
-        check("v1")
+    with run_program(*argv, folder=folder, agents=[agent]) as server:
+        server.wait_for_output("Booting worker")
+        check_members_and_deploy("v1")
         agent.restart()
-        check("v2")
+        check_members_and_deploy("v2")
         assert server.terminate() == 0

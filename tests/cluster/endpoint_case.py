@@ -23,30 +23,30 @@ class EndpointCase(ViewCase):
     clock_class = MemoryReactorClock
 
     @property
-    def dials(self) -> list[Any]:
+    def attempts(self) -> list[Any]:
         """The calls of ``connectTCP``: host, port, factory, timeout, local address."""
         assert isinstance(self.clock, MemoryReactorClock)
-        dials: list[Any] = self.clock.tcpClients
-        return dials
+        attempts: list[Any] = self.clock.tcpClients
+        return attempts
 
     @property
-    def dialled(self) -> list[tuple[str, int]]:
-        return [(host, port) for host, port, *_ in self.dials]
+    def addresses(self) -> list[tuple[str, int]]:
+        return [(host, port) for host, port, *_ in self.attempts]
 
     def accept(self, connecting: Deferred[IProtocol]) -> IProtocol:
         """Make the connection that was dialled last, and return its protocol."""
-        protocol = self.dials[-1][2].buildProtocol(None)
+        protocol = self.attempts[-1][2].buildProtocol(None)
         protocol.makeConnection(StringTransport())
-        made = self.successResultOf(connecting)
-        assert isinstance(made, Protocol)
-        return made
+        connected = self.successResultOf(connecting)
+        assert isinstance(connected, Protocol)
+        return connected
 
     def refuse(self, reason: BaseException | None = None) -> None:
         """Fail the connection that was dialled last."""
-        self.dials[-1][2].clientConnectionFailed(
+        self.attempts[-1][2].clientConnectionFailed(
             None, Failure(reason or ConnectionRefusedError("no one there"))
         )
 
-    def add(self, name: str, **tags: str) -> None:
-        self.nodes.add(name, tags)
+    def add_node(self, name: str, **tags: str) -> None:
+        self.nodes.add_node(name, tags)
         self.run_for(4.0)  # in which an agent reports it

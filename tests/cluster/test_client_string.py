@@ -26,7 +26,7 @@ class ClientStringTests(EndpointCase):
     def from_string(self, description: str) -> Any:
         return clientFromString(self.clock, description)
 
-    def hosts_are_of_the_cluster(self) -> None:
+    def use_embedded_agent(self) -> None:
         """Have the views of descriptions ask the embedded agents, whatever hosts they name."""
 
         def new_serf(hosts: object, *, reactor: object) -> Serf:
@@ -42,8 +42,8 @@ class ClientStringTests(EndpointCase):
             self.run_for(0.5)
             self.successResultOf(stopped)
 
-    def test_a_description_names_a_policy_an_agent_and_the_tag_of_the_port(self) -> None:
-        self.hosts_are_of_the_cluster()
+    def test_a_description_can_set_policy_agent_and_port_tag(self) -> None:
+        self.use_embedded_agent()
         for number in (1, 2):
             self.nodes.add(f"w{number}", {"role": "web", "http": f"800{number}"})
         endpoint = self.from_string(
@@ -53,11 +53,11 @@ class ClientStringTests(EndpointCase):
             connecting = endpoint.connect(FACTORY)
             self.run_for(0.5)
             self.accept(connecting)
-        self.assertEqual([port for _, port in self.dialled], [8001, 8002, 8001])
+        self.assertEqual([port for _, port in self.addresses], [8001, 8002, 8001])
         self.assertEqual(repr(endpoint), "<ServiceEndpoint: role='web'>")
         self.shut_down()
 
-    def test_those_of_one_reactor_and_agent_share_a_view_and_others_have_their_own(self) -> None:
+    def test_endpoints_with_the_same_reactor_and_agent_share_a_view(self) -> None:
         views = [
             view_of(self.from_string("serf:port=80" + rest))
             for rest in (
@@ -77,8 +77,8 @@ class ClientStringTests(EndpointCase):
         other = view_of(endpoint_from_string(MemoryReactorClock(), port="80"))
         self.assertNotIn(other, views)
 
-    def test_the_end_of_the_reactor_closes_view_and_connection(self) -> None:
-        self.hosts_are_of_the_cluster()
+    def test_reactor_shutdown_closes_the_view_and_its_connection(self) -> None:
+        self.use_embedded_agent()
         endpoint = self.from_string("serf:role=web:port=8080")
         endpoint.connect(FACTORY).addErrback(lambda _: None)
         self.run_for(0.5)
@@ -88,8 +88,8 @@ class ClientStringTests(EndpointCase):
         self.assertFalse(view.running or view.serf.running)
         self.failureResultOf(endpoint.connect(FACTORY), Disconnected)
 
-    def test_one_call_leaves_a_clean_reactor_after_each_test(self) -> None:
-        self.hosts_are_of_the_cluster()
+    def test_close_shared_views_leaves_a_clean_reactor(self) -> None:
+        self.use_embedded_agent()
         for _ in range(2):
             connecting = self.from_string("serf:port=80").connect(FACTORY)
             self.run_for(0.5)
@@ -100,7 +100,7 @@ class ClientStringTests(EndpointCase):
             self.assertEqual(self.clock.getDelayedCalls(), [])
 
     def test_the_shutdown_does_not_wait_for_a_connection_that_never_closes(self) -> None:
-        self.hosts_are_of_the_cluster()
+        self.use_embedded_agent()
         endpoint = self.from_string("serf:port=80")
         endpoint.connect(FACTORY)
         self.run_for(0.5)
@@ -110,8 +110,8 @@ class ClientStringTests(EndpointCase):
         never_closes.restore()
         self.successResultOf(closed)
 
-    def test_a_bad_description_is_refused_at_once(self) -> None:
-        for description, named in [
+    def test_an_invalid_description_is_rejected(self) -> None:
+        for description, expected in [
             ("serf:web:port=80", "such as role=web, not 'web'"),
             ("serf:role=web", "either port or port_tag"),
             ("serf:port=80:portTag=http", "either port or port_tag"),
@@ -120,13 +120,13 @@ class ClientStringTests(EndpointCase):
             ("serf:port=80:policy=fastest", "policy"),
         ]:
             error = self.assertRaises(InvalidRequest, self.from_string, description)
-            self.assertIn(named, str(error))
+            self.assertIn(expected, str(error))
         error = self.assertRaises(
             InvalidHostURL, self.from_string, r"serf:port=80:agent=s3cret@10.0.0.1\:x"
         )
         self.assertNotIn("s3cret", str(error))
 
-    def test_a_tag_may_have_the_name_of_anything_of_python_or_of_the_parser(self) -> None:
+    def test_tags_can_have_the_names_of_parameters(self) -> None:
         endpoint = self.from_string("serf:port=80:self=a:reactor=b:tags=c:view=d:more=e:port_tag=f")
-        shown = "self='a', reactor='b', tags='c', view='d', more='e', port_tag='f'"
-        self.assertEqual(repr(endpoint), f"<ServiceEndpoint: {shown}>")
+        tags = "self='a', reactor='b', tags='c', view='d', more='e', port_tag='f'"
+        self.assertEqual(repr(endpoint), f"<ServiceEndpoint: {tags}>")

@@ -25,8 +25,8 @@ from txserf.errors import InvalidRequest, NoMember
 class RequestTests(EndpointCase):
     def setUp(self) -> None:
         super().setUp()
-        self.add("w1", role="web", http="8001")
-        self.add("w2", role="web", http="8002")
+        self.add_node("w1", role="web", http="8001")
+        self.add_node("w2", role="web", http="8002")
 
     def agent(self, **options: Any) -> ServiceAgent:
         return ServiceAgent(self.ready_view(), **options)
@@ -36,9 +36,9 @@ class RequestTests(EndpointCase):
         self.run_for(0.2)
         return response
 
-    def answer(self, response: Deferred[IResponse]) -> bytes:
+    def respond(self, response: Deferred[IResponse]) -> bytes:
         """Accept the connection that was dialled last, answer the request, and return what came."""
-        protocol = self.dials[-1][2].buildProtocol(None)
+        protocol = self.attempts[-1][2].buildProtocol(None)
         transport = StringTransport()
         protocol.makeConnection(transport)
         protocol.dataReceived(b"HTTP/1.1 204 No Content\r\n\r\n")
@@ -50,86 +50,86 @@ class RequestTests(EndpointCase):
         agent = self.agent(port_tag="http")
         verifyObject(IAgent, agent)
         for _ in range(3):
-            self.answer(self.get(agent))
+            self.respond(self.get(agent))
         self.assertEqual(
-            self.dialled, [("127.0.0.1", 8001), ("127.0.0.1", 8002), ("127.0.0.1", 8001)]
+            self.addresses, [("127.0.0.1", 8001), ("127.0.0.1", 8002), ("127.0.0.1", 8001)]
         )
 
     def test_a_member_gets_the_path_and_the_host_of_the_url(self) -> None:
-        request = self.answer(self.get(self.agent(port_tag="http"), b"http://web/a/b?c=d"))
+        request = self.respond(self.get(self.agent(port_tag="http"), b"http://web/a/b?c=d"))
         self.assertIn(b"GET /a/b?c=d HTTP/1.1\r\n", request)
         self.assertIn(b"Host: web\r\n", request)
 
     def test_the_next_member_gets_a_request_if_one_cannot_be_reached(self) -> None:
         response = self.get(self.agent(port_tag="http"))
         self.refuse()
-        self.answer(response)
-        self.assertEqual(self.dialled, [("127.0.0.1", 8001), ("127.0.0.1", 8002)])
+        self.respond(response)
+        self.assertEqual(self.addresses, [("127.0.0.1", 8001), ("127.0.0.1", 8002)])
 
     def test_a_pool_keeps_a_connection_to_each_member(self) -> None:
         pool = HTTPConnectionPool(self.clock)
         agent = self.agent(port_tag="http", pool=pool)
         for _ in range(2):
-            self.answer(self.get(agent))
+            self.respond(self.get(agent))
         self.get(agent)
         self.get(agent)
-        self.assertEqual(len(self.dials), 2)
+        self.assertEqual(len(self.attempts), 2)
         pool.closeCachedConnections()
 
-    def hang(self, agent: ServiceAgent) -> StringTransport:
+    def start_unanswered_request(self, agent: ServiceAgent) -> StringTransport:
         """Send a request that is never answered, and return its transport."""
         self.get(agent)
         transport = StringTransport()
-        self.dials[-1][2].buildProtocol(None).makeConnection(transport)
+        self.attempts[-1][2].buildProtocol(None).makeConnection(transport)
         return transport
 
-    def test_connections_to_a_failed_member_are_aborted_but_not_to_one_that_left(self) -> None:
+    def test_only_connections_to_failed_members_are_aborted(self) -> None:
         transports = []
         for status in (None, "alive"):
             agent = ServiceAgent(self.ready_view(status=status), port_tag="http")
-            transports += [self.hang(agent), self.hang(agent)]
+            transports += [self.start_unanswered_request(agent), self.start_unanswered_request(agent)]
         self.nodes.fail("w1")
         self.nodes.leave("w2")
         self.nodes.settle(self.clock)
-        self.assertEqual([each.disconnected for each in transports], [True, False, True, False])
+        self.assertEqual([transport.disconnected for transport in transports], [True, False, True, False])
 
-    def test_connections_stay_while_the_own_agent_is_isolated(self) -> None:
+    def test_connections_stay_while_the_view_is_isolated(self) -> None:
         self.serf = self.new_serf("n1")
-        transport = self.hang(self.agent(port_tag="http"))
+        transport = self.start_unanswered_request(self.agent(port_tag="http"))
         self.nodes.partition(["n1"])
         self.nodes.settle(self.clock)
         self.assertFalse(transport.disconnected)
 
-    def test_an_aborted_get_of_a_pool_goes_to_the_next_member_immediately(self) -> None:
+    def test_an_aborted_pooled_get_goes_to_the_next_member(self) -> None:
         pool = HTTPConnectionPool(self.clock)
         agent = self.agent(port_tag="http", pool=pool)
         self.get(agent)
-        protocol = self.dials[-1][2].buildProtocol(None)
+        protocol = self.attempts[-1][2].buildProtocol(None)
         protocol.makeConnection(StringTransport())
         protocol.dataReceived(b"HTTP/1.1 204 No Content\r\n\r\n")
-        self.hang(agent)
+        self.start_unanswered_request(agent)
         response = self.get(agent)
         self.nodes.fail("w1")
         self.nodes.settle(self.clock)
         protocol.connectionLost(Failure(ConnectionAborted()))
-        self.answer(response)
-        self.assertEqual([port for _, port in self.dialled], [8001, 8002, 8002])
+        self.respond(response)
+        self.assertEqual([port for _, port in self.addresses], [8001, 8002, 8002])
         pool.closeCachedConnections()
 
     @skipUnless(hasattr(socket, "TCP_USER_TIMEOUT"), "only Linux has TCP_USER_TIMEOUT")
-    def test_the_kernel_is_told_to_give_up_a_silent_connection(self) -> None:
+    def test_connections_have_a_tcp_user_timeout(self) -> None:
         self.get(self.agent())
         with socket.socket() as handle:
             transport: Any = StringTransport()
             transport.getHandle = lambda: handle
             alsoProvides(transport, ISystemHandle)
-            self.dials[-1][2].buildProtocol(None).makeConnection(transport)
+            self.attempts[-1][2].buildProtocol(None).makeConnection(transport)
             self.assertEqual(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT), 15_000)
 
-    def test_the_port_is_that_of_the_url_if_no_other_is_given(self) -> None:
+    def test_the_port_defaults_to_that_of_the_url(self) -> None:
         self.get(self.agent(), b"http://web:8080/")
         self.get(self.agent(port=9090), b"http://web:8080/")
-        self.assertEqual([port for _, port in self.dialled], [8080, 9090])
+        self.assertEqual([port for _, port in self.addresses], [8080, 9090])
 
     def test_without_a_member_the_request_fails(self) -> None:
         for host in (b"db", b"w.b"):
@@ -138,5 +138,5 @@ class RequestTests(EndpointCase):
     def test_https_is_refused_and_not_sent_in_the_clear(self) -> None:
         self.failureResultOf(self.get(self.agent(), b"https://web/"), SchemeNotSupported)
 
-    def test_a_bad_argument_is_refused_at_once(self) -> None:
+    def test_an_invalid_argument_is_rejected(self) -> None:
         self.assertRaises(InvalidRequest, self.agent, policy="fastest")

@@ -13,7 +13,7 @@ from txserf.rpc.model import Gap
 
 
 class DetectionTests(ViewCase):
-    def watch(self, size: int) -> list[bool]:
+    def record_isolation(self, size: int) -> list[bool]:
         """Return a list that receives the value of ``isolated`` at every change."""
         self.nodes = self.cluster(size)
         self.nodes.failure_detection = 5.0
@@ -25,23 +25,23 @@ class DetectionTests(ViewCase):
         view.on_change(lambda old, new: isolated.append(view.isolated))
         return isolated
 
-    def test_isolation_is_known_from_the_first_failure_without_a_ping_for_each(self) -> None:
-        isolated = self.watch(8)
+    def test_isolation_is_detected_at_the_first_failure_with_few_pings(self) -> None:
+        isolated = self.record_isolation(8)
         self.nodes.partition(["n1"])
         self.run_for(60.0)
         self.assertEqual(isolated, [True] * 7)
         self.assertLess(self.query.call_count, 7)
 
     def test_one_of_three_is_isolated_with_the_low_score_of_a_real_agent(self) -> None:
-        isolated = self.watch(3)
+        isolated = self.record_isolation(3)
         stats = {"agent": {"name": "n1"}, "serf": {"health_score": "2"}}
         self.patch(self.serf, "stats", lambda: succeed(stats))
         self.nodes.partition(["n1"])
         self.run_for(60.0)
         self.assertEqual(isolated, [True] * 2)
 
-    def test_isolation_ends_when_the_peers_return_although_the_score_is_still_high(self) -> None:
-        isolated = self.watch(3)
+    def test_isolation_ends_when_peers_return_despite_a_high_score(self) -> None:
+        isolated = self.record_isolation(3)
         stats = {"agent": {"name": "n1"}, "serf": {"health_score": "7"}}
         self.patch(self.serf, "stats", lambda: succeed(stats))
         self.nodes.partition(["n1"])
@@ -50,7 +50,7 @@ class DetectionTests(ViewCase):
         self.run_for(5.0)
         self.assertEqual(isolated, [True, True, False, False])
 
-    def test_failures_stay_in_doubt_if_the_next_agent_knows_nobody(self) -> None:
+    def test_failures_stay_unconfirmed_if_the_next_agent_has_no_peers(self) -> None:
         self.nodes.add("restarted", join=False)
         self.serf = self.new_serf("n1", "restarted")
         view = self.ready_view()
@@ -63,21 +63,21 @@ class DetectionTests(ViewCase):
         self.assertFalse(view.isolation.has_unconfirmed_failures)
 
     def test_a_death_is_believed_without_a_ping(self) -> None:
-        isolated = self.watch(8)
+        isolated = self.record_isolation(8)
         self.nodes.fail("n8")
         self.run_for(10.0)
         self.assertEqual(isolated, [False])
         self.query.assert_not_called()
 
     def test_an_agent_in_a_minority_is_not_isolated(self) -> None:
-        isolated = self.watch(8)
+        isolated = self.record_isolation(8)
         self.nodes.partition(["n1", "n2"])
         self.run_for(60.0)
         self.assertEqual(isolated, [False] * 6)
 
 
 class FailoverTests(ViewCase):
-    def test_an_isolated_agent_is_left_and_the_gap_includes_the_isolation(self) -> None:
+    def test_the_gap_after_a_failover_includes_the_isolation(self) -> None:
         self.nodes.failure_detection = 5.0
         items: list[Any] = []
         view = self.ready_view(on_event=items.append)
@@ -90,7 +90,7 @@ class FailoverTests(ViewCase):
         (gap,) = [item for item in items if isinstance(item, Gap)]
         self.assertTrue(cut_at - 15 <= gap.lost_at <= cut_at + 0.5, gap)
 
-    def test_a_view_does_not_cost_another_stream_the_events_of_an_isolation(self) -> None:
+    def test_another_stream_keeps_the_events_of_an_isolation(self) -> None:
         events: list[Any] = []
         self.serf.stream("user").add_callback(events.append)
         self.ready_view()
@@ -102,14 +102,14 @@ class FailoverTests(ViewCase):
         self.assertEqual([event.name for event in events], ["deploy"])
         self.serf.close()
 
-    def test_lonely_agents_are_skipped_before_the_view_is_ready(self) -> None:
+    def test_standalone_agents_are_skipped_before_the_view_is_ready(self) -> None:
         self.nodes.add("n4", join=False)
         self.nodes.add("n5", join=False)
         self.serf = self.new_serf("n4", "n5", "n2")
         self.assertEqual(list(self.ready_view().members), ["n1", "n2", "n3"])
         self.assertEqual(self.serf.factory.connections, 2)
 
-    def test_a_router_leaves_a_lonely_agent_before_it_reports_the_members(self) -> None:
+    def test_a_router_skips_a_standalone_agent_before_it_reports_members(self) -> None:
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n4", "n2")
         events: list[Any] = []
@@ -122,7 +122,7 @@ class FailoverTests(ViewCase):
         (join,) = events
         self.assertEqual([member.name for member in join.members], ["n1", "n2", "n3"])
 
-    def test_a_lonely_agent_is_kept_until_another_one_knows_the_cluster(self) -> None:
+    def test_a_standalone_agent_is_kept_until_there_is_a_better_one(self) -> None:
         self.nodes.add("n4", join=False)
         self.nodes.fail("n2")
         self.serf = self.new_serf("n4", "n2")
@@ -133,7 +133,7 @@ class FailoverTests(ViewCase):
         self.run_for(10.0)
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])
 
-    def test_a_view_that_is_stopped_while_it_asks_a_frozen_agent_stays_stopped(self) -> None:
+    def test_stopping_the_view_cancels_a_failover(self) -> None:
         self.nodes.add("n4", join=False)
         self.nodes.agents["n2"].pause()
         self.serf = self.new_serf("n4", "n2", "n3")

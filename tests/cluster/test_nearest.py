@@ -18,58 +18,58 @@ class NearestTests(ViewCase):
         for name, latency in (("near", 0.01), ("far", 0.2), ("middle", 0.05)):
             self.nodes.add(name, {"role": "web"}).latency = latency
         self.run_for(30.0)
-        self.asked: list[str] = []
-        ask = self.serf.coordinate
+        self.requested_nodes: list[str] = []
+        real_coordinate = self.serf.coordinate
 
         def coordinate(node: str, *, timeout: float | None = None) -> Deferred[Coordinate | None]:
-            self.asked.append(node)
-            return ask(node, timeout=timeout)
+            self.requested_nodes.append(node)
+            return real_coordinate(node, timeout=timeout)
 
         self.patch(self.serf, "coordinate", coordinate)
 
-    def found(self, view: ClusterView, *args: Any, **options: Any) -> list[tuple[Member, float]]:
-        finding = view.nearest(*args, **options)
+    def nearest(self, view: ClusterView, *args: Any, **options: Any) -> list[tuple[Member, float]]:
+        result = view.nearest(*args, **options)
         self.run_for(0.5)
-        return self.successResultOf(finding)
+        return self.successResultOf(result)
 
-    def names(self, view: ClusterView, *args: Any, **options: Any) -> list[str]:
-        return [member.name for member, _ in self.found(view, *args, **options)]
+    def nearest_names(self, view: ClusterView, *args: Any, **options: Any) -> list[str]:
+        return [member.name for member, _ in self.nearest(view, *args, **options)]
 
-    def test_members_come_by_their_distance_which_is_that_of_rtt(self) -> None:
+    def test_members_are_sorted_by_round_trip_time(self) -> None:
         view = self.new_view()  # which it starts
-        found = self.found(view, "n1", role="web")
-        self.assertEqual([member.name for member, _ in found], ["near", "middle", "far"])
-        for member, seconds in found:
+        nearest = self.nearest(view, "n1", role="web")
+        self.assertEqual([member.name for member, _ in nearest], ["near", "middle", "far"])
+        for member, seconds in nearest:
             rtt = self.serf.rtt("n1", member.name)
             self.run_for(0.1)
             self.assertEqual(self.successResultOf(rtt), seconds)
 
-    def test_from_no_node_it_is_the_agents_own_also_after_the_next_agent_took_over(self) -> None:
+    def test_the_default_origin_is_the_current_agent(self) -> None:
         view = self.ready_view()
-        self.assertEqual(self.found(view), self.found(view, "n1"))
+        self.assertEqual(self.nearest(view), self.nearest(view, "n1"))
         self.nodes.fail("n1")
         self.run_for(4.0)
-        self.assertEqual(self.found(view), self.found(view, "n2"))
+        self.assertEqual(self.nearest(view), self.nearest(view, "n2"))
 
-    def test_count_and_within_limit_it(self) -> None:
+    def test_count_and_within_limit_the_result(self) -> None:
         view = self.ready_view()
-        self.assertEqual(self.names(view, role="web", count=2), ["near", "middle"])
-        (_, _), (_, middle), (_, _) = self.found(view, role="web")
-        self.assertEqual(self.names(view, role="web", within=middle), ["near", "middle"])
-        self.assertEqual(self.names(view, role="nothing"), [])
+        self.assertEqual(self.nearest_names(view, role="web", count=2), ["near", "middle"])
+        (_, _), (_, middle), (_, _) = self.nearest(view, role="web")
+        self.assertEqual(self.nearest_names(view, role="web", within=middle), ["near", "middle"])
+        self.assertEqual(self.nearest_names(view, role="nothing"), [])
 
-    def test_coordinates_are_asked_for_once_and_kept_for_a_while(self) -> None:
+    def test_coordinates_are_cached(self) -> None:
         view = self.ready_view()
-        both = [view.nearest(role="web"), view.nearest(role="web")]
+        results = [view.nearest(role="web"), view.nearest(role="web")]
         self.run_for(0.5)
-        for each in both:
-            self.successResultOf(each)
-        self.assertEqual(sorted(self.asked), ["far", "middle", "n1", "near"])
-        self.found(view, role="web")
-        self.assertEqual(len(self.asked), 4)
+        for result in results:
+            self.successResultOf(result)
+        self.assertEqual(sorted(self.requested_nodes), ["far", "middle", "n1", "near"])
+        self.nearest(view, role="web")
+        self.assertEqual(len(self.requested_nodes), 4)
         self.run_for(31.0)
-        self.found(view, role="web")
-        self.assertEqual(len(self.asked), 8)
+        self.nearest(view, role="web")
+        self.assertEqual(len(self.requested_nodes), 8)
 
     def test_a_node_without_a_coordinate_is_an_error(self) -> None:
         failing = self.ready_view().nearest("nobody")
@@ -79,29 +79,29 @@ class NearestTests(ViewCase):
             str(failure.value), "get-coordinate: the agent has no coordinate of 'nobody'"
         )
 
-    def test_a_member_that_has_just_joined_is_asked_for_again_soon(self) -> None:
+    def test_a_missing_coordinate_is_cached_only_briefly(self) -> None:
         self.nodes.add("new", {"role": "web"})
         view = self.ready_view()
-        self.assertNotIn("new", self.names(view, role="web"))
+        self.assertNotIn("new", self.nearest_names(view, role="web"))
         self.run_for(2.5)
-        self.assertIn("new", self.names(view, role="web"))
-        self.assertEqual(self.asked.count("new"), 2)
-        self.assertEqual(self.asked.count("far"), 1)
+        self.assertIn("new", self.nearest_names(view, role="web"))
+        self.assertEqual(self.requested_nodes.count("new"), 2)
+        self.assertEqual(self.requested_nodes.count("far"), 1)
 
-    def test_its_cancel_and_the_stop_of_the_view_leave_the_next_call_as_it_is(self) -> None:
+    def test_cancelling_affects_one_call_and_a_stopped_view_fails(self) -> None:
         view = self.ready_view()
-        cancelled, next_one = view.nearest(), view.nearest()
+        cancelled, other = view.nearest(), view.nearest()
         cancelled.cancel()
         self.failureResultOf(cancelled, CancelledError)
         self.run_for(0.5)
-        self.assertEqual(len(self.successResultOf(next_one)), 6)
+        self.assertEqual(len(self.successResultOf(other)), 6)
         view.stopService()
         self.run_for(0.2)
         self.failureResultOf(view.nearest(), Disconnected)
 
-    def test_a_bad_argument_is_refused_at_the_call(self) -> None:
+    def test_invalid_arguments_are_rejected(self) -> None:
         view = self.ready_view()
-        wrongs: list[dict[str, Any]] = [
+        cases: list[dict[str, Any]] = [
             {"node": ""},
             {"node": 3},
             {"count": 0},
@@ -109,5 +109,5 @@ class NearestTests(ViewCase):
             {"status": 3},
             {"role": 3},
         ]
-        for wrong in wrongs:
-            self.assertRaises(InvalidRequest, view.nearest, **wrong)
+        for arguments in cases:
+            self.assertRaises(InvalidRequest, view.nearest, **arguments)

@@ -13,11 +13,11 @@ from txserf.cluster.ring import Ring
 from txserf.errors import InvalidRequest
 from txserf.rpc.model import Member
 
-SEVEN = [f"n{number}" for number in range(7)]
+NAMES = [f"n{number}" for number in range(7)]
 KEYS = [f"key-{number}" for number in range(20_000)]
 
 # A node of an older release has to agree: these can't change.
-GOLDEN: dict[str | bytes, list[str]] = {
+EXPECTED_OWNERS: dict[str | bytes, list[str]] = {
     "job:12345": ["n3", "n0", "n2", "n5", "n4", "n6", "n1"],
     "ü": ["n3", "n4", "n6", "n2", "n0", "n1", "n5"],
     b"\xff\x00": ["n2", "n6", "n3", "n1", "n4", "n5", "n0"],
@@ -25,19 +25,19 @@ GOLDEN: dict[str | bytes, list[str]] = {
 
 
 class AgreementTests(SynchronousTestCase):
-    def test_the_owners_of_a_key_are_the_same_for_ever(self) -> None:
-        ring = Ring(SEVEN)
-        self.assertEqual({key: ring.owners(key, 7) for key in GOLDEN}, GOLDEN)
+    def test_the_owners_of_a_key_never_change(self) -> None:
+        ring = Ring(NAMES)
+        self.assertEqual({key: ring.owners(key, 7) for key in EXPECTED_OWNERS}, EXPECTED_OWNERS)
 
     def test_the_order_of_the_members_does_not_matter(self) -> None:
-        shuffled = random.Random(7).sample(SEVEN, 7)
-        self.assertNotEqual(shuffled, SEVEN)
+        shuffled = random.Random(7).sample(NAMES, 7)
+        self.assertNotEqual(shuffled, NAMES)
         for key in KEYS[:200]:
-            self.assertEqual(Ring(shuffled).owners(key, 3), Ring(SEVEN).owners(key, 3))
-        self.assertEqual(list(Ring(shuffled)), SEVEN)
+            self.assertEqual(Ring(shuffled).owners(key, 3), Ring(NAMES).owners(key, 3))
+        self.assertEqual(list(Ring(shuffled)), NAMES)
 
 
-class MovedKeysTests(SynchronousTestCase):
+class DistributionTests(SynchronousTestCase):
     def test_each_member_has_its_share_of_the_keys(self) -> None:
         ring = Ring([f"n{number}" for number in range(10)])
         shares = Counter(ring.owner(key) for key in KEYS)
@@ -55,9 +55,9 @@ class MovedKeysTests(SynchronousTestCase):
         self.assertEqual(rest.owners(key, len(names)), owners[1:])
 
 
-class UseTests(SynchronousTestCase):
-    def test_what_it_was_made_of_comes_back(self) -> None:
-        members = [Member.new(name, tags={"role": "web"}) for name in SEVEN]  # only the name counts
+class InterfaceTests(SynchronousTestCase):
+    def test_a_ring_returns_the_original_members(self) -> None:
+        members = [Member.new(name, tags={"role": "web"}) for name in NAMES]  # only the name counts
         ring = Ring(members)
         self.assertEqual(list(ring), members)
         self.assertIs(ring.owner("job:12345"), members[3])
@@ -70,7 +70,7 @@ class UseTests(SynchronousTestCase):
         self.assertEqual((len(ring), repr(ring)), (0, "<Ring: 0 members>"))
 
     def test_bad_input_is_named(self) -> None:
-        ring = Ring(SEVEN)
+        ring = Ring(NAMES)
         for call, text in (
             (lambda: Ring("n1"), "ring: members must be a sequence, not str"),
             (lambda: Ring(None), "ring: members must be a sequence, not NoneType"),  # type: ignore[arg-type]

@@ -25,11 +25,11 @@ from txserf.errors import (
 from txserf.rpc.model import Member, UserEvent
 from txserf.serf.serf import Serf
 
-LATE = 4.0  # seconds in which an embedded agent reports what has happened
+EVENT_DELAY = 4.0  # seconds in which an embedded agent reports what has happened
 
 
 class SnapshotTests(ViewCase):
-    def test_it_has_all_members_by_name_after_the_first_snapshot(self) -> None:
+    def test_the_first_snapshot_contains_all_members(self) -> None:
         view = self.new_view()
         self.assertTrue(view.stale)
         ready = view.when_ready()  # which starts it
@@ -41,12 +41,12 @@ class SnapshotTests(ViewCase):
         self.assertEqual(view.members, self.read_members())
         self.assertEqual(repr(view), "<ClusterView: 3 members, live>")
 
-    def test_a_view_that_nobody_started_says_how_to_start_it(self) -> None:
+    def test_an_unstarted_view_explains_how_to_start_it(self) -> None:
         view = self.new_view()
-        for use in (view.select, view.ring, lambda: view.members):
-            self.assertIn("when_ready()", str(self.assertRaises(Disconnected, use)))
+        for call in (view.select, view.ring, lambda: view.members):
+            self.assertIn("when_ready()", str(self.assertRaises(Disconnected, call)))
 
-    def test_a_quick_restart_without_an_event_is_found_and_nothing_is_logged(self) -> None:
+    def test_a_resync_silently_finds_a_restart_without_an_event(self) -> None:
         events: list[object] = []
         view = self.ready_view(on_event=events.append)
         self.run_for(30.0)
@@ -56,7 +56,7 @@ class SnapshotTests(ViewCase):
         self.assertEqual([member.name for member in view.select(version="2")], ["n3"])
         self.assertEqual((events, logged), ([], []))
 
-    def test_on_event_finds_the_change_of_a_member_event_in_the_view(self) -> None:
+    def test_on_event_is_called_after_the_view_has_changed(self) -> None:
         seen: list[str] = []
 
         def record(event: object) -> None:
@@ -64,23 +64,23 @@ class SnapshotTests(ViewCase):
 
         view = self.ready_view(resync=None, on_event=record)
         self.nodes.fail("n3")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(seen, ["failed"])
 
     def test_a_join_a_leave_a_failure_and_new_tags_are_followed(self) -> None:
         view = self.ready_view()
         recorder = self.record_changes(view)
         self.nodes.add("n4", {"role": "web"})
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n4", None, "alive")])
         self.assertEqual([member.name for member in view.select(role="web")], ["n4"])
         self.set_tags("n4", role="db")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n4", "alive", "alive")])
         self.assertEqual(view.select(role="web"), [])
         self.nodes.fail("n3")
         self.nodes.leave("n4")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(
             sorted(recorder.pop_changes()), [("n3", "alive", "failed"), ("n4", "alive", "left")]
         )
@@ -91,38 +91,38 @@ class SnapshotTests(ViewCase):
         )
         self.assertEqual(recorder.members, view.members)
 
-    def test_a_ring_has_the_members_that_match_and_does_not_change_with_the_view(self) -> None:
+    def test_a_ring_is_a_snapshot_of_the_matching_members(self) -> None:
         self.nodes.add("w1", {"role": "web"})
         view = self.ready_view()
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         ring = view.ring(role="web")
         self.nodes.fail("w1")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         owner = ring.owner("key")
         assert owner is not None
         self.assertEqual(owner.name, "w1")
         self.assertEqual(len(view.ring(role="web")), 0)
         self.assertEqual([member.name for member in view.ring()], ["n1", "n2", "n3"])
 
-    def test_a_filter_limits_the_view_and_a_member_that_matches_no_more_leaves_it(self) -> None:
+    def test_members_enter_and_leave_a_filtered_view(self) -> None:
         self.nodes.add("n4", {"role": "web"})
         self.nodes.add("n5", {"role": "db"})
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         view = self.ready_view(status="alive", tags={"role": "web"})
         recorder = self.record_changes(view)
         self.assertEqual(list(view.members), ["n4"])
         self.set_tags("n5", role="web")
         self.set_tags("n4", role="db")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(
             sorted(recorder.pop_changes()), [("n4", "alive", None), ("n5", None, "alive")]
         )
         self.nodes.fail("n5")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n5", "alive", None)])
         self.assertEqual(dict(view.members), {})
 
-    def test_a_member_on_which_a_predicate_fails_is_left_out_and_the_view_goes_on(self) -> None:
+    def test_an_error_in_a_predicate_excludes_only_that_member(self) -> None:
         self.nodes.add("n4", {"version": "2"})
         self.nodes.add("n5", {"version": "two"})
 
@@ -132,19 +132,19 @@ class SnapshotTests(ViewCase):
         view = self.ready_view(tags={"version": is_new})
         self.set_tags("n4", version="x")
         self.set_tags("n5", version="3")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(list(view.members), ["n5"])
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 1)
         self.nodes.fail("n5")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(self.statuses_of(view), {"n5": "failed"})
 
-    def test_a_bad_argument_is_refused_at_once(self) -> None:
+    def test_invalid_arguments_are_rejected(self) -> None:
         async def never(members: list[Member]) -> bool:
             return False
 
         view = self.ready_view()
-        for wrong in (
+        for call in (
             lambda: ClusterView("127.0.0.1"),  # type: ignore[arg-type]
             lambda: ClusterView(self.serf, resync=0),
             lambda: ClusterView(self.serf, grace=-1),
@@ -158,11 +158,11 @@ class SnapshotTests(ViewCase):
             lambda: view.wait_for(1, role=5),  # type: ignore[arg-type]
             lambda: view.select(role=5),  # type: ignore[arg-type]
         ):
-            self.assertRaises(InvalidRequest, wrong)
+            self.assertRaises(InvalidRequest, call)
 
 
-class LossTests(ViewCase):
-    def alone(self, **options: Any) -> ClusterView:
+class ReconnectTests(ViewCase):
+    def view_after_agent_restart(self, **options: Any) -> ClusterView:
         """Return a view whose new agent knows only itself, as one that was restarted a moment ago."""
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n1", "n4")
@@ -177,8 +177,8 @@ class LossTests(ViewCase):
         self.assertEqual(list(self.read_members()), ["n4"])
         return view
 
-    def test_members_that_a_restarted_agent_has_forgotten_stay_until_it_has_rejoined(self) -> None:
-        view = self.alone()
+    def test_members_stay_while_a_restarted_agent_rejoins(self) -> None:
+        view = self.view_after_agent_restart()
         recorder = self.record_changes(view)
         self.assertEqual(self.statuses_of(view), dict.fromkeys(("n1", "n2", "n3", "n4"), "alive"))
         self.run_for(3.0)
@@ -188,33 +188,33 @@ class LossTests(ViewCase):
         self.assertEqual(recorder.pop_changes(), [])
         self.assertEqual(view.members, self.read_members())
 
-    def test_members_that_it_does_not_find_again_are_gone_after_the_grace(self) -> None:
-        view = self.alone(grace=30.0, resync=None)
+    def test_unlisted_members_are_removed_after_the_grace_period(self) -> None:
+        view = self.view_after_agent_restart(grace=30.0, resync=None)
         self.run_for(27.0)
         self.assertEqual(len(view.members), 4)
         self.run_for(1.0)
         self.assertEqual(list(view.members), ["n4"])
 
-    def test_without_grace_they_are_gone_immediately(self) -> None:
-        self.assertEqual(list(self.alone(grace=0).members), ["n4"])
+    def test_without_grace_unlisted_members_are_removed_immediately(self) -> None:
+        self.assertEqual(list(self.view_after_agent_restart(grace=0).members), ["n4"])
 
-    def test_an_agent_that_reaches_one_member_or_knows_only_one_is_not_isolated(self) -> None:
+    def test_failures_in_a_small_cluster_are_not_an_isolation(self) -> None:
         self.nodes = self.cluster(1)
         self.serf = self.new_serf("n1")
         view = self.ready_view()
         self.nodes.add("n2")
         self.run_for(5.0)
         self.nodes.fail("n2")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual((self.statuses_of(view)["n2"], view.isolated), ("failed", False))
         for name in ("n3", "n4"):
             self.nodes.add(name)
         self.run_for(5.0)
         self.nodes.fail("n3")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual((len(view.select(status="failed")), view.isolated), (2, False))
 
-    def test_if_no_agent_reaches_another_member_the_view_stays_with_one(self) -> None:
+    def test_there_is_no_failover_if_all_agents_are_isolated(self) -> None:
         view = self.ready_view(tags={"role": "web"})
         self.nodes.partition(["n1"], ["n2"])
         self.run_for(60.0)
@@ -223,26 +223,26 @@ class LossTests(ViewCase):
         self.assertEqual((view.isolated, view.stale), (True, False))
         self.assertEqual(self.serf.factory.connections, connections)
 
-    def test_a_reading_every_few_seconds_mends_what_no_event_told_and_counts_it(self) -> None:
+    def test_a_resync_repairs_and_counts_unreported_changes(self) -> None:
         self.nodes = self.cluster(2)
         self.serf = self.new_serf("n1")
-        view, unmended = self.ready_view(resync=30.0), self.ready_view(resync=None)
+        view, no_resync = self.ready_view(resync=30.0), self.ready_view(resync=None)
         recorder = self.record_changes(view)
         # It is alive: that it leaves shows in the list of this agent only, and no event tells of it.
         done = self.serf.force_leave("n2")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.successResultOf(done)
         self.assertEqual(self.statuses_of(view)["n2"], "alive")
         self.run_for(30.0)
         self.assertEqual(recorder.pop_changes(), [("n2", "alive", "leaving")])
-        self.assertEqual((view.repairs, unmended.repairs), (1, 0))
+        self.assertEqual((view.repairs, no_resync.repairs), (1, 0))
         self.assertEqual(view.select(status="leaving"), [view.members["n2"]])
-        self.assertEqual(self.statuses_of(unmended)["n2"], "alive")  # until the next loss
+        self.assertEqual(self.statuses_of(no_resync)["n2"], "alive")  # until the next loss
         self.nodes.agents["n1"].drop_connections()
         self.run_for(60.0)
-        self.assertEqual(unmended.members, self.read_members())
+        self.assertEqual(no_resync.members, self.read_members())
 
-    def test_a_refused_key_fails_those_who_wait_and_is_tried_again(self) -> None:
+    def test_a_wrong_key_fails_waiting_calls_and_is_retried(self) -> None:
         self.nodes = self.cluster(1, auth_key="secret")
         serf = Serf([self.nodes.agents["n1"].endpoint()], reactor=self.clock)
         self.addCleanup(self.close_and_check_timers, serf)
@@ -264,7 +264,7 @@ class LossTests(ViewCase):
         self.run_for(61.0)
         self.assertFalse(view.stale)
 
-    def test_after_a_refused_key_it_still_starts_again_with_its_serf(self) -> None:
+    def test_the_view_restarts_with_its_serf_after_a_wrong_key(self) -> None:
         self.nodes = self.cluster(1, auth_key="secret")
         serf = Serf([self.nodes.agents["n1"].endpoint()], reactor=self.clock)
         self.addCleanup(self.close_and_check_timers, serf)
@@ -280,7 +280,7 @@ class LossTests(ViewCase):
         self.assertFalse(view.stale)
 
 
-class SilentAgentTests(SerfCase):
+class FakeAgentTests(SerfCase):
     """Views of an agent whose every answer the test gives."""
 
     def setUp(self) -> None:
@@ -299,83 +299,83 @@ class SilentAgentTests(SerfCase):
     def member(self, name: str, status: str = "alive", **tags: str) -> dict[str, object]:
         return {**MEMBER, "Name": name, "Status": status, "Tags": tags}
 
-    def tell(self, seq: int, kind: str, *members: dict[str, object]) -> None:
+    def send_event(self, seq: int, kind: str, *members: dict[str, object]) -> None:
         self.agent.reply(seq, {"Event": f"member-{kind}", "Members": list(members)})
 
-    def answer(self, *members: dict[str, object]) -> None:
+    def send_members(self, *members: dict[str, object]) -> None:
         self.agent.reply(self.expect_request("members").seq, {"Members": list(members)})
 
     def statuses(self) -> dict[str, str]:
         return {name: str(member.status) for name, member in self.view.members.items()}
 
-    def test_events_during_a_reading_cause_one_more_reading(self) -> None:
+    def test_events_during_a_snapshot_cause_one_more_snapshot(self) -> None:
         seq = self.accept_stream()
-        self.tell(seq, "join", self.member("n2"))
-        self.tell(seq, "update", self.member("n2", role="web"))
-        self.answer(self.member("n1"))
-        self.answer(self.member("n1"), self.member("n2", role="web"))
+        self.send_event(seq, "join", self.member("n2"))
+        self.send_event(seq, "update", self.member("n2", role="web"))
+        self.send_members(self.member("n1"))
+        self.send_members(self.member("n1"), self.member("n2", role="web"))
         self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
         self.assertEqual((self.agent.read_requests(), self.view.repairs), ([], 0))
 
-    def test_a_late_event_does_not_undo_a_newer_reading(self) -> None:
+    def test_a_late_event_does_not_undo_a_newer_snapshot(self) -> None:
         seq = self.accept_stream()
-        self.answer(self.member("n1", version="2"))
-        self.tell(seq, "leave", self.member("n1", "left", version="1"))
-        self.answer(self.member("n1", version="2"))
+        self.send_members(self.member("n1", version="2"))
+        self.send_event(seq, "leave", self.member("n1", "left", version="1"))
+        self.send_members(self.member("n1", version="2"))
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
 
     def test_a_large_cluster_is_read_less_often(self) -> None:
         self.accept_stream()
-        self.answer(*(self.member(f"n{number}") for number in range(2000)))
+        self.send_members(*(self.member(f"n{number}") for number in range(2000)))
         self.clock.advance(9.0)
         self.assertEqual(self.agent.read_requests(), [])
         self.clock.advance(1.0)
         self.expect_request("members")
 
-    def test_nobody_is_told_inside_the_stack_of_the_connection(self) -> None:
+    def test_listeners_are_notified_in_a_later_turn(self) -> None:
         seq = self.accept_stream()
         ready = self.view.when_ready()
         waiting = self.view.wait_for(1)
-        self.answer(self.member("n1"))
+        self.send_members(self.member("n1"))
         self.assertNoResult(ready)
         self.assertNoResult(waiting)
         self.assertEqual(self.recorder.pop_changes(), [])
         self.clock.advance(0)
         self.assertIs(self.successResultOf(ready), self.view)
-        self.assertEqual([m.name for m in self.successResultOf(waiting)], ["n1"])
-        self.tell(seq, "failed", self.member("n1", "failed"))
-        self.answer(self.member("n1", "failed"))
+        self.assertEqual([member.name for member in self.successResultOf(waiting)], ["n1"])
+        self.send_event(seq, "failed", self.member("n1", "failed"))
+        self.send_members(self.member("n1", "failed"))
         self.assertEqual(self.recorder.changes[1:], [])
         self.clock.advance(0)
         self.assertEqual(len(self.recorder.changes), 2)
 
-    def test_a_loss_during_the_snapshot_has_it_taken_again_by_the_new_connection(self) -> None:
+    def test_a_snapshot_is_repeated_after_a_reconnect(self) -> None:
         self.accept_stream()
         self.expect_request("members")
         self.reconnect()
-        names = {asked.command: asked.seq for asked in self.agent.read_requests()}
-        self.assertEqual(set(names), {"stream", "members"})
+        seq_by_command = {request.command: request.seq for request in self.agent.read_requests()}
+        self.assertEqual(set(seq_by_command), {"stream", "members"})
         # The members come before the stream is open: what happens in between would be missed.
-        self.agent.reply(names["members"], {"Members": [self.member("n1")]})
+        self.agent.reply(seq_by_command["members"], {"Members": [self.member("n1")]})
         self.assertTrue(self.view.stale)
-        self.agent.reply(names["stream"])
+        self.agent.reply(seq_by_command["stream"])
         self.agent.reply(self.expect_request("stop").seq)
-        self.answer(self.member("n1"), self.member("n2"))
+        self.send_members(self.member("n1"), self.member("n2"))
         self.clock.advance(0)
         self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
         self.assertEqual(len(self.recorder.pop_changes()), 2)
         self.assertFalse(self.view.stale)
 
-    def test_after_a_loss_the_difference_is_told_in_the_order_of_names(self) -> None:
+    def test_changes_after_a_reconnect_are_sorted_by_name(self) -> None:
         self.accept_stream()
-        self.answer(self.member("n3"), self.member("n1"), self.member("n5"))
+        self.send_members(self.member("n3"), self.member("n1"), self.member("n5"))
         self.clock.advance(0)
         self.recorder.pop_changes()
         self.reconnect()
         self.assertTrue(self.view.stale)
         self.accept_stream()
-        self.answer(
+        self.send_members(
             self.member("n4"), self.member("n3", "left"), self.member("n2"), self.member("n1")
         )
         self.clock.advance(0)
@@ -391,20 +391,20 @@ class SilentAgentTests(SerfCase):
         self.assertEqual(list(self.view.members), ["n1", "n2", "n3", "n4"])
         self.assertEqual(self.view.repairs, 0)
 
-    def test_members_that_can_not_be_read_are_asked_for_again_later_each_time(self) -> None:
+    def test_a_failed_snapshot_is_retried_with_backoff(self) -> None:
         self.accept_stream()
-        waits = []
+        delays = []
         for _ in range(8):
             self.agent.reply(self.expect_request("members").seq, {"Members": "none"})
-            begun = self.clock.seconds()
+            start = self.clock.seconds()
             while not self.agent.transport.value()[self.agent._read :]:
                 self.clock.advance(0.5)
-            waits.append(self.clock.seconds() - begun)
-        self.assertEqual(waits, [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0])
-        self.answer(self.member("n1"))
+            delays.append(self.clock.seconds() - start)
+        self.assertEqual(delays, [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0])
+        self.send_members(self.member("n1"))
         self.assertFalse(self.view.stale)
 
-    def test_a_burst_in_a_large_cluster_shares_readings_and_does_not_block_on_event(self) -> None:
+    def test_a_burst_shares_snapshots_and_does_not_block_on_event(self) -> None:
         events: list[object] = []
         self.accept_stream()
         self.view.stopService()
@@ -413,12 +413,12 @@ class SilentAgentTests(SerfCase):
         self.view.startService()
         members = [self.member(f"n{number}") for number in range(1000)]
         seq = self.accept_stream()
-        self.answer(*members)
+        self.send_members(*members)
         readings = 0
         for member in members[:50]:
-            asked = self.agent.read_requests()
-            self.tell(seq, "update", member)
-            for request in asked:
+            request = self.agent.read_requests()
+            self.send_event(seq, "update", member)
+            for request in request:
                 readings += 1
                 self.agent.reply(request.seq, {"Members": members})
             self.clock.advance(0.02)
@@ -427,36 +427,36 @@ class SilentAgentTests(SerfCase):
 
     def test_a_resync_that_fails_keeps_the_members_and_makes_the_view_stale(self) -> None:
         self.accept_stream()
-        self.answer(self.member("n1"))
+        self.send_members(self.member("n1"))
         self.clock.advance(5.0)
         self.agent.reply(self.expect_request("members").seq, {"Members": 3})
         self.assertEqual((self.statuses(), self.view.stale), ({"n1": "alive"}, True))
 
-    def test_the_stop_during_a_snapshot_ends_all(self) -> None:
+    def test_stopping_during_a_snapshot_fails_waiting_calls(self) -> None:
         ready, waiting = self.view.when_ready(), self.view.wait_for(1, timeout=9.0)
         self.accept_stream()
-        asked = self.expect_request("members")
+        request = self.expect_request("members")
         stopped = self.view.stopService()
         self.assertNoResult(ready)
         self.clock.advance(0)
         self.failureResultOf(ready, Disconnected)
         self.failureResultOf(waiting, Disconnected)
-        self.agent.reply(asked.seq, {"Members": [self.member("n1")]})  # late, and dropped
+        self.agent.reply(request.seq, {"Members": [self.member("n1")]})  # late, and dropped
         self.assertNoResult(stopped)
         self.agent.reply(self.expect_request("stop").seq)
         self.successResultOf(stopped)
         self.assertEqual(self.recorder.pop_changes(), [])
 
-    def test_who_stops_waiting_for_the_stop_finds_no_error_in_the_log(self) -> None:
+    def test_cancelling_the_stop_logs_no_error(self) -> None:
         self.accept_stream()
         stopped = self.view.stopService()
         stopped.cancel()
         self.clock.advance(0)
         self.assertEqual(self.flushLoggedErrors(), [])
 
-    def test_changes_that_were_not_told_at_a_stop_are_told_at_the_next_start(self) -> None:
+    def test_undelivered_changes_are_delivered_after_a_restart(self) -> None:
         self.accept_stream()
-        self.answer(self.member("n1"))
+        self.send_members(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [])
@@ -465,11 +465,9 @@ class SilentAgentTests(SerfCase):
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
 
-    def test_the_serf_closed_under_it_ends_it_without_a_timer_and_a_start_of_both_goes_on(
-        self,
-    ) -> None:
+    def test_closing_the_serf_suspends_the_view_until_a_restart(self) -> None:
         self.accept_stream()
-        self.answer(self.member("n1"))
+        self.send_members(self.member("n1"))
         changes = self.view.changes()
         closed = self.serf.close()
         self.agent.finish_closing()
@@ -483,23 +481,23 @@ class SilentAgentTests(SerfCase):
         self.view.startService()  # which starts the Serf
         self.agent = self.endpoint.accept_and_handshake()
         self.accept_stream()
-        self.answer(self.member("n1"))
+        self.send_members(self.member("n1"))
         self.assertFalse(self.view.stale)
 
-    def test_used_after_its_stop_it_says_so(self) -> None:
+    def test_a_stopped_view_raises_disconnected(self) -> None:
         self.accept_stream()
-        self.answer(self.member("n1"))
+        self.send_members(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
         self.agent.reply(self.expect_request("stop").seq)
-        for use in (
+        for call in (
             lambda: self.view.members,
             lambda: self.view.select(),
             lambda: self.view.ring(),
             lambda: self.view.on_change(print),
             lambda: self.view.changes(),
         ):
-            error = self.assertRaises(Disconnected, use)
+            error = self.assertRaises(Disconnected, call)
             self.assertIn("ClusterView", str(error))
         self.failureResultOf(self.view.when_ready(), Disconnected)
         self.failureResultOf(self.view.wait_for(1), Disconnected)
@@ -507,8 +505,8 @@ class SilentAgentTests(SerfCase):
         self.successResultOf(self.view.stopService())
 
 
-class LazySerfTests(ViewCase):
-    def test_its_start_starts_the_serf_and_its_stop_leaves_it(self) -> None:
+class ServiceTests(ViewCase):
+    def test_the_view_starts_its_serf_but_does_not_stop_it(self) -> None:
         self.assertFalse(self.serf.running)
         view = self.ready_view()
         self.assertTrue(self.serf.running)
@@ -517,7 +515,7 @@ class LazySerfTests(ViewCase):
         self.assertTrue(self.serf.running)
         self.read_members()
 
-    def test_it_follows_the_cluster_until_the_handlers_of_its_application_are_done(self) -> None:
+    def test_the_view_keeps_working_until_handlers_have_drained(self) -> None:
         router = Router()
         view = self.new_view()
         found: list[Member] = []
@@ -543,7 +541,7 @@ class LazySerfTests(ViewCase):
             self.assertFalse(view.running)
         self.assertEqual([member.name for member in found], ["v1", "v2"])
 
-    def test_as_a_child_in_either_order_it_starts_stops_and_starts_again(self) -> None:
+    def test_view_and_serf_can_be_child_services_in_either_order(self) -> None:
         for first in (True, False):
             serf = self.new_serf("n1")
             view = ClusterView(serf)
@@ -560,8 +558,8 @@ class LazySerfTests(ViewCase):
                 self.successResultOf(stopped)
 
 
-class TellingTests(ViewCase):
-    def test_a_function_that_raises_is_logged_and_the_others_still_hear(self) -> None:
+class ListenerTests(ViewCase):
+    def test_a_failing_listener_does_not_affect_the_others(self) -> None:
         view = self.ready_view()
         recorder = ChangeRecorder()
         recorder.members.update(view.members)
@@ -572,30 +570,30 @@ class TellingTests(ViewCase):
         view.on_change(broken)
         view.on_change(recorder)
         self.nodes.fail("n3")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n3", "alive", "failed")])
         self.assertEqual(len(self.flushLoggedErrors(RuntimeError)), 1)
 
-    def test_what_on_change_returns_ends_it(self) -> None:
+    def test_on_change_returns_a_function_that_unsubscribes(self) -> None:
         view = self.ready_view()
-        told: list[str] = []
-        end = view.on_change(lambda old, new: told.append("first"))
-        view.on_change(lambda old, new: told.append("second"))
-        end()
-        end()
+        received: list[str] = []
+        unsubscribe = view.on_change(lambda old, new: received.append("first"))
+        view.on_change(lambda old, new: received.append("second"))
+        unsubscribe()
+        unsubscribe()
         self.assertEqual(len(view._notifier.listeners), 1)
         self.nodes.fail("n3")
-        self.run_for(LATE)
-        self.assertEqual(told, ["second"])
+        self.run_for(EVENT_DELAY)
+        self.assertEqual(received, ["second"])
 
-    def test_changes_are_an_iterator_that_ends_with_the_view_or_is_stopped(self) -> None:
-        def raises(change: Change) -> None:
+    def test_an_iterator_ends_when_it_or_the_view_is_stopped(self) -> None:
+        def stop_receiving(change: Change) -> None:
             raise StopReceiveData
 
         view = self.new_view()
         changes = view.changes()  # which starts it
         stopped = view.changes()
-        raising = view.changes().add_callback(raises)
+        raising = view.changes().add_callback(stop_receiving)
 
         async def collect(changes: Changes) -> list[Change]:
             return [change async for change in changes]
@@ -608,43 +606,43 @@ class TellingTests(ViewCase):
         self.assertEqual(len(view._notifier.listeners), 1)
         view.stopService()
         self.run_for(0.5)
-        told = self.successResultOf(collecting)
+        received = self.successResultOf(collecting)
         self.assertEqual(len(view._notifier.listeners), 0)
-        self.assertEqual([change.name for change in told], ["n1", "n2", "n3"])
-        self.assertEqual([change.old for change in told], [None] * 3)
+        self.assertEqual([change.name for change in received], ["n1", "n2", "n3"])
+        self.assertEqual([change.old for change in received], [None] * 3)
 
-    def test_a_slow_reader_loses_the_oldest_changes_and_they_are_counted(self) -> None:
+    def test_a_slow_reader_drops_the_oldest_changes(self) -> None:
         view = self.new_view()
-        few, all_of_them = view.changes(buffer=1), view.changes()
+        small, default = view.changes(buffer=1), view.changes()
         self.patch(constant, "STREAM_BUFFER", 1)
-        grown = view.changes()  # room for all members, twice
+        growing = view.changes()  # room for all members, twice
         self.run_for(0.5)
-        self.assertEqual((few.dropped, all_of_them.dropped, grown.dropped), (2, 0, 0))
+        self.assertEqual((small.dropped, default.dropped, growing.dropped), (2, 0, 0))
 
         async def first() -> Change:
-            return await anext(few)
+            return await anext(small)
 
         self.assertEqual(self.successResultOf(Deferred.fromCoroutine(first())).name, "n3")
 
 
 class WaitTests(ViewCase):
-    def test_it_fires_once_enough_members_match(self) -> None:
+    def test_wait_for_fires_when_enough_members_match(self) -> None:
         view = self.ready_view()
         waiting = view.wait_for(2, role="web")
         self.nodes.add("w1", {"role": "web"})
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertNoResult(waiting)
         self.nodes.add("w2", {"role": "web"})
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual([member.name for member in self.successResultOf(waiting)], ["w1", "w2"])
         self.assertEqual(len(self.successResultOf(view.wait_for(3))), 5)
 
-    def test_a_predicate_of_the_list_may_say_what_is_enough(self) -> None:
+    def test_wait_for_accepts_a_predicate(self) -> None:
         view = self.ready_view()
         waiting = view.wait_for(lambda members: len(members) < 3)
         self.assertNoResult(waiting)
         self.nodes.fail("n3")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.assertEqual([member.name for member in self.successResultOf(waiting)], ["n1", "n2"])
 
     def test_a_predicate_that_raises_fails_its_own_deferred_only(self) -> None:
@@ -657,11 +655,11 @@ class WaitTests(ViewCase):
 
         waiting, other = view.wait_for(broken), view.wait_for(1, status="failed")
         self.nodes.fail("n3")
-        self.run_for(LATE)
+        self.run_for(EVENT_DELAY)
         self.failureResultOf(waiting, RuntimeError)
         self.successResultOf(other)
 
-    def test_past_its_time_it_fails_and_says_how_many_there_were(self) -> None:
+    def test_the_timeout_error_says_how_many_members_matched(self) -> None:
         view = self.ready_view()
         waiting = view.wait_for(5, timeout=2.0)
         self.run_for(1.9)
@@ -670,7 +668,7 @@ class WaitTests(ViewCase):
         failure = self.failureResultOf(waiting, RequestTimeout)
         self.assertEqual(str(failure.value), "wait_for: 3 of 5 members matched within 2.0 s")
 
-    def test_its_cancel_leaves_nothing(self) -> None:
+    def test_cancelling_leaves_no_timer_and_spares_other_calls(self) -> None:
         view = self.ready_view()
         before = len(self.clock.getDelayedCalls())
         waiting, ready = view.wait_for(9, timeout=5.0), view.when_ready()
@@ -679,9 +677,9 @@ class WaitTests(ViewCase):
         self.assertEqual(len(self.clock.getDelayedCalls()), before)
         self.successResultOf(ready)
         fresh = self.new_view()
-        asked = fresh.when_ready()
+        request = fresh.when_ready()
         other = fresh.when_ready()
-        asked.cancel()
-        self.failureResultOf(asked, CancelledError)
+        request.cancel()
+        self.failureResultOf(request, CancelledError)
         self.run_for(0.2)
         self.successResultOf(other)

@@ -36,16 +36,16 @@ class ViewMachine(RuleBasedStateMachine):
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=len(NODES), seed=1)
         self.serf = self.new_serf(*AGENTS)
-        self.of_nodes = {name: self.new_serf(name) for name in NODES}
+        self.serf_by_node = {name: self.new_serf(name) for name in NODES}
         self.view = ClusterView(self.serf, resync=RESYNC, grace=GRACE)
         self.recorder = ChangeRecorder()
         self.view.on_change(self.recorder)
-        self.part = ClusterView(
+        self.filtered_view = ClusterView(
             self.serf, status="alive", tags={"role": has_a_role}, resync=None, grace=GRACE
         )
-        self.part_recorder = ChangeRecorder()
-        self.part.on_change(self.part_recorder)
-        for view in (self.view, self.part):
+        self.filtered_recorder = ChangeRecorder()
+        self.filtered_view.on_change(self.filtered_recorder)
+        for view in (self.view, self.filtered_view):
             view.startService()
 
     def new_serf(self, *names: str) -> Serf:
@@ -57,19 +57,19 @@ class ViewMachine(RuleBasedStateMachine):
     def run_for(self, seconds: float) -> None:
         end = self.clock.seconds() + seconds
         while True:
-            due = [call.getTime() for call in self.clock.getDelayedCalls()]
-            if not due or min(due) > end:
+            call_times = [call.getTime() for call in self.clock.getDelayedCalls()]
+            if not call_times or min(call_times) > end:
                 break
-            self.clock.advance(max(0.0, min(due) - self.clock.seconds()))
+            self.clock.advance(max(0.0, min(call_times) - self.clock.seconds()))
         self.clock.advance(max(0.0, end - self.clock.seconds()))
 
-    def ignore(self, asked: Deferred[None]) -> None:
-        asked.addErrback(lambda failure: failure.trap(SerfError))
+    def ignore_errors(self, request: Deferred[None]) -> None:
+        request.addErrback(lambda failure: failure.trap(SerfError))
 
     # -- what may happen
 
     @rule(seconds=st.sampled_from([0.0, 0.01, 0.1, 0.3, 0.5, 1.0, 1.1, 2.5, 4.0, 12.0, RESYNC]))
-    def time_passes(self, seconds: float) -> None:
+    def advance_time(self, seconds: float) -> None:
         self.run_for(seconds)
 
     @rule(name=st.sampled_from(NODES))
@@ -88,11 +88,11 @@ class ViewMachine(RuleBasedStateMachine):
     def set_tags(self, name: str, role: str) -> None:
         if self.cluster.agents[name].running:
             tags, delete = ({"role": role}, ()) if role else ({}, ("role",))
-            self.ignore(self.of_nodes[name].set_tags(tags, delete=delete, timeout=2.0))
+            self.ignore_errors(self.serf_by_node[name].set_tags(tags, delete=delete, timeout=2.0))
 
     @rule(name=st.sampled_from(NODES), prune=st.booleans())
     def force_leave(self, name: str, prune: bool) -> None:
-        self.ignore(self.serf.force_leave(name, prune=prune, timeout=2.0))
+        self.ignore_errors(self.serf.force_leave(name, prune=prune, timeout=2.0))
 
     @rule(name=st.sampled_from(AGENTS))
     def drop_connections(self, name: str) -> None:
@@ -121,14 +121,14 @@ class ViewMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: not self.view.stale)
     @rule()
-    def ask_at_once(self) -> None:
+    def read_members_concurrently(self) -> None:
         """A reading under way is no hindrance to another one."""
-        self.ignore(self.serf.members().addCallback(lambda _: None))
+        self.ignore_errors(self.serf.members().addCallback(lambda _: None))
 
     # -- what has to hold
 
     @invariant()
-    def the_index_is_right(self) -> None:
+    def select_agrees_with_members(self) -> None:
         members = list(self.view.members.values())
         assert [member.name for member in members] == sorted(member.name for member in members)
         for role in ("web", "db"):
@@ -142,12 +142,12 @@ class ViewMachine(RuleBasedStateMachine):
         self.run_for(10.0)  # one may be leaving
         self.cluster.recover("n1")
         self.run_for(30.0)
-        asked: list[list[Member] | Failure] = []
+        request: list[list[Member] | Failure] = []
         before = self.view.repairs
         self.run_for(2 * RESYNC)
-        self.serf.members().addBoth(asked.append)
+        self.serf.members().addBoth(request.append)
         self.run_for(0.5)
-        (found,) = asked
+        (found,) = request
         assert isinstance(found, list), found
         assert not self.view.stale
         assert dict(self.view.members) == {member.name: member for member in found}
@@ -156,23 +156,23 @@ class ViewMachine(RuleBasedStateMachine):
         for agent in self.cluster.agents.values():
             agent.drop_connections()
         self.run_for(10.0)
-        self.serf.members().addBoth(asked.append)
+        self.serf.members().addBoth(request.append)
         self.run_for(0.5)
-        found = asked[-1]
+        found = request[-1]
         assert isinstance(found, list), found
         alive = {m.name: m for m in found if m.status == "alive" and "role" in m.tags}
-        assert dict(self.part.members) == alive == self.part_recorder.members
+        assert dict(self.filtered_view.members) == alive == self.filtered_recorder.members
         assert self.view.repairs - before <= len(NODES)  # each is mended once
         # Nothing is left.
         self.view.stopService()
-        self.part.stopService()
-        for serf in (self.serf, *self.of_nodes.values()):
+        self.filtered_view.stopService()
+        for serf in (self.serf, *self.serf_by_node.values()):
             serf.close()
         self.run_for(10.0)
         assert [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)] == []
 
 
-class ViewStories(ViewMachine.TestCase):  # type: ignore[misc, valid-type]  # hypothesis makes the class
+class ViewPropertyTests(ViewMachine.TestCase):  # type: ignore[misc, valid-type]  # hypothesis makes the class
     settings = settings(
         max_examples=25,
         stateful_step_count=25,
@@ -181,4 +181,4 @@ class ViewStories(ViewMachine.TestCase):  # type: ignore[misc, valid-type]  # hy
     )
 
 
-assert issubclass(ViewStories, unittest.TestCase)
+assert issubclass(ViewPropertyTests, unittest.TestCase)

@@ -78,8 +78,8 @@ class ViewCase(ClusterTestCase):
         for deferred in (*stopped, closed):
             self.successResultOf(deferred)
         self.run_for(10.0)  # the cluster's own calls, as long as anybody watched it
-        ours = [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)]
-        self.assertEqual(ours, [], "timers are left")
+        leftover = [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)]
+        self.assertEqual(leftover, [], "timers are left")
 
     def new_view(self, **options: Any) -> ClusterView:
         """Return a new view that is not started."""
@@ -112,9 +112,9 @@ class ViewCase(ClusterTestCase):
 
     def read_members(self, serf: Serf | None = None) -> dict[str, Member]:
         """Return the members as the agent has them now."""
-        asked = (serf or self.serf).members()
+        request = (serf or self.serf).members()
         self.run_for(0.1)
-        return {member.name: member for member in self.successResultOf(asked)}
+        return {member.name: member for member in self.successResultOf(request)}
 
     def set_tags(self, name: str, **tags: str) -> None:
         serf = Serf([self.nodes.agents[name].endpoint()], reactor=self.clock)
