@@ -6,8 +6,9 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any
+from typing import Any, cast
 
+from twisted.internet.base import ReactorBase
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.python.failure import Failure
 
@@ -17,17 +18,17 @@ Call = Callable[[], Awaitable[Any]]
 
 
 @asynccontextmanager
-async def client(address: str) -> AsyncIterator[Call]:
-    async with txserf.Client(address) as face:
-        await face.connect().when_connected()
-        yield lambda: face.members().request()
+async def connect_client(address: str) -> AsyncIterator[Call]:
+    async with txserf.Client(address) as client:
+        await client.connect().when_connected()
+        yield lambda: client.members().request()
 
 
 @asynccontextmanager
-async def serf(address: str) -> AsyncIterator[Call]:
-    async with txserf.Serf(address) as face:
-        await face.ping()
-        yield face.members
+async def connect_serf(address: str) -> AsyncIterator[Call]:
+    async with txserf.Serf(address) as serf:
+        await serf.ping()
+        yield serf.members
 
 
 def time_txserf(
@@ -36,7 +37,7 @@ def time_txserf(
     address: str,
     in_flight: int,
 ) -> float:
-    """Return the seconds of *calls*, with *in_flight* of them at the same time."""
+    """Return the seconds needed for this many calls, with *in_flight* of them at the same time."""
 
     async def measure() -> float:
         async with connect(address) as call:
@@ -50,26 +51,28 @@ def time_txserf(
             await gatherResults([Deferred.fromCoroutine(worker()) for _ in range(in_flight)])
             return time.perf_counter() - start
 
-    return run(measure)
+    return run_in_reactor(measure)
 
 
-def run(function: Callable[[], Coroutine[Any, Any, float]]) -> float:
-    """Run the reactor until a coroutine has returned. Unlike `react`, this works several times in a process."""
-    from twisted.internet import reactor
+def run_in_reactor(function: Callable[[], Coroutine[Any, Any, float]]) -> float:
+    """Run the reactor until a coroutine has returned. Unlike `react`, this can be repeated."""
+    from twisted.internet import reactor as global_reactor
 
-    running: Any = reactor
+    reactor = cast(ReactorBase, global_reactor)
     results: list[float | Failure] = []
 
-    def begin() -> None:
-        Deferred.fromCoroutine(function()).addBoth(results.append).addBoth(
-            lambda _: running.crash()
-        )
+    def start() -> None:
+        finished = Deferred.fromCoroutine(function())
+        finished.addBoth(results.append)
+        finished.addBoth(lambda _: reactor.crash())
 
-    running.callWhenRunning(begin)
-    running.run(installSignalHandlers=False)
-    if isinstance(results[0], Failure):
-        results[0].raiseException()
-    return results[0]
+    reactor.callWhenRunning(start)
+    reactor.run(installSignalHandlers=False)
+
+    (result,) = results
+    if isinstance(result, Failure):
+        result.raiseException()
+    return result
 
 
 def time_go_client(calls: int, program: str, address: str, in_flight: int) -> float:
@@ -77,13 +80,13 @@ def time_go_client(calls: int, program: str, address: str, in_flight: int) -> fl
     return float(subprocess.check_output([program, address, str(in_flight), str(calls)]))
 
 
-def serfclient(calls: int, address: str) -> float:
+def time_serfclient(calls: int, address: str) -> float:
     """Return the seconds that serfclient needs, which makes one call after the other."""
     from serfclient.client import SerfClient
 
     host, _, port = address.rpartition(":")
-    face = SerfClient(host=host, port=int(port))
+    client = SerfClient(host=host, port=int(port))
     start = time.perf_counter()
     for _ in range(calls):
-        face.members()
+        client.members()
     return time.perf_counter() - start

@@ -37,7 +37,9 @@ def idle_share(size: int) -> float:
                 agent.reply(request.seq)
         serf.clock.advance(1)
     elapsed = time.process_time() - start
-    assert len(view.members) == size and not view.stale
+
+    assert len(view.members) == size
+    assert not view.stale
     return elapsed / SECONDS
 
 

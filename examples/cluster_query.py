@@ -10,14 +10,14 @@ or a program that follows ``query:uptime`` and calls ``event.respond(...)``.
 from __future__ import annotations
 
 import argparse
-from typing import Any
 
+from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react
 
 import txserf
 
 
-async def main(reactor: Any, options: argparse.Namespace) -> None:
+async def main(reactor: IReactorCore, options: argparse.Namespace) -> None:
     async with txserf.Serf() as serf:
         alive = {member.name for member in await serf.members(status="alive")}
         # Without `expect` the query would last until the timeout, even after all have answered.
@@ -26,14 +26,16 @@ async def main(reactor: Any, options: argparse.Namespace) -> None:
         )
         async for item in query:
             if isinstance(item, txserf.Answer):
-                print(f"{item.node}: {item.payload.decode(errors='replace').strip()}")
+                text = item.payload.decode(errors="replace").strip()
+                print(f"{item.node}: {text}")
+
         result = await query
         silent = alive - result.responses.keys()
         for node in sorted(silent):
-            print(
-                f"{node}: no answer"
-                + ("" if node in result.acks else ", the query never reached it")
-            )
+            if node in result.acks:
+                print(f"{node}: no answer")
+            else:
+                print(f"{node}: no answer, the query never reached it")
         if silent:
             raise SystemExit(1)
 

@@ -10,19 +10,20 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Any
 
+from twisted.internet.interfaces import IReactorProcess
 from twisted.internet.task import react
 from twisted.internet.utils import getProcessOutputAndValue
 
 import txserf
 
 
-async def main(reactor: Any, program: str, *arguments: str) -> None:
+async def main(reactor: IReactorProcess, program: str, *arguments: str) -> None:
     async with txserf.Serf() as serf:
         events = serf.stream("user:deploy", gaps=True)
         await events.when_active()
         print("waiting for events", flush=True)
+
         async for event in events:
             if isinstance(event, txserf.Gap):
                 print("the agent was away: an event may have been missed", flush=True)
@@ -30,9 +31,8 @@ async def main(reactor: Any, program: str, *arguments: str) -> None:
                 stdout, stderr, code = await getProcessOutputAndValue(
                     program, arguments, env=os.environ, reactor=reactor, stdinBytes=event.payload
                 )
-                print(
-                    f"deploy {event.ltime}: exit code {code}: {(out + err).decode()!r}", flush=True
-                )
+                output = (stdout + stderr).decode()
+                print(f"deploy {event.ltime}: exit code {code}: {output!r}", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 """
-Print the members that fail and those that come back, until it is ended.
+Print the members that fail and those that come back, until you stop the program.
 
     SERF_RPC_ADDR=10.0.0.1,10.0.0.2 python health_watcher.py
 
@@ -9,37 +9,35 @@ If the agent dies, it connects to the next one and compares the members, so that
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
+from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react
 
 import txserf
 
 
 class StatusPrinter:
-    """Prints each change of a member's status; keeps the last one."""
+    """Prints every change of a member's status."""
 
     def __init__(self) -> None:
         self.status: dict[str, str] = {}
 
     def update(self, members: Iterable[txserf.Member]) -> None:
         for member in members:
-            old = self.status.get(member.name)
+            old = self.status.get(member.name, "unknown")
             if old != member.status:
                 self.status[member.name] = member.status
-                print(
-                    f"{member.name} ({member.address}): {old or 'unknown'} -> {member.status}",
-                    flush=True,
-                )
+                print(f"{member.name} ({member.address}): {old} -> {member.status}", flush=True)
 
 
-async def main(reactor: Any) -> None:
+async def main(reactor: IReactorCore) -> None:
     printer = StatusPrinter()
     async with txserf.Serf() as serf:
-        # Subscribe before asking for the members: no change is missed in between.
+        # Subscribe before asking for the members, so that no change is missed in between.
         events = serf.stream("member-join,member-leave,member-failed,member-update", gaps=True)
         await events.when_active()
         printer.update(await serf.members())
+
         async for event in events:
             if isinstance(event, txserf.Gap):
                 print(f"{event.resumed_at - event.lost_at:.1f} s without an agent", flush=True)

@@ -14,44 +14,53 @@ from __future__ import annotations
 import base64
 import os
 import sys
-from typing import Any
 
+from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react
 
 import txserf
 
 
-async def nobody_is_down(serf: txserf.Serf) -> None:
-    if down := await serf.members(status="failed"):
-        names = ", ".join(member.name for member in down)
+async def check_no_failed_members(serf: txserf.Serf) -> None:
+    failed = await serf.members(status="failed")
+    if failed:
+        names = ", ".join(member.name for member in failed)
         raise SystemExit(
             f"{names}: down; start it again, or run 'serf force-leave' if it is gone for good"
         )
 
 
-async def main(reactor: Any, key: str) -> None:
+async def rotate(serf: txserf.Serf, key: str) -> None:
+    keyring = await serf.list_keys()
+    old_keys = set(keyring.keys) - {key}
+    print(f"the new key is {key}")
+    await serf.install_key(key)
+
+    # A node that missed the first step could not read what the others encrypt with the new key.
+    await check_no_failed_members(serf)
+    await serf.use_key(key)
+
+    # A node that missed the second step would still encrypt with an old key.
+    await check_no_failed_members(serf)
+    for old_key in old_keys:
+        await serf.remove_key(old_key)
+
+
+async def main(reactor: IReactorCore, key: str) -> None:
     async with txserf.Serf() as serf:
         try:
-            old = set((await serf.list_keys()).keys) - {key}
-            print(f"the new key is {key}")
-            await serf.install_key(key)
-            await nobody_is_down(serf)  # it could not read what the others encrypt with the new key
-            await serf.use_key(key)
-            await nobody_is_down(
-                serf
-            )  # the others could not read what it encrypts with the old key
-            for unwanted in old:
-                await serf.remove_key(unwanted)
+            await rotate(serf, key)
             reply = await serf.list_keys()
         except txserf.KeyringError as error:
             for node, message in error.reply.messages.items():
                 print(f"{node}: {message}")
             raise SystemExit(f"{error.command} failed: {error.message}") from None
-        assert reply.keys == {key: reply.nodes}, (
-            "a node has joined meanwhile, or somebody else rotates too"
-        )
+
+        complete = reply.keys == {key: reply.nodes}
+        assert complete, "a node has joined meanwhile, or somebody else rotates too"
         print(f"{reply.nodes} nodes have it, and no other")
 
 
 if __name__ == "__main__":
-    react(main, sys.argv[1:] or [base64.b64encode(os.urandom(32)).decode()])
+    random_key = base64.b64encode(os.urandom(32)).decode()
+    react(main, sys.argv[1:] or [random_key])

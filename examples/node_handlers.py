@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react
 
 import txserf
@@ -32,10 +32,11 @@ def deployed(event: txserf.UserEvent) -> None:
 
 @router.member_event("failed", "join")
 def changed(event: txserf.MemberEvent) -> None:
-    print(event.kind, *(member.name for member in event.members), flush=True)
+    names = [member.name for member in event.members]
+    print(event.kind, *names, flush=True)
 
 
-async def main(reactor: Any, script: str) -> None:
+async def main(reactor: IReactorCore, script: str) -> None:
     handlers = txserf.Router()
     handlers.add_script(f"user:deploy={script}")
     handlers.include(router)

@@ -6,31 +6,39 @@ Print the estimated round trips between all members, in milliseconds.
 
 from __future__ import annotations
 
-from typing import Any
-
 from twisted.internet.defer import gatherResults
+from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react
 
 import txserf
 
 
-async def main(reactor: Any) -> None:
+def format_rtt(source: txserf.Coordinate | None, target: txserf.Coordinate | None) -> str:
+    if source is None or target is None:
+        return "?"
+    return f"{source.distance_to(target) * 1000:.3f}"
+
+
+def print_row(label: str, cells: list[str], label_width: int) -> None:
+    cell_width = max(label_width, 10)
+    row = label.ljust(label_width)
+    for cell in cells:
+        row += cell.rjust(cell_width)
+    print(row)
+
+
+async def main(reactor: IReactorCore) -> None:
     async with txserf.Serf() as serf:
-        names = sorted(member.name for member in await serf.members(status="alive"))
-        # One request for each member, all at once. The distances are computed here.
-        places = dict(
-            zip(names, await gatherResults([serf.coordinate(name) for name in names]), strict=True)
-        )
-        width = max(map(len, names)) + 2
-        print(" " * width + "".join(name.rjust(max(width, 10)) for name in names))
-        for name, here in places.items():
-            cells = [
-                f"{here.distance_to(there) * 1000:.3f}"
-                if here is not None and there is not None
-                else "?"
-                for there in places.values()
-            ]
-            print(name.ljust(width) + "".join(cell.rjust(max(width, 10)) for cell in cells))
+        members = await serf.members(status="alive")
+        names = sorted(member.name for member in members)
+        # Request all coordinates at the same time. The distances are computed locally.
+        coordinates = await gatherResults([serf.coordinate(name) for name in names])
+
+    label_width = max(len(name) for name in names) + 2
+    print_row("", names, label_width)
+    for name, source in zip(names, coordinates, strict=True):
+        cells = [format_rtt(source, target) for target in coordinates]
+        print_row(name, cells, label_width)
 
 
 if __name__ == "__main__":

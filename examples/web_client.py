@@ -13,23 +13,26 @@ It needs treq.
 from __future__ import annotations
 
 import sys
-from typing import Any
 
 from treq.client import HTTPClient
+from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react
 
 import txserf
 
 
-async def main(reactor: Any, role: str, port_tag: str, path: str, times: str = "1") -> None:
+async def main(
+    reactor: IReactorCore, role: str, port_tag: str, path: str, times: str = "1"
+) -> None:
     async with txserf.Serf() as serf:
         view = txserf.ClusterView(serf)
         client = HTTPClient(txserf.ServiceAgent(view, port_tag=port_tag))
         try:
             for _ in range(int(times)):
                 response = await client.get(f"http://{role}{path}")
-                print(response.code, (await response.text()).rstrip(), flush=True)
-        except txserf.ConnectError as error:  # NoMember is one, too
+                text = await response.text()
+                print(response.code, text.rstrip(), flush=True)
+        except txserf.ConnectError as error:  # This includes NoMember.
             sys.exit(f"{role}: {error}")
         finally:
             await view.stopService()

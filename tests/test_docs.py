@@ -19,7 +19,7 @@ import pytest
 
 import txserf
 from tests.agents import Agent, holds_in_time
-from tests.apps.program import running
+from tests.apps.program import run_program
 from txserf import constant, embedded
 from txserf.cli.main import PROGRAM
 from txserf.client.requests import Request
@@ -282,8 +282,8 @@ def readme_program(containing: str) -> str:
 def test_the_tac_file_of_the_readme_receives_an_event(tmp_path: Path, agent: Agent) -> None:
     source = readme_program("Application(").replace("127.0.0.1:7373", agent.rpc)
     (tmp_path / "deploy.tac").write_text(source)
-    with running("twistd", "-ny", "deploy.tac", folder=tmp_path, agents=[agent]) as program:
-        program.says("connected to")
+    with run_program("twistd", "-ny", "deploy.tac", folder=tmp_path, agents=[agent]) as program:
+        program.wait_for_output("connected to")
 
         def deploys() -> bool:
             agent.serf("event", "-coalesce=false", "deploy", "v2")

@@ -34,6 +34,8 @@ class Members(resource.Resource):
         return json.dumps([member.as_dict() for member in view.select()]).encode()
 
 
+web_server = strports.service("tcp:8080:interface=127.0.0.1", server.Site(Members()))
+
 application = service.Application("node")
-for part in (serf, view, router.bind(serf), strports.service("tcp:8080:interface=127.0.0.1", server.Site(Members()))):
-    part.setServiceParent(application)
+for child in (serf, view, router.bind(serf), web_server):
+    child.setServiceParent(application)

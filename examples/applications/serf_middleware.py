@@ -1,4 +1,4 @@
-"""A downloader middleware for Scrapy: requests go through living proxies, and events control the crawl."""
+"""A Scrapy middleware: requests go through proxies that are alive, and events control the crawl."""
 
 import random
 
@@ -35,5 +35,7 @@ class Serf:
             await self.crawler.engine.close_spider_async(reason="serf")
 
     def process_request(self, request):
-        if alive := self.proxies.select():
-            request.meta["proxy"] = f"http://{random.choice(alive).address}:3128"
+        proxies = self.proxies.select()
+        if proxies:
+            proxy = random.choice(proxies)
+            request.meta["proxy"] = f"http://{proxy.address}:3128"

@@ -16,9 +16,13 @@ def deploy(version):
     serf.event("deployed", version)
 
 
+def on_deploy(event):
+    deploy.delay(event.payload.decode())
+
+
 @signals.worker_ready.connect
 def subscribe(**_):
-    serf.stream("user:deploy").add_callback(lambda event: deploy.delay(event.payload.decode()))
+    serf.stream("user:deploy").add_callback(on_deploy)
     serf.advertise({"celery": "ready"})
 
 

@@ -1,4 +1,4 @@
-"""Tests ``web.py`` with an embedded cluster, so it needs no Serf. Run it with ``python -m pytest test_web.py``."""
+"""Tests ``web.py`` with an embedded cluster. Run it with ``python -m pytest test_web.py``."""
 
 import pytest
 import web

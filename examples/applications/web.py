@@ -1,4 +1,4 @@
-"""A FastAPI application that lists the living members of a role. Start it with ``uvicorn web:app``."""
+"""A FastAPI application that lists the members of a role. Start it with ``uvicorn web:app``."""
 
 from contextlib import asynccontextmanager
 

@@ -7,7 +7,8 @@ scrape_configs:
 
   # Each member that is alive and has a tag "metrics", which is the port of its exporter:
   #     serf tags -set metrics=9100
-  # With ?port=9100 instead, each member has that port. The filters of /members work too: &tag.role=web
+  # With ?port=9100 instead, each member has that port.
+  # The filters of /members work too: &tag.role=web
   - job_name: members
     http_sd_configs:
       - url: http://localhost:9100/sd?port_tag=metrics

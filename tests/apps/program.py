@@ -20,7 +20,7 @@ EXAMPLES = ROOT / "examples" / "applications"
 
 
 def requires(*packages: str) -> pytest.MarkDecorator:
-    """Skip tests without these packages. ``.ci/run`` installs them in an environment of their own."""
+    """Skip a test unless these packages are installed. ``.ci/run`` installs them."""
     missing = [package for package in packages if find_spec(package) is None]
     return pytest.mark.skipif(
         bool(missing), reason=f"{', '.join(missing)} not installed here; .ci/run installs it"
@@ -28,25 +28,23 @@ def requires(*packages: str) -> pytest.MarkDecorator:
 
 
 class Program:
-    """A running program, whose output goes to a file, unless it writes a log of its own there."""
+    """A running program. Its output is appended to the file *log*, which it may also write to."""
 
     def __init__(
         self, argv: Sequence[str | Path], folder: Path, agents: list[Agent], log: str
     ) -> None:
         self._log_file = folder / log
-        programs = os.pathsep.join(
-            (str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath))
-        )
-        addresses = ",".join(agent.rpc for agent in agents)
+        search_path = [str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)]
+        environment = {
+            **os.environ,
+            "PATH": os.pathsep.join(search_path),
+            "PYTHONPATH": os.pathsep.join([str(ROOT), str(folder)]),
+            "SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents),
+        }
         self.process = subprocess.Popen(
             argv,
             cwd=folder,
-            env={
-                **os.environ,
-                "PATH": programs,
-                "PYTHONPATH": os.pathsep.join((str(ROOT), str(folder))),
-                "SERF_RPC_ADDR": addresses,
-            },
+            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=self._log_file.open("a"),
             stderr=subprocess.STDOUT,
@@ -65,15 +63,20 @@ class Program:
         return code
 
     def wait_for_output(self, *texts: str) -> None:
-        """Wait until its output contains each of the texts. These programs start slowly on a busy machine."""
-        assert holds_in_time(lambda: all(text in self.output for text in texts), 90), self.output
+        """Wait until the output contains all of the texts."""
+
+        def contains_all() -> bool:
+            return all(text in self.output for text in texts)
+
+        # These programs start slowly on a busy machine.
+        assert holds_in_time(contains_all, 90), self.output
 
 
 @contextmanager
 def run_program(
     *argv: str | Path, folder: Path, agents: list[Agent], log: str = "output"
 ) -> Iterator[Program]:
-    """Run a program, and end it and its children."""
+    """Run a program. At the end of the block, kill it and its children."""
     program = Program(argv, folder, agents, log)
     try:
         yield program

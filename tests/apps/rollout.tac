@@ -21,5 +21,12 @@ def restart():
 application = Application("rollout")
 services = make_service(txserf.Serf(), restart)
 services.setServiceParent(application)
-handlers = services.getServiceNamed("handlers")
-reactor.callWhenRunning(lambda: handlers.when_active().addCallback(lambda _: print("subscribed")))
+
+
+@inlineCallbacks
+def report_subscription():
+    yield services.getServiceNamed("handlers").when_active()
+    print("subscribed")
+
+
+reactor.callWhenRunning(report_subscription)

@@ -56,9 +56,12 @@ def test_a_handler_stores_the_events_of_a_view_across_a_restart(
 ) -> None:
     def received(_: Program, version: str) -> bool:
         with closing(sqlite3.connect(project / "db.sqlite3")) as database:
-            return (version,) in database.execute("SELECT version FROM shop_deploy").fetchall()
+            rows = database.execute("SELECT version FROM shop_deploy").fetchall()
+        return (version,) in rows
 
-    with run_program("django-admin", "migrate", "--run-syncdb", folder=project, agents=[]) as migrate:
+    with run_program(
+        "django-admin", "migrate", "--run-syncdb", folder=project, agents=[]
+    ) as migrate:
         assert migrate.process.wait() == 0, migrate.output
     with run_program("django-admin", "handle_events", folder=project, agents=[agent]) as command:
         application = "django.core.wsgi:get_wsgi_application()"
@@ -67,14 +70,18 @@ def test_a_handler_stores_the_events_of_a_view_across_a_restart(
 
 
 def test_parallel_tests_pass_across_a_restart(project: Path, agent: Agent) -> None:
-    with run_program("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
+    with run_program(
+        "django-admin", "test", "--parallel=2", folder=project, agents=[agent]
+    ) as tests:
         tests.wait_for_output("First waits", "Second waits")
         agent.restart()
         assert tests.process.wait(60) == 0, tests.output
 
 
 def test_parallel_tests_end_on_sigterm(project: Path, agent: Agent) -> None:
-    with run_program("django-admin", "test", "--parallel=2", folder=project, agents=[agent]) as tests:
+    with run_program(
+        "django-admin", "test", "--parallel=2", folder=project, agents=[agent]
+    ) as tests:
         tests.wait_for_output("First waits", "Second waits")
         os.killpg(tests.process.pid, signal.SIGTERM)  # Django does not pass it on to its workers
         assert tests.process.wait(20) == -signal.SIGTERM

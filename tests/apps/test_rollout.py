@@ -73,7 +73,9 @@ def test_it_passes_its_tests_with_trial(tmp_path: Path) -> None:
 def daemon(folder: Path, agent: Agent) -> Iterator[Program]:
     """Run the application in the background, as twistd does by default."""
     folder.mkdir()
-    with run_program("twistd", "-y", TAC, folder=folder, agents=[agent], log="twistd.log") as twistd:
+    with run_program(
+        "twistd", "-y", TAC, folder=folder, agents=[agent], log="twistd.log"
+    ) as twistd:
         try:
             assert twistd.process.wait() == 0, twistd.output
             twistd.wait_for_output("subscribed")

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.real, requires("scrapy")]
 
 @contextmanager
 def run_proxy(requested_urls: list[str]) -> Iterator[int]:
-    """Run a proxy, and yield its port. It answers for every site, with a page that links to another one."""
+    """Run a proxy, and yield its port. Every page that it serves links to another one."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -45,7 +45,10 @@ import scrapy
 class Spider(scrapy.Spider):
     name = "spider"
     start_urls = ["http://site.invalid/"]
-    custom_settings = {"DOWNLOADER_MIDDLEWARES": {"serf_middleware.Serf": 740}, "DOWNLOAD_DELAY": 0.05}
+    custom_settings = {
+        "DOWNLOADER_MIDDLEWARES": {"serf_middleware.Serf": 740},
+        "DOWNLOAD_DELAY": 0.05,
+    }
 
     def parse(self, response):
         yield from response.follow_all(css="a")
@@ -58,11 +61,14 @@ def test_a_crawl_uses_a_proxy_of_the_cluster_and_follows_events(tmp_path: Path) 
     (tmp_path / "spider.py").write_text(SPIDER)
     with run_proxy(requested_urls) as port, cluster(1, tags=[{"role": "proxy"}]) as agents:
         (tmp_path / "serf_middleware.py").write_text(middleware.replace("3128", str(port)))
-        with run_program("scrapy", "runspider", "spider.py", folder=tmp_path, agents=agents) as crawl:
+        with run_program(
+            "scrapy", "runspider", "spider.py", folder=tmp_path, agents=agents
+        ) as crawl:
             assert holds_in_time(lambda: len(requested_urls) > 2), crawl.output
             agents[0].serf("event", "crawl-also", "http://other.invalid/")
             assert holds_in_time(lambda: "http://other.invalid/" in requested_urls), crawl.output
             agents[0].serf("event", "crawl-stop")
             assert crawl.process.wait(20) == 0, crawl.output
             assert "Spider closed (serf)" in crawl.output
-            assert "ERROR" not in crawl.output and "Warning" not in crawl.output, crawl.output
+            assert "ERROR" not in crawl.output, crawl.output
+            assert "Warning" not in crawl.output, crawl.output

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import json
-import socket
 from pathlib import Path
 from urllib.request import urlopen
 
-from tests.agents import Agent, holds_in_time
+from tests.agents import Agent, free_ports, holds_in_time
 from tests.apps.program import EXAMPLES, run_program
 
 
 def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent: Agent) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = str(free.getsockname()[1])
-    (tmp_path / "node.tac").write_text((EXAMPLES / "node.tac").read_text().replace("8080", port))
+    (port,) = free_ports(1)
+    source = (EXAMPLES / "node.tac").read_text()
+    (tmp_path / "node.tac").write_text(source.replace("8080", str(port)))
 
     def member_names() -> list[str]:
         with urlopen(f"http://127.0.0.1:{port}/") as response:
@@ -26,4 +25,5 @@ def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent:
         assert "1 alive" in agent.serf("query", "-timeout=1s", "members")
         program.process.terminate()
         program.process.wait(20)
-        assert "Server Shut Down" in program.output and "Traceback" not in program.output
+        assert "Server Shut Down" in program.output
+        assert "Traceback" not in program.output

@@ -22,7 +22,8 @@ def check_in_gunicorn(
     address = f"127.0.0.1:{free_ports(1)[0]}"
 
     def request(path: str, data: bytes | None = None) -> bytes:
-        with build_opener(ProxyHandler({})).open(f"http://{address}/{path}", data, 60) as response:
+        opener = build_opener(ProxyHandler({}))
+        with opener.open(f"http://{address}/{path}", data, timeout=60) as response:
             return bytes(response.read())
 
     def check_members_and_deploy(version: str) -> None:

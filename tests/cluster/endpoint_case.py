@@ -1,4 +1,4 @@
-"""The base class for tests of endpoints: views of an embedded cluster, and a reactor that notes what is dialled."""
+"""The base class for tests of endpoints, with a reactor that records connection attempts."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 
-from tests.cluster.view_case import ViewCase
+from tests.cluster.view_case import EVENT_DELAY, ViewCase
 
 FACTORY = Factory.forProtocol(Protocol)
 FACTORY.noisy = False
 
 
 class EndpointCase(ViewCase):
-    """A test whose clock is a reactor, too."""
+    """A test whose clock is also an in-memory reactor."""
 
     clock_class = MemoryReactorClock
 
@@ -33,20 +33,30 @@ class EndpointCase(ViewCase):
     def addresses(self) -> list[tuple[str, int]]:
         return [(host, port) for host, port, *_ in self.attempts]
 
+    @property
+    def ports(self) -> list[int]:
+        return [port for _, port in self.addresses]
+
+    @property
+    def last_factory(self) -> Any:
+        """The factory of the latest connection attempt."""
+        _host, _port, factory, *_ = self.attempts[-1]
+        return factory
+
     def accept(self, connecting: Deferred[IProtocol]) -> IProtocol:
-        """Make the connection that was dialled last, and return its protocol."""
-        protocol = self.attempts[-1][2].buildProtocol(None)
+        """Complete the latest connection attempt, and return its protocol."""
+        protocol = self.last_factory.buildProtocol(None)
         protocol.makeConnection(StringTransport())
         connected = self.successResultOf(connecting)
         assert isinstance(connected, Protocol)
         return connected
 
     def refuse(self, reason: BaseException | None = None) -> None:
-        """Fail the connection that was dialled last."""
-        self.attempts[-1][2].clientConnectionFailed(
-            None, Failure(reason or ConnectionRefusedError("no one there"))
-        )
+        """Fail the latest connection attempt."""
+        if reason is None:
+            reason = ConnectionRefusedError("no one there")
+        self.last_factory.clientConnectionFailed(None, Failure(reason))
 
     def add_node(self, name: str, **tags: str) -> None:
         self.nodes.add_node(name, tags)
-        self.run_for(4.0)  # in which an agent reports it
+        self.run_for(EVENT_DELAY)

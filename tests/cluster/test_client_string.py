@@ -27,7 +27,7 @@ class ClientStringTests(EndpointCase):
         return clientFromString(self.clock, description)
 
     def use_embedded_agent(self) -> None:
-        """Have the views of descriptions ask the embedded agents, whatever hosts they name."""
+        """Connect shared views to an embedded agent, whichever host the description names."""
 
         def new_serf(hosts: object, *, reactor: object) -> Serf:
             return self.new_serf("n1")
@@ -53,29 +53,24 @@ class ClientStringTests(EndpointCase):
             connecting = endpoint.connect(FACTORY)
             self.run_for(0.5)
             self.accept(connecting)
-        self.assertEqual([port for _, port in self.addresses], [8001, 8002, 8001])
+        self.assertEqual(self.ports, [8001, 8002, 8001])
         self.assertEqual(repr(endpoint), "<ServiceEndpoint: role='web'>")
         self.shut_down()
 
     def test_endpoints_with_the_same_reactor_and_agent_share_a_view(self) -> None:
-        views = [
-            view_of(self.from_string("serf:port=80" + rest))
-            for rest in (
-                "",
-                ":role=web",
-                r":agent=127.0.0.1\:7373",
-                ":agent=10.0.0.1,b",
-                ":agent=10.0.0.2",
-            )
-        ]
-        self.assertEqual(
-            [host.label for host in views[3].serf.factory.hosts], ["10.0.0.1:7373", "b:7373"]
-        )
-        self.assertIs(views[0], views[1])
-        self.assertIs(views[0], views[2])
-        self.assertEqual(len(set(views)), 3)
-        other = view_of(endpoint_from_string(MemoryReactorClock(), port="80"))
-        self.assertNotIn(other, views)
+        default = view_of(self.from_string("serf:port=80"))
+        with_tag = view_of(self.from_string("serf:port=80:role=web"))
+        same_agent = view_of(self.from_string(r"serf:port=80:agent=127.0.0.1\:7373"))
+        self.assertIs(with_tag, default)
+        self.assertIs(same_agent, default)
+
+        two_agents = view_of(self.from_string("serf:port=80:agent=10.0.0.1,b"))
+        labels = [host.label for host in two_agents.serf.factory.hosts]
+        self.assertEqual(labels, ["10.0.0.1:7373", "b:7373"])
+
+        other_agent = view_of(self.from_string("serf:port=80:agent=10.0.0.2"))
+        other_reactor = view_of(endpoint_from_string(MemoryReactorClock(), port="80"))
+        self.assertEqual(len({default, two_agents, other_agent, other_reactor}), 4)
 
     def test_reactor_shutdown_closes_the_view_and_its_connection(self) -> None:
         self.use_embedded_agent()
@@ -83,9 +78,12 @@ class ClientStringTests(EndpointCase):
         endpoint.connect(FACTORY).addErrback(lambda _: None)
         self.run_for(0.5)
         view = view_of(endpoint)
-        self.assertTrue(view.running and view.serf.running)
+        self.assertTrue(view.running)
+        self.assertTrue(view.serf.running)
+
         self.shut_down()
-        self.assertFalse(view.running or view.serf.running)
+        self.assertFalse(view.running)
+        self.assertFalse(view.serf.running)
         self.failureResultOf(endpoint.connect(FACTORY), Disconnected)
 
     def test_close_shared_views_leaves_a_clean_reactor(self) -> None:

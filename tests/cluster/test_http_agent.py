@@ -37,8 +37,8 @@ class RequestTests(EndpointCase):
         return response
 
     def respond(self, response: Deferred[IResponse]) -> bytes:
-        """Accept the connection that was dialled last, answer the request, and return what came."""
-        protocol = self.attempts[-1][2].buildProtocol(None)
+        """Accept the latest connection, send a response, and return the bytes of the request."""
+        protocol = self.last_factory.buildProtocol(None)
         transport = StringTransport()
         protocol.makeConnection(transport)
         protocol.dataReceived(b"HTTP/1.1 204 No Content\r\n\r\n")
@@ -80,18 +80,20 @@ class RequestTests(EndpointCase):
         """Send a request that is never answered, and return its transport."""
         self.get(agent)
         transport = StringTransport()
-        self.attempts[-1][2].buildProtocol(None).makeConnection(transport)
+        self.last_factory.buildProtocol(None).makeConnection(transport)
         return transport
 
     def test_only_connections_to_failed_members_are_aborted(self) -> None:
         transports = []
         for status in (None, "alive"):
             agent = ServiceAgent(self.ready_view(status=status), port_tag="http")
-            transports += [self.start_unanswered_request(agent), self.start_unanswered_request(agent)]
+            for _ in range(2):
+                transports.append(self.start_unanswered_request(agent))
         self.nodes.fail("w1")
         self.nodes.leave("w2")
         self.nodes.settle(self.clock)
-        self.assertEqual([transport.disconnected for transport in transports], [True, False, True, False])
+        aborted = [transport.disconnected for transport in transports]
+        self.assertEqual(aborted, [True, False, True, False])
 
     def test_connections_stay_while_the_view_is_isolated(self) -> None:
         self.serf = self.new_serf("n1")
@@ -104,16 +106,17 @@ class RequestTests(EndpointCase):
         pool = HTTPConnectionPool(self.clock)
         agent = self.agent(port_tag="http", pool=pool)
         self.get(agent)
-        protocol = self.attempts[-1][2].buildProtocol(None)
+        protocol = self.last_factory.buildProtocol(None)
         protocol.makeConnection(StringTransport())
         protocol.dataReceived(b"HTTP/1.1 204 No Content\r\n\r\n")
         self.start_unanswered_request(agent)
         response = self.get(agent)
+
         self.nodes.fail("w1")
         self.nodes.settle(self.clock)
         protocol.connectionLost(Failure(ConnectionAborted()))
         self.respond(response)
-        self.assertEqual([port for _, port in self.addresses], [8001, 8002, 8002])
+        self.assertEqual(self.ports, [8001, 8002, 8002])
         pool.closeCachedConnections()
 
     @skipUnless(hasattr(socket, "TCP_USER_TIMEOUT"), "only Linux has TCP_USER_TIMEOUT")
@@ -123,13 +126,13 @@ class RequestTests(EndpointCase):
             transport: Any = StringTransport()
             transport.getHandle = lambda: handle
             alsoProvides(transport, ISystemHandle)
-            self.attempts[-1][2].buildProtocol(None).makeConnection(transport)
+            self.last_factory.buildProtocol(None).makeConnection(transport)
             self.assertEqual(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT), 15_000)
 
     def test_the_port_defaults_to_that_of_the_url(self) -> None:
         self.get(self.agent(), b"http://web:8080/")
         self.get(self.agent(port=9090), b"http://web:8080/")
-        self.assertEqual([port for _, port in self.addresses], [8080, 9090])
+        self.assertEqual(self.ports, [8080, 9090])
 
     def test_without_a_member_the_request_fails(self) -> None:
         for host in (b"db", b"w.b"):

@@ -1,4 +1,4 @@
-"""A view tells an isolated agent from members that die, and leaves agents without a cluster."""
+"""A view distinguishes an isolated agent from real failures, and switches to a better agent."""
 
 from __future__ import annotations
 
@@ -44,6 +44,7 @@ class DetectionTests(ViewCase):
         isolated = self.record_isolation(3)
         stats = {"agent": {"name": "n1"}, "serf": {"health_score": "7"}}
         self.patch(self.serf, "stats", lambda: succeed(stats))
+
         self.nodes.partition(["n1"])
         self.run_for(20.0)
         self.nodes.heal()
@@ -54,11 +55,13 @@ class DetectionTests(ViewCase):
         self.nodes.add("restarted", join=False)
         self.serf = self.new_serf("n1", "restarted")
         view = self.ready_view()
+
         self.nodes.partition(["n1"])
         self.run_for(10.0)
         self.nodes.fail("n1")
         self.run_for(45.0)
         self.assertTrue(view.isolation.has_unconfirmed_failures)
+
         self.run_for(15.0)
         self.assertFalse(view.isolation.has_unconfirmed_failures)
 
@@ -84,9 +87,11 @@ class FailoverTests(ViewCase):
         recorder = self.record_changes(view)
         self.run_for(100.0)
         cut_at = self.clock.seconds()
+
         self.nodes.partition(["n1"])
         self.run_for(30.0)
         self.assertEqual(recorder.pop_changes(), [("n1", "alive", "failed")])
+
         (gap,) = [item for item in items if isinstance(item, Gap)]
         self.assertTrue(cut_at - 15 <= gap.lost_at <= cut_at + 0.5, gap)
 
@@ -94,9 +99,11 @@ class FailoverTests(ViewCase):
         events: list[Any] = []
         self.serf.stream("user").add_callback(events.append)
         self.ready_view()
+
         self.nodes.partition(["n1"])
         self.new_serf("n3").event("deploy")
         self.run_for(30.0)
+
         self.nodes.heal()
         self.run_for(30.0)
         self.assertEqual([event.name for event in events], ["deploy"])
@@ -129,6 +136,7 @@ class FailoverTests(ViewCase):
         view = self.ready_view(resync=None, grace=0)
         self.run_for(60.0)
         self.assertEqual(self.serf.factory.connections, 1)
+
         self.nodes.recover("n2")
         self.run_for(10.0)
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])

@@ -36,7 +36,7 @@ class NearestTests(ViewCase):
         return [member.name for member, _ in self.nearest(view, *args, **options)]
 
     def test_members_are_sorted_by_round_trip_time(self) -> None:
-        view = self.new_view()  # which it starts
+        view = self.new_view()  # nearest() starts it.
         nearest = self.nearest(view, "n1", role="web")
         self.assertEqual([member.name for member, _ in nearest], ["near", "middle", "far"])
         for member, seconds in nearest:
@@ -54,7 +54,7 @@ class NearestTests(ViewCase):
     def test_count_and_within_limit_the_result(self) -> None:
         view = self.ready_view()
         self.assertEqual(self.nearest_names(view, role="web", count=2), ["near", "middle"])
-        (_, _), (_, middle), (_, _) = self.nearest(view, role="web")
+        _, middle = self.nearest(view, role="web")[1]
         self.assertEqual(self.nearest_names(view, role="web", within=middle), ["near", "middle"])
         self.assertEqual(self.nearest_names(view, role="nothing"), [])
 
@@ -65,6 +65,7 @@ class NearestTests(ViewCase):
         for result in results:
             self.successResultOf(result)
         self.assertEqual(sorted(self.requested_nodes), ["far", "middle", "n1", "near"])
+
         self.nearest(view, role="web")
         self.assertEqual(len(self.requested_nodes), 4)
         self.run_for(31.0)
@@ -83,6 +84,7 @@ class NearestTests(ViewCase):
         self.nodes.add("new", {"role": "web"})
         view = self.ready_view()
         self.assertNotIn("new", self.nearest_names(view, role="web"))
+
         self.run_for(2.5)
         self.assertIn("new", self.nearest_names(view, role="web"))
         self.assertEqual(self.requested_nodes.count("new"), 2)
@@ -90,9 +92,11 @@ class NearestTests(ViewCase):
 
     def test_cancelling_affects_one_call_and_a_stopped_view_fails(self) -> None:
         view = self.ready_view()
-        cancelled, other = view.nearest(), view.nearest()
+        cancelled = view.nearest()
+        other = view.nearest()
         cancelled.cancel()
         self.failureResultOf(cancelled, CancelledError)
+
         self.run_for(0.5)
         self.assertEqual(len(self.successResultOf(other)), 6)
         view.stopService()

@@ -16,7 +16,7 @@ from txserf.rpc.model import Member
 NAMES = [f"n{number}" for number in range(7)]
 KEYS = [f"key-{number}" for number in range(20_000)]
 
-# A node of an older release has to agree: these can't change.
+# These must never change, because nodes with older releases have to agree.
 EXPECTED_OWNERS: dict[str | bytes, list[str]] = {
     "job:12345": ["n3", "n0", "n2", "n5", "n4", "n6", "n1"],
     "ü": ["n3", "n4", "n6", "n2", "n0", "n1", "n5"],
@@ -67,25 +67,29 @@ class InterfaceTests(SynchronousTestCase):
         ring: Ring[Member] = Ring([])
         self.assertIsNone(ring.owner("job"))
         self.assertEqual(ring.owners("job", 3), [])
-        self.assertEqual((len(ring), repr(ring)), (0, "<Ring: 0 members>"))
+        self.assertEqual(len(ring), 0)
+        self.assertEqual(repr(ring), "<Ring: 0 members>")
 
-    def test_bad_input_is_named(self) -> None:
-        ring = Ring(NAMES)
-        for call, text in (
-            (lambda: Ring("n1"), "ring: members must be a sequence, not str"),
-            (lambda: Ring(None), "ring: members must be a sequence, not NoneType"),  # type: ignore[arg-type]
-            (lambda: Ring([b"n1"]), "ring: each member must be a Member or str, not bytes"),  # type: ignore[type-var]
-            (lambda: Ring(["n1", "n1"]), "ring: two members have the name 'n1'"),
-            (lambda: Ring(["\ud800"]), "ring: '\\ud800' cannot be the name of a member"),
-            (lambda: ring.owner(7), "ring: a key must be str or bytes, not int"),  # type: ignore[arg-type]
-            (
-                lambda: ring.owner("\ud800"),
-                "ring: the key contains a character that cannot be encoded as UTF-8",
-            ),
-            (lambda: ring.owners("job", 0), "ring: count must be an int of at least 1, not 0"),
-            (
-                lambda: ring.owners("job", True),
-                "ring: count must be an int of at least 1, not True",
-            ),
+    def test_invalid_members_are_rejected(self) -> None:
+        for members, message in (
+            ("n1", "members must be a sequence, not str"),
+            (None, "members must be a sequence, not NoneType"),
+            ([b"n1"], "each member must be a Member or str, not bytes"),
+            (["n1", "n1"], "two members have the name 'n1'"),
+            (["\ud800"], "'\\ud800' cannot be the name of a member"),
         ):
-            self.assertEqual(str(self.assertRaises(InvalidRequest, call)), text)
+            error = self.assertRaises(InvalidRequest, Ring, members)
+            self.assertEqual(str(error), f"ring: {message}")
+
+    def test_an_invalid_key_is_rejected(self) -> None:
+        for key, message in (
+            (7, "a key must be str or bytes, not int"),
+            ("\ud800", "the key contains a character that cannot be encoded as UTF-8"),
+        ):
+            error = self.assertRaises(InvalidRequest, Ring(NAMES).owner, key)
+            self.assertEqual(str(error), f"ring: {message}")
+
+    def test_an_invalid_count_is_rejected(self) -> None:
+        for count in (0, True):
+            error = self.assertRaises(InvalidRequest, Ring(NAMES).owners, "job", count)
+            self.assertEqual(str(error), f"ring: count must be an int of at least 1, not {count}")

@@ -1,4 +1,4 @@
-"""A file follows the members of a view: when it is rendered, what is written, and what the commands do."""
+"""`Template`: its arguments, `write_once`, and real shell commands."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from unittest import SkipTest, mock
@@ -18,7 +19,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 
 from tests.agents import holds_in_time
-from tests.cluster.view_case import ViewCase
+from tests.cluster.view_case import EVENT_DELAY, ViewCase
 from tests.fakes import Log, new_folder
 from tests.in_reactor import in_reactor, reactor
 from txserf import constant
@@ -32,52 +33,61 @@ from txserf.system.processes import ScriptFailed
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
-EVENT_DELAY = 4.0  # seconds in which an embedded agent reports what has happened
-
 LIST_NAMES = "{% for member in select() %}\n{{ member.name }}\n  {% endfor %}\n"
 
 
 class TemplateCase(ViewCase):
     """
-    A test with a template file, a view, and commands that are only noted.
+    A test with a template file. Shell commands are recorded instead of run.
 
-    :ivar commands: what was run: the time, and the command line.
-    :ivar answer: makes the Deferred of a command.
+    :ivar commands: the time and the command line of every command.
+    :ivar on_command: receives a command line, and returns the Deferred of its output.
     """
 
     def setUp(self) -> None:
         super().setUp()
         self.folder = new_folder(self)
-        self.source, self.file = self.folder / "t.j2", self.folder / "out"
+        self.source = self.folder / "t.j2"
+        self.file = self.folder / "out"
         self.source.write_text(LIST_NAMES)
         self.log = Log(self)
         self.commands: list[tuple[float, str]] = []
-        self.on_command: Any = lambda command: succeed(b"")
+        self.on_command: Callable[[str], Deferred[bytes]] = self.pass_command
+        self.pending_commands: list[Deferred[bytes]] = []
+        self.patch(template_runner, "run_shell", self.fake_run_shell)
 
-        def run(
-            reactor: Any, command: str, stdin: bytes, environment: Any, *, allow_background: bool
-        ) -> Deferred[bytes]:
-            self.commands.append((self.clock.seconds(), command))
-            on_command: Deferred[bytes] = self.on_command(command)
-            return on_command
+    def fake_run_shell(
+        self, reactor: object, command: str, stdin: bytes, env: object, *, allow_background: bool
+    ) -> Deferred[bytes]:
+        self.commands.append((self.clock.seconds(), command))
+        return self.on_command(command)
 
-        self.patch(template_runner, "run_shell", run)
-
-    def template(self, **options: Any) -> Template:
-        """Start a template, and let its first rendering happen."""
+    def start_template(self, view: ClusterView | None = None, **options: Any) -> Template:
+        """Start a template, and wait for its first update."""
+        if view is None:
+            view = self.new_view()
         options.setdefault("reload", "reload")
-        template = Template(
-            options.pop("view", None) or self.new_view(), self.source, self.file, **options
-        )
+        template = Template(view, self.source, self.file, **options)
         self.addCleanup(template.stopService)
+
         template.startService()
         self.run_for(0.5)
         return template
 
     def pop_commands(self) -> list[str]:
         """Return the commands since the last call."""
-        commands, self.commands = self.commands, []
+        commands = self.commands
+        self.commands = []
         return [command for _, command in commands]
+
+    def pass_command(self, command: str) -> Deferred[bytes]:
+        return succeed(b"")
+
+    def hold_command(self, command: str) -> Deferred[bytes]:
+        """Keep the command running until the test fires its Deferred in `pending_commands`."""
+        finished: Deferred[bytes] = Deferred()
+        self.pending_commands.append(finished)
+        return finished
 
     def fail_command(self, command: str) -> Deferred[bytes]:
         raise ScriptFailed("exit code 1", output=b"line 3: no such thing\n")
@@ -93,23 +103,28 @@ class WriteOnceTests(TemplateCase):
         return Template(self.ready_view(), self.source, self.file, **options)
 
     def write_once(self, template: Template) -> Deferred[None]:
-        """Let it write, for the moment that the agent needs."""
+        """Call `Template.write_once`, and give the agent time to answer."""
         written = template.write_once()
         self.run_for(0.1)
         return written
 
     def test_the_file_is_written_and_later_changes_are_ignored(self) -> None:
         first = self.new_template(reload="reload")
-        for template, commands in ((first, ["reload"]), (first, []), (self.new_template(reload="reload"), [])):
+        second = self.new_template(reload="reload")
+        for template, commands in ((first, ["reload"]), (first, []), (second, [])):
             self.successResultOf(self.write_once(template))
-            self.assertEqual((self.file.read_text(), self.pop_commands()), ("n1\nn2\nn3\n", commands))
+            self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+            self.assertEqual(self.pop_commands(), commands)
+
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY + 1.0)
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("n1\nn2\nn3\n", []))
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+        self.assertEqual(self.pop_commands(), [])
 
     def test_a_failure_is_returned_and_not_logged(self) -> None:
         self.on_command = self.fail_command
-        error = self.failureResultOf(self.write_once(self.new_template(check="check")), SerfError).value
+        template = self.new_template(check="check")
+        error = self.failureResultOf(self.write_once(template), SerfError).value
         self.assertIn("the check failed: exit code 1: line 3: no such thing", str(error))
         self.assertFalse(self.file.exists())
         self.assertEqual(self.count_logged("the check failed"), 0)
@@ -118,7 +133,7 @@ class WriteOnceTests(TemplateCase):
         self.on_command = self.fail_command
         for _ in range(2):
             self.failureResultOf(self.write_once(self.new_template(reload="reload")), SerfError)
-        self.on_command = lambda command: succeed(b"")
+        self.on_command = self.pass_command
         for _ in range(2):
             self.successResultOf(self.write_once(self.new_template(reload="reload")))
         self.assertEqual(self.pop_commands(), ["reload"] * 3)
@@ -153,48 +168,54 @@ class WriteOnceTests(TemplateCase):
         self.assertIn("a link of another user", str(failure.value))
 
     def test_cancelling_kills_the_check(self) -> None:
-        self.on_command = lambda command: Deferred()
-        write_once = self.write_once(self.new_template(check="check"))
-        write_once.cancel()
-        self.failureResultOf(write_once, CancelledError)
+        self.on_command = self.hold_command
+        written = self.write_once(self.new_template(check="check"))
+        written.cancel()
+        self.failureResultOf(written, CancelledError)
         self.assertFalse(self.file.exists())
 
     def test_a_running_template_rejects_write_once(self) -> None:
-        self.assertRaises(InvalidRequest, self.template().write_once)
+        self.assertRaises(InvalidRequest, self.start_template().write_once)
 
 
 class RenderTests(TemplateCase):
     def test_the_file_is_written_when_the_view_is_ready_and_after_a_change(self) -> None:
-        self.template()
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("n1\nn2\nn3\n", ["reload"]))
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
+
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY + 1.0)
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("n1\nn2\n", ["reload"]))
+        self.assertEqual(self.file.read_text(), "n1\nn2\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
 
     def test_a_template_can_use_members_select_and_agent(self) -> None:
         self.source.write_text(
-            "{{ members.n2.address }} {{ members | list }} {{ select(role='web') }} {{ agent.name }}"
+            "{{ members.n2.address }} {{ members | list }} "
+            "{{ select(role='web') }} {{ agent.name }}"
         )
-        self.template()
+        self.start_template()
         address = self.read_members()["n2"].address
         self.assertEqual(self.file.read_text(), f"{address} ['n1', 'n2', 'n3'] [] n1")
 
     def test_tags_can_have_the_names_of_dict_methods(self) -> None:
         self.nodes.add("items", {"items": "x", "get": "y"})
         self.source.write_text(
-            '{{ members.get("items").tags.get("items") }} {{ members.n1.tags.get("items", "none") }}\n'
+            '{{ members.get("items").tags.get("items") }} '
+            '{{ members.n1.tags.get("items", "none") }}\n'
             '{{ members["items"].tags.items() | sort }} {{ members.n1.tags.items() | list }}\n'
         )
-        self.template()
+        self.start_template()
         self.assertEqual(self.file.read_text(), "x none\n[('get', 'y'), ('items', 'x')] []\n")
 
     def test_a_template_includes_files_of_its_folder_only(self) -> None:
         (self.folder / "part").write_text("a part")
         self.source.write_text("{% include 'part' %}")
-        self.template()
+        self.start_template()
         self.assertEqual(self.file.read_text(), "a part")
+
         self.source.write_text("{% include '../../etc/passwd' %}")
-        self.template()
+        self.start_template()
         self.assertEqual(self.file.read_text(), "a part")
         self.assertEqual(self.count_logged("t.j2, line 1: "), 1)
 
@@ -210,20 +231,21 @@ class RenderTests(TemplateCase):
             self.source.write_text(
                 f"one\n{{% if members.n3.status == 'alive' %}}\n{expression}\n{{% endif %}}\n"
             )
-            template = self.template()
+            template = self.start_template()
             self.run_for(61.0)
             template.stopService()
             self.assertEqual(self.count_logged("t.j2, line 3: "), 1, expression)
             self.assertFalse(self.file.exists())
             self.log.events.clear()
-        self.template()
+        self.start_template()
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY + 1.0)
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("one\n", ["reload"]))
+        self.assertEqual(self.file.read_text(), "one\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
 
 
 class UnsafeMemberTests(TemplateCase):
-    """Names and tags that could become lines of a configuration do not reach one."""
+    """Names and tags cannot inject lines into a configuration file."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -243,10 +265,11 @@ class UnsafeMemberTests(TemplateCase):
         self.source.write_text(
             "{{ members | list }} {{ select(role='web') | map(attribute='name') | list }}"
         )
-        self.template()
+        self.start_template()
         self.assertEqual(
             self.file.read_text(), "['n1', 'n2', 'n3', 'w1', 'w7', 'w8'] ['w1', 'w7', 'w8']"
         )
+
         self.nodes.fail("n3")
         self.run_for(2 * EVENT_DELAY)
         (line,) = (text for text in self.log.texts if "left out" in text)
@@ -258,7 +281,7 @@ class UnsafeMemberTests(TemplateCase):
         self.serf.set_tags({"a\nb": "1"})
         self.run_for(EVENT_DELAY)
         self.source.write_text("{{ agent is defined }} {{ 'n1' in members }}")
-        self.template()
+        self.start_template()
         self.assertEqual(self.file.read_text(), "False False")
 
     def test_the_examples_render_valid_files(self) -> None:
@@ -267,7 +290,7 @@ class UnsafeMemberTests(TemplateCase):
             ("haproxy.cfg.j2", ["w1"]),
         ):
             self.source.write_text((EXAMPLES / name).read_text())
-            self.template().stopService()
+            self.start_template().stopService()
             lines = [line.split() for line in self.file.read_text().splitlines()]
             found = [words[1] for words in lines if words and words[0] in ("server", "127.0.0.1")]
             self.assertEqual([name for name in found if name != "localhost"], expected)
@@ -282,9 +305,8 @@ class SchedulingTests(TemplateCase):
             self.nodes.add(f"w{number:02}")
         self.run_for(EVENT_DELAY)
         view = self.ready_view()
-        self.template(
-            view=view, settle=4.0
-        )  # the agent tells of changes each three seconds while there are more
+        # During a burst, the agent sends events every three seconds, so settle must be longer.
+        self.start_template(view=view, settle=4.0)
         self.commands.clear()
         change_times: list[float] = []
         view.on_change(lambda old, new: change_times.append(self.clock.seconds()))
@@ -294,7 +316,9 @@ class SchedulingTests(TemplateCase):
         self.run_for(20.0)
         self.assertEqual(len(change_times), 20)
         self.assertGreater(change_times[-1], change_times[0] + 2.0)
-        ((reloaded_at, _),) = self.commands
+        self.assertEqual(len(self.commands), 1)
+
+        reloaded_at, _ = self.commands[0]
         self.assertTrue(4.0 <= reloaded_at - change_times[-1] < 4.2, (reloaded_at, change_times))
         self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
 
@@ -302,57 +326,61 @@ class SchedulingTests(TemplateCase):
         self.source.write_text("{{ members.n3.tags.number }}")
         self.set_tags("n3", number="x")
         self.run_for(EVENT_DELAY)
-        self.template(view=self.ready_view(), settle=9.0, at_most=12.0)
+        self.start_template(view=self.ready_view(), settle=9.0, at_most=12.0)
         self.commands.clear()
         for number in range(20):
             self.set_tags("n3", number=str(number))
             self.run_for(3.0)
-        gaps = [later - earlier for (earlier, _), (later, _) in itertools.pairwise(self.commands)]
+        reload_times = [time for time, _ in self.commands]
+        gaps = [later - earlier for earlier, later in itertools.pairwise(reload_times)]
         self.assertGreater(len(gaps), 2)
         self.assertTrue(all(12.0 <= gap < 12.0 + EVENT_DELAY for gap in gaps), gaps)
 
     def test_changes_during_a_reload_are_rendered_after_it(self) -> None:
-        waiting: list[Deferred[bytes]] = []
 
-        def wait(command: str) -> Deferred[bytes]:
-            waiting.append(Deferred())
-            return waiting[-1]
-
-        self.on_command = wait
-        self.template()
+        self.on_command = self.hold_command
+        self.start_template()
         self.nodes.fail("n3")
         self.run_for(2 * EVENT_DELAY)
-        self.assertEqual((len(waiting), self.file.read_text()), (1, "n1\nn2\nn3\n"))
-        waiting[0].callback(b"")
+        self.assertEqual(len(self.pending_commands), 1)
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+
+        self.pending_commands[0].callback(b"")
         self.run_for(1.5)
-        self.assertEqual((len(waiting), self.file.read_text()), (2, "n1\nn2\n"))
-        waiting[1].callback(b"")
+        self.assertEqual(len(self.pending_commands), 2)
+        self.assertEqual(self.file.read_text(), "n1\nn2\n")
+        self.pending_commands[1].callback(b"")
 
     def test_while_the_view_is_stale_nothing_is_written(self) -> None:
         view = self.ready_view()
-        template = self.template(view=view)
+        template = self.start_template(view=view)
         self.pop_commands()
+
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY - 1.0)
         for name in ("n1", "n2"):
             self.nodes.fail(name)
         self.run_for(0.2)
         self.assertTrue(view.stale)
+
         template._runner._member_changed(None, None)
         self.file.write_text("old")
         self.run_for(30.0)
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("old", []))
+        self.assertEqual(self.file.read_text(), "old")
+        self.assertEqual(self.pop_commands(), [])
+
         for name in ("n1", "n2"):
             self.nodes.recover(name)
         self.run_for(60.0)
         self.assertFalse(view.stale)
-        self.assertEqual((self.file.read_text()[:2], self.pop_commands()[:1]), ("n1", ["reload"]))
+        self.assertEqual(self.file.read_text()[:2], "n1")
+        self.assertEqual(self.pop_commands()[:1], ["reload"])
 
     def test_a_view_that_turns_stale_during_the_check_keeps_the_file(self) -> None:
         checking: Deferred[bytes] = Deferred()
         self.on_command = lambda command: checking
         view = self.ready_view()
-        self.template(view=view, check="check %s")
+        self.start_template(view=view, check="check %s")
         for name in ("n1", "n2"):
             self.nodes.fail(name)
         self.run_for(0.2)
@@ -361,7 +389,7 @@ class SchedulingTests(TemplateCase):
         self.assertEqual(os.listdir(self.folder), ["t.j2"])
 
     def test_a_stopped_template_renders_nothing_until_it_restarts(self) -> None:
-        template = self.template()
+        template = self.start_template()
         self.successResultOf(template.stopService())
         self.nodes.fail("n3")
         self.run_for(3 * EVENT_DELAY)
@@ -370,7 +398,8 @@ class SchedulingTests(TemplateCase):
         early.stopService()  # before its view is ready
         self.run_for(1.0)
         self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
-        template.view.stopService()  # as the application does that both belong to
+
+        template.view.stopService()  # as their parent service would
         template.startService()
         self.run_for(0.5)
         self.assertEqual(self.file.read_text(), "n1\nn2\n")
@@ -380,10 +409,12 @@ class WriteTests(TemplateCase):
     def test_an_unchanged_file_is_only_reloaded_at_the_start(self) -> None:
         self.file.write_text("n1\nn2\nn3\n")
         before = self.file.stat()
-        self.template(check="check %s")
+        self.start_template(check="check %s")
         after = self.file.stat()
-        self.assertEqual((before.st_ino, before.st_mtime_ns), (after.st_ino, after.st_mtime_ns))
+        self.assertEqual(before.st_ino, after.st_ino)
+        self.assertEqual(before.st_mtime_ns, after.st_mtime_ns)
         self.assertEqual(self.pop_commands(), ["reload"])
+
         self.run_for(100.0)
         self.assertEqual(self.pop_commands(), [])
 
@@ -392,49 +423,60 @@ class WriteTests(TemplateCase):
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n4")
         self.file.write_text("n1\n")
-        self.template()
+        self.start_template()
         self.run_for(50.0)
-        self.assertEqual(
-            (self.file.read_text(), self.pop_commands(), self.count_logged("old file stays")), ("n1\n", [], 1)
-        )
+        self.assertEqual(self.file.read_text(), "n1\n")
+        self.assertEqual(self.pop_commands(), [])
+        self.assertEqual(self.count_logged("old file stays"), 1)
+
         self.run_for(20.0)
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("n4\n", ["reload"]))
+        self.assertEqual(self.file.read_text(), "n4\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
 
     def test_isolation_holds_the_file_until_a_minute_after_the_last_failure(self) -> None:
         self.nodes = self.cluster(8)
         self.nodes.failure_detection = 15.0  # so that all failures take more than a minute
         self.serf = self.new_serf("n1")
-        view = self.template().view
+        view = self.start_template().view
         self.pop_commands()
+
         self.nodes.partition(["n1"])
         while len(view.select()) > 1:
             self.run_for(1.0)
         self.run_for(58.0)
-        self.assertEqual((len(self.file.read_text().split()), self.pop_commands()), (8, []))
+        self.assertEqual(len(self.file.read_text().split()), 8)
+        self.assertEqual(self.pop_commands(), [])
+
         self.run_for(4.0)
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("n1\n", ["reload"]))
+        self.assertEqual(self.file.read_text(), "n1\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
 
     def test_a_healed_partition_neither_changes_nor_delays_the_file(self) -> None:
         self.nodes = self.cluster(8)
         self.serf = self.new_serf("n1")
-        self.template()
+        self.start_template()
         self.pop_commands()
+
         self.nodes.partition(["n1"])
         self.run_for(10.0)
         self.nodes.heal()
         self.run_for(10.0)
         self.assertEqual(self.pop_commands(), [])
+
         self.nodes.fail("n8")
         self.run_for(3.5)
         self.assertNotIn("n8", self.file.read_text())
 
     def test_a_write_error_is_logged_and_retried(self) -> None:
         self.file = self.folder / "later" / "out"
-        self.template()
-        self.assertEqual((self.count_logged("out: cannot write the file: "), self.pop_commands()), (1, []))
+        self.start_template()
+        self.assertEqual(self.count_logged("out: cannot write the file: "), 1)
+        self.assertEqual(self.pop_commands(), [])
+
         self.file.parent.mkdir()
         self.run_for(61.0)
-        self.assertEqual((self.file.read_text(), self.pop_commands()), ("n1\nn2\nn3\n", ["reload"]))
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
 
 
 class CommandTests(TemplateCase):
@@ -449,58 +491,60 @@ class CommandTests(TemplateCase):
             return succeed(b"")
 
         self.on_command = check
-        self.template(check="check %s x")
+        self.start_template(check="check %s x")
         self.assertEqual(seen, [("n1\nn2\nn3\n", "old", "x")])
-        self.assertEqual([command.split()[0] for command in self.pop_commands()], ["check", "reload"])
+        self.assertEqual(
+            [command.split()[0] for command in self.pop_commands()], ["check", "reload"]
+        )
 
     def test_a_failed_check_keeps_the_old_file_and_is_retried(self) -> None:
         self.file.write_text("old")
         self.on_command = self.fail_command
-        self.template(check="check %s")
+        self.start_template(check="check %s")
         self.assertEqual(len(self.pop_commands()), 1)
         self.assertEqual(
             self.count_logged("out: the check failed: exit code 1: line 3: no such thing"), 1
         )
-        self.assertEqual(
-            (self.file.read_text(), sorted(os.listdir(self.folder))), ("old", ["out", "t.j2"])
-        )
+        self.assertEqual(self.file.read_text(), "old")
+        self.assertEqual(sorted(os.listdir(self.folder)), ["out", "t.j2"])
+
         self.run_for(60.0)
-        self.assertEqual((self.file.read_text(), len(self.pop_commands())), ("old", 1))
-        self.on_command = lambda command: succeed(b"")
+        self.assertEqual(self.file.read_text(), "old")
+        self.assertEqual(len(self.pop_commands()), 1)
+
+        self.on_command = self.pass_command
         self.nodes.fail("n3")
         self.run_for(2 * EVENT_DELAY)
-        self.assertEqual((self.file.read_text(), len(self.pop_commands())), ("n1\nn2\n", 2))
+        self.assertEqual(self.file.read_text(), "n1\nn2\n")
+        self.assertEqual(len(self.pop_commands()), 2)
 
     def test_a_failed_reload_is_retried_every_minute(self) -> None:
         self.on_command = self.fail_command
-        self.template()
+        self.start_template()
         self.run_for(60.5)
-        self.assertEqual(
-            (self.file.read_text(), self.pop_commands()), ("n1\nn2\nn3\n", ["reload", "reload"])
-        )
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+        self.assertEqual(self.pop_commands(), ["reload", "reload"])
         self.assertEqual(self.count_logged("out: the reload failed: exit code 1"), 2)
-        self.on_command = lambda command: succeed(b"")
+
+        self.on_command = self.pass_command
         self.run_for(200.0)
         self.assertEqual(self.pop_commands(), ["reload"])
 
     def test_a_stop_kills_a_check_and_waits_for_a_reload(self) -> None:
-        waiting: list[Deferred[bytes]] = []
 
-        def wait(command: str) -> Deferred[bytes]:
-            waiting.append(Deferred())
-            return waiting[-1]
-
-        template = self.template(check="check %s")  # with which a reload is over
-        self.on_command = wait
+        template = self.start_template(check="check %s")  # Its first update is complete.
+        self.on_command = self.hold_command
         self.nodes.fail("n3")
         self.run_for(2 * EVENT_DELAY)
-        self.assertEqual(len(waiting), 1)
+        self.assertEqual(len(self.pending_commands), 1)
         self.successResultOf(template.stopService())
         self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
-        template = self.template()
+
+        template = self.start_template()
         stopped = template.stopService()
         self.assertNoResult(stopped)
-        waiting[1].callback(b"")
+
+        self.pending_commands[1].callback(b"")
         self.successResultOf(stopped)
 
 
@@ -517,18 +561,20 @@ class ReloadGroupTests(TemplateCase):
     def test_each_reload_runs_once_after_all_files_are_written(self) -> None:
         reloads = []
 
-        def run(command: str) -> Deferred[bytes]:
+        def record_reload(command: str) -> Deferred[bytes]:
             if command != "check":
-                reloads.append((command, {(self.folder / name).read_text() for name in "abc"}))
+                contents = {(self.folder / name).read_text() for name in "abc"}
+                reloads.append((command, contents))
             return deferLater(self.clock, 1.0, bytes)
 
-        self.on_command = run
+        self.on_command = record_reload
         self.start_templates(
             a={"reload": "proxy"},
             b={"reload": "proxy", "check": "check", "settle": 5.0},
             c={"reload": "dns"},
         )
         self.assertEqual(len(reloads), 2)
+
         reloads.clear()
         self.nodes.fail("n3")
         self.run_for(20.0)
@@ -538,10 +584,12 @@ class ReloadGroupTests(TemplateCase):
         durations = {"slow": 20.0, "quick": 0.0}
         self.on_command = lambda command: deferLater(self.clock, durations[command], bytes)
         self.start_templates(a={"reload": "slow"}, b={"reload": "slow"}, c={"reload": "quick"})
+
         self.nodes.fail("n3")
         self.run_for(10.0)
         outdated = [name for name in "abc" if "n3" in (self.folder / name).read_text()]
         self.assertEqual(outdated, ["a", "b"])
+
         self.run_for(30.0)
         self.assertEqual(self.pop_commands().count("slow"), 2)
 
@@ -603,7 +651,8 @@ class ArgumentTests(TemplateCase):
                 "destination": self.file,
                 **options,
             }
-            self.assertIn(f"{expected}", str(self.assertRaises(InvalidRequest, Template, **arguments)))
+            error = self.assertRaises(InvalidRequest, Template, **arguments)
+            self.assertIn(expected, str(error))
 
     def test_the_error_says_how_to_install_jinja2(self) -> None:
         with mock.patch.dict(sys.modules, {"jinja2": None}):
@@ -613,16 +662,16 @@ class ArgumentTests(TemplateCase):
         self.assertIn("pip install jinja2", str(error))
 
 
-# With real commands, in the reactor.
+# These tests run real commands in the real reactor.
 
 
-async def write_with_commands(folder: Path, **commands: str) -> None:
+async def write_with_commands(folder: Path, **commands: Any) -> None:
     """Write the file ``a b`` in a folder once, with these commands."""
     (folder / "t.j2").write_text(LIST_NAMES)
     async with Serf(EmbeddedCluster(reactor, nodes=2, seed=1).endpoints()) as serf:
         view = await ClusterView(serf).when_ready()
         try:
-            await Template(view, folder / "t.j2", folder / "a b", **commands).write_once()  # type: ignore[arg-type]
+            await Template(view, folder / "t.j2", folder / "a b", **commands).write_once()
         finally:
             await view.stopService()
 
@@ -631,7 +680,8 @@ async def write_with_commands(folder: Path, **commands: str) -> None:
 async def test_a_reload_can_leave_a_program_running(
     tmp_path: Path,
 ) -> None:
-    copy, pid = tmp_path / "copy", tmp_path / "pid"
+    copy = tmp_path / "copy"
+    pid = tmp_path / "pid"
     reload = f"cp {shlex.quote(str(tmp_path / 'a b'))} {copy}; sleep 1000 & echo $! > {pid}"
     await write_with_commands(tmp_path, check="grep -q n1 %s", reload=reload)
     assert copy.read_text() == "n1\nn2\n"
@@ -657,8 +707,10 @@ async def test_a_hanging_check_is_killed_with_its_children(
     with pytest.raises(SerfError, match="a b: the check failed: killed after 1 s"):
         await write_with_commands(tmp_path, check=f"sleep 1000 & echo $! $$ > {pids}; wait")
     assert not (tmp_path / "a b").exists()
-    for pid in pids.read_text().split():
-        assert holds_in_time(lambda pid=pid: not is_running(int(pid)))  # type: ignore[misc]
+
+    child, shell = map(int, pids.read_text().split())
+    assert holds_in_time(lambda: not is_running(child))
+    assert holds_in_time(lambda: not is_running(shell))
 
 
 def is_running(pid: int) -> bool:

@@ -1,4 +1,4 @@
-"""A view follows its cluster: snapshot and events, losses and readings again, those who are told and those who wait."""
+"""`ClusterView`: its members, its filters, and its life as a service."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from twisted.application.service import MultiService
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import capturedLogs
 
-from tests.cluster.view_case import ChangeRecorder, ViewCase
+from tests.cluster.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from tests.fakes import MEMBER
 from tests.serf.serf_case import SerfCase
 from txserf import Router, constant
@@ -25,15 +25,14 @@ from txserf.errors import (
 from txserf.rpc.model import Member, UserEvent
 from txserf.serf.serf import Serf
 
-EVENT_DELAY = 4.0  # seconds in which an embedded agent reports what has happened
-
 
 class SnapshotTests(ViewCase):
     def test_the_first_snapshot_contains_all_members(self) -> None:
         view = self.new_view()
         self.assertTrue(view.stale)
-        ready = view.when_ready()  # which starts it
+        ready = view.when_ready()  # This starts the view.
         self.assertNoResult(ready)
+
         self.run_for(0.2)
         self.assertIs(self.successResultOf(ready), view)
         self.assertFalse(view.stale)
@@ -44,7 +43,8 @@ class SnapshotTests(ViewCase):
     def test_an_unstarted_view_explains_how_to_start_it(self) -> None:
         view = self.new_view()
         for call in (view.select, view.ring, lambda: view.members):
-            self.assertIn("when_ready()", str(self.assertRaises(Disconnected, call)))
+            error = self.assertRaises(Disconnected, call)
+            self.assertIn("when_ready()", str(error))
 
     def test_a_resync_silently_finds_a_restart_without_an_event(self) -> None:
         events: list[object] = []
@@ -53,8 +53,9 @@ class SnapshotTests(ViewCase):
         with capturedLogs() as logged:
             self.nodes.restart("n3", {"version": "2"})
             self.run_for(10.0)
-        self.assertEqual([member.name for member in view.select(version="2")], ["n3"])
-        self.assertEqual((events, logged), ([], []))
+        self.assertEqual(names_of(view.select(version="2")), ["n3"])
+        self.assertEqual(events, [])
+        self.assertEqual(logged, [])
 
     def test_on_event_is_called_after_the_view_has_changed(self) -> None:
         seen: list[str] = []
@@ -73,22 +74,22 @@ class SnapshotTests(ViewCase):
         self.nodes.add("n4", {"role": "web"})
         self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n4", None, "alive")])
-        self.assertEqual([member.name for member in view.select(role="web")], ["n4"])
+        self.assertEqual(names_of(view.select(role="web")), ["n4"])
+
         self.set_tags("n4", role="db")
         self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n4", "alive", "alive")])
         self.assertEqual(view.select(role="web"), [])
+
         self.nodes.fail("n3")
         self.nodes.leave("n4")
         self.run_for(EVENT_DELAY)
         self.assertEqual(
             sorted(recorder.pop_changes()), [("n3", "alive", "failed"), ("n4", "alive", "left")]
         )
-        self.assertEqual([member.name for member in view.select()], ["n1", "n2"])
-        self.assertEqual([member.name for member in view.select(status="left")], ["n4"])
-        self.assertEqual(
-            [member.name for member in view.select(status=None)], ["n1", "n2", "n3", "n4"]
-        )
+        self.assertEqual(names_of(view.select()), ["n1", "n2"])
+        self.assertEqual(names_of(view.select(status="left")), ["n4"])
+        self.assertEqual(names_of(view.select(status=None)), ["n1", "n2", "n3", "n4"])
         self.assertEqual(recorder.members, view.members)
 
     def test_a_ring_is_a_snapshot_of_the_matching_members(self) -> None:
@@ -96,13 +97,14 @@ class SnapshotTests(ViewCase):
         view = self.ready_view()
         self.run_for(EVENT_DELAY)
         ring = view.ring(role="web")
+
         self.nodes.fail("w1")
         self.run_for(EVENT_DELAY)
         owner = ring.owner("key")
         assert owner is not None
         self.assertEqual(owner.name, "w1")
         self.assertEqual(len(view.ring(role="web")), 0)
-        self.assertEqual([member.name for member in view.ring()], ["n1", "n2", "n3"])
+        self.assertEqual(names_of(view.ring()), ["n1", "n2", "n3"])
 
     def test_members_enter_and_leave_a_filtered_view(self) -> None:
         self.nodes.add("n4", {"role": "web"})
@@ -111,12 +113,14 @@ class SnapshotTests(ViewCase):
         view = self.ready_view(status="alive", tags={"role": "web"})
         recorder = self.record_changes(view)
         self.assertEqual(list(view.members), ["n4"])
+
         self.set_tags("n5", role="web")
         self.set_tags("n4", role="db")
         self.run_for(EVENT_DELAY)
         self.assertEqual(
             sorted(recorder.pop_changes()), [("n4", "alive", None), ("n5", None, "alive")]
         )
+
         self.nodes.fail("n5")
         self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n5", "alive", None)])
@@ -135,6 +139,7 @@ class SnapshotTests(ViewCase):
         self.run_for(EVENT_DELAY)
         self.assertEqual(list(view.members), ["n5"])
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 1)
+
         self.nodes.fail("n5")
         self.run_for(EVENT_DELAY)
         self.assertEqual(self.statuses_of(view), {"n5": "failed"})
@@ -163,14 +168,14 @@ class SnapshotTests(ViewCase):
 
 class ReconnectTests(ViewCase):
     def view_after_agent_restart(self, **options: Any) -> ClusterView:
-        """Return a view whose new agent knows only itself, as one that was restarted a moment ago."""
+        """Return a view whose new agent knows only itself, as if it was just restarted."""
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n1", "n4")
         view = self.ready_view(**options)
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])
         self.nodes.agents["n1"].pause()
         self.nodes.agents["n1"].drop_connections()
-        self.run_for(2.5)  # the view asks n1 in vain whether it is a better agent
+        self.run_for(2.5)  # The view's attempt to switch back to n1 times out.
         self.serf.factory.hosts = self.serf.factory.hosts[1:]
         self.nodes.agents["n1"].resume()
         self.assertFalse(view.stale)
@@ -181,6 +186,7 @@ class ReconnectTests(ViewCase):
         view = self.view_after_agent_restart()
         recorder = self.record_changes(view)
         self.assertEqual(self.statuses_of(view), dict.fromkeys(("n1", "n2", "n3", "n4"), "alive"))
+
         self.run_for(3.0)
         joined = self.serf.join([self.nodes.agents["n2"].bind])
         self.run_for(100.0)
@@ -204,15 +210,19 @@ class ReconnectTests(ViewCase):
         view = self.ready_view()
         self.nodes.add("n2")
         self.run_for(5.0)
+
         self.nodes.fail("n2")
         self.run_for(EVENT_DELAY)
-        self.assertEqual((self.statuses_of(view)["n2"], view.isolated), ("failed", False))
+        self.assertEqual(self.statuses_of(view)["n2"], "failed")
+        self.assertFalse(view.isolated)
+
         for name in ("n3", "n4"):
             self.nodes.add(name)
         self.run_for(5.0)
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY)
-        self.assertEqual((len(view.select(status="failed")), view.isolated), (2, False))
+        self.assertEqual(len(view.select(status="failed")), 2)
+        self.assertFalse(view.isolated)
 
     def test_there_is_no_failover_if_all_agents_are_isolated(self) -> None:
         view = self.ready_view(tags={"role": "web"})
@@ -220,24 +230,29 @@ class ReconnectTests(ViewCase):
         self.run_for(60.0)
         connections = self.serf.factory.connections
         self.run_for(600.0)
-        self.assertEqual((view.isolated, view.stale), (True, False))
+        self.assertTrue(view.isolated)
+        self.assertFalse(view.stale)
         self.assertEqual(self.serf.factory.connections, connections)
 
     def test_a_resync_repairs_and_counts_unreported_changes(self) -> None:
         self.nodes = self.cluster(2)
         self.serf = self.new_serf("n1")
-        view, no_resync = self.ready_view(resync=30.0), self.ready_view(resync=None)
+        view = self.ready_view(resync=30.0)
+        no_resync = self.ready_view(resync=None)
         recorder = self.record_changes(view)
-        # It is alive: that it leaves shows in the list of this agent only, and no event tells of it.
+        # n2 is alive, so only this agent lists it as leaving, and there is no event.
         done = self.serf.force_leave("n2")
         self.run_for(EVENT_DELAY)
         self.successResultOf(done)
         self.assertEqual(self.statuses_of(view)["n2"], "alive")
+
         self.run_for(30.0)
         self.assertEqual(recorder.pop_changes(), [("n2", "alive", "leaving")])
-        self.assertEqual((view.repairs, no_resync.repairs), (1, 0))
+        self.assertEqual(view.repairs, 1)
+        self.assertEqual(no_resync.repairs, 0)
         self.assertEqual(view.select(status="leaving"), [view.members["n2"]])
-        self.assertEqual(self.statuses_of(no_resync)["n2"], "alive")  # until the next loss
+        self.assertEqual(self.statuses_of(no_resync)["n2"], "alive")  # until the next reconnect
+
         self.nodes.agents["n1"].drop_connections()
         self.run_for(60.0)
         self.assertEqual(no_resync.members, self.read_members())
@@ -248,17 +263,20 @@ class ReconnectTests(ViewCase):
         self.addCleanup(self.close_and_check_timers, serf)
         view = ClusterView(serf)
         self.views.append(view)
-        ready, waiting = view.when_ready(), view.wait_for(1)
+        ready = view.when_ready()
+        waiting = view.wait_for(1)
         changes = view.changes()
         self.run_for(0.5)
         self.failureResultOf(ready, AuthenticationError)
         self.failureResultOf(waiting, AuthenticationError)
         self.failureResultOf(Deferred.fromCoroutine(anext(changes)), AuthenticationError)
         self.assertTrue(view.stale)
+
         again = view.when_ready()
         self.run_for(0.5)
         self.failureResultOf(again, AuthenticationError)
         self.assertIn("stale", repr(view))
+
         host = Host(endpoint=self.nodes.agents["n1"].endpoint(), auth_key="secret")
         serf.factory.hosts = (host,)
         self.run_for(61.0)
@@ -281,7 +299,7 @@ class ReconnectTests(ViewCase):
 
 
 class FakeAgentTests(SerfCase):
-    """Views of an agent whose every answer the test gives."""
+    """Tests that send every reply of the agent by hand."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -315,7 +333,8 @@ class FakeAgentTests(SerfCase):
         self.send_members(self.member("n1"))
         self.send_members(self.member("n1"), self.member("n2", role="web"))
         self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
-        self.assertEqual((self.agent.read_requests(), self.view.repairs), ([], 0))
+        self.assertEqual(self.agent.read_requests(), [])
+        self.assertEqual(self.view.repairs, 0)
 
     def test_a_late_event_does_not_undo_a_newer_snapshot(self) -> None:
         seq = self.accept_stream()
@@ -341,12 +360,15 @@ class FakeAgentTests(SerfCase):
         self.assertNoResult(ready)
         self.assertNoResult(waiting)
         self.assertEqual(self.recorder.pop_changes(), [])
+
         self.clock.advance(0)
         self.assertIs(self.successResultOf(ready), self.view)
-        self.assertEqual([member.name for member in self.successResultOf(waiting)], ["n1"])
+        self.assertEqual(names_of(self.successResultOf(waiting)), ["n1"])
+
         self.send_event(seq, "failed", self.member("n1", "failed"))
         self.send_members(self.member("n1", "failed"))
         self.assertEqual(self.recorder.changes[1:], [])
+
         self.clock.advance(0)
         self.assertEqual(len(self.recorder.changes), 2)
 
@@ -356,7 +378,8 @@ class FakeAgentTests(SerfCase):
         self.reconnect()
         seq_by_command = {request.command: request.seq for request in self.agent.read_requests()}
         self.assertEqual(set(seq_by_command), {"stream", "members"})
-        # The members come before the stream is open: what happens in between would be missed.
+
+        # These members arrive before the stream is open, so changes in between could be missing.
         self.agent.reply(seq_by_command["members"], {"Members": [self.member("n1")]})
         self.assertTrue(self.view.stale)
         self.agent.reply(seq_by_command["stream"])
@@ -374,6 +397,7 @@ class FakeAgentTests(SerfCase):
         self.recorder.pop_changes()
         self.reconnect()
         self.assertTrue(self.view.stale)
+
         self.accept_stream()
         self.send_members(
             self.member("n4"), self.member("n3", "left"), self.member("n2"), self.member("n1")
@@ -397,7 +421,8 @@ class FakeAgentTests(SerfCase):
         for _ in range(8):
             self.agent.reply(self.expect_request("members").seq, {"Members": "none"})
             start = self.clock.seconds()
-            while not self.agent.transport.value()[self.agent._read :]:
+            sent = self.agent.transport.value()
+            while self.agent.transport.value() == sent:
                 self.clock.advance(0.5)
             delays.append(self.clock.seconds() - start)
         self.assertEqual(delays, [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0])
@@ -414,15 +439,15 @@ class FakeAgentTests(SerfCase):
         members = [self.member(f"n{number}") for number in range(1000)]
         seq = self.accept_stream()
         self.send_members(*members)
-        readings = 0
+        snapshots = 0
         for member in members[:50]:
-            request = self.agent.read_requests()
+            requests = self.agent.read_requests()
             self.send_event(seq, "update", member)
-            for request in request:
-                readings += 1
+            for request in requests:
+                snapshots += 1
                 self.agent.reply(request.seq, {"Members": members})
             self.clock.advance(0.02)
-        self.assertLessEqual(readings, 4)
+        self.assertLessEqual(snapshots, 4)
         self.assertGreater(len(events), 30)
 
     def test_a_resync_that_fails_keeps_the_members_and_makes_the_view_stale(self) -> None:
@@ -430,18 +455,22 @@ class FakeAgentTests(SerfCase):
         self.send_members(self.member("n1"))
         self.clock.advance(5.0)
         self.agent.reply(self.expect_request("members").seq, {"Members": 3})
-        self.assertEqual((self.statuses(), self.view.stale), ({"n1": "alive"}, True))
+        self.assertEqual(self.statuses(), {"n1": "alive"})
+        self.assertTrue(self.view.stale)
 
     def test_stopping_during_a_snapshot_fails_waiting_calls(self) -> None:
-        ready, waiting = self.view.when_ready(), self.view.wait_for(1, timeout=9.0)
+        ready = self.view.when_ready()
+        waiting = self.view.wait_for(1, timeout=9.0)
         self.accept_stream()
         request = self.expect_request("members")
         stopped = self.view.stopService()
         self.assertNoResult(ready)
+
         self.clock.advance(0)
         self.failureResultOf(ready, Disconnected)
         self.failureResultOf(waiting, Disconnected)
-        self.agent.reply(request.seq, {"Members": [self.member("n1")]})  # late, and dropped
+
+        self.agent.reply(request.seq, {"Members": [self.member("n1")]})  # too late
         self.assertNoResult(stopped)
         self.agent.reply(self.expect_request("stop").seq)
         self.successResultOf(stopped)
@@ -460,6 +489,7 @@ class FakeAgentTests(SerfCase):
         self.view.stopService()
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [])
+
         self.agent.reply(self.expect_request("stop").seq)
         self.view.startService()
         self.clock.advance(0)
@@ -475,10 +505,11 @@ class FakeAgentTests(SerfCase):
         self.successResultOf(closed)
         self.assertEqual(self.clock.getDelayedCalls(), [])
         self.assertTrue(self.view.stale)
-        self.assertRaises(Disconnected, self.view.select)  # nobody knows who is alive
+        self.assertRaises(Disconnected, self.view.select)
         self.assertEqual(self.successResultOf(self.collect(changes)), [])
         self.failureResultOf(self.view.when_ready(), Disconnected)
-        self.view.startService()  # which starts the Serf
+
+        self.view.startService()  # This also starts the Serf.
         self.agent = self.endpoint.accept_and_handshake()
         self.accept_stream()
         self.send_members(self.member("n1"))
@@ -492,10 +523,10 @@ class FakeAgentTests(SerfCase):
         self.agent.reply(self.expect_request("stop").seq)
         for call in (
             lambda: self.view.members,
-            lambda: self.view.select(),
-            lambda: self.view.ring(),
+            self.view.select,
+            self.view.ring,
             lambda: self.view.on_change(print),
-            lambda: self.view.changes(),
+            self.view.changes,
         ):
             error = self.assertRaises(Disconnected, call)
             self.assertIn("ClusterView", str(error))
@@ -510,6 +541,7 @@ class ServiceTests(ViewCase):
         self.assertFalse(self.serf.running)
         view = self.ready_view()
         self.assertTrue(self.serf.running)
+
         view.stopService()
         self.run_for(0.2)
         self.assertTrue(self.serf.running)
@@ -539,15 +571,18 @@ class ServiceTests(ViewCase):
             self.run_for(4.0)
             self.successResultOf(stopped)
             self.assertFalse(view.running)
-        self.assertEqual([member.name for member in found], ["v1", "v2"])
+        self.assertEqual(names_of(found), ["v1", "v2"])
 
     def test_view_and_serf_can_be_child_services_in_either_order(self) -> None:
-        for first in (True, False):
+        for serf_first in (True, False):
             serf = self.new_serf("n1")
             view = ClusterView(serf)
             self.views.append(view)
             parent = MultiService()
-            for child in (view, serf) if first else (serf, view):
+            children = [view, serf]
+            if serf_first:
+                children.reverse()
+            for child in children:
                 child.setServiceParent(parent)
             for _ in range(2):
                 parent.startService()
@@ -582,6 +617,7 @@ class ListenerTests(ViewCase):
         unsubscribe()
         unsubscribe()
         self.assertEqual(len(view._notifier.listeners), 1)
+
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY)
         self.assertEqual(received, ["second"])
@@ -591,7 +627,7 @@ class ListenerTests(ViewCase):
             raise StopReceiveData
 
         view = self.new_view()
-        changes = view.changes()  # which starts it
+        changes = view.changes()  # This starts the view.
         stopped = view.changes()
         raising = view.changes().add_callback(stop_receiving)
 
@@ -604,6 +640,7 @@ class ListenerTests(ViewCase):
         for ended in (stopped, raising):
             self.assertEqual(self.successResultOf(Deferred.fromCoroutine(collect(ended))), [])
         self.assertEqual(len(view._notifier.listeners), 1)
+
         view.stopService()
         self.run_for(0.5)
         received = self.successResultOf(collecting)
@@ -613,16 +650,17 @@ class ListenerTests(ViewCase):
 
     def test_a_slow_reader_drops_the_oldest_changes(self) -> None:
         view = self.new_view()
-        small, default = view.changes(buffer=1), view.changes()
+        small = view.changes(buffer=1)
+        default = view.changes()
         self.patch(constant, "STREAM_BUFFER", 1)
-        growing = view.changes()  # room for all members, twice
+        growing = view.changes()  # Its buffer grows to twice the number of members.
         self.run_for(0.5)
-        self.assertEqual((small.dropped, default.dropped, growing.dropped), (2, 0, 0))
+        self.assertEqual(small.dropped, 2)
+        self.assertEqual(default.dropped, 0)
+        self.assertEqual(growing.dropped, 0)
 
-        async def first() -> Change:
-            return await anext(small)
-
-        self.assertEqual(self.successResultOf(Deferred.fromCoroutine(first())).name, "n3")
+        oldest = self.successResultOf(Deferred.fromCoroutine(anext(small)))
+        self.assertEqual(oldest.name, "n3")
 
 
 class WaitTests(ViewCase):
@@ -632,9 +670,10 @@ class WaitTests(ViewCase):
         self.nodes.add("w1", {"role": "web"})
         self.run_for(EVENT_DELAY)
         self.assertNoResult(waiting)
+
         self.nodes.add("w2", {"role": "web"})
         self.run_for(EVENT_DELAY)
-        self.assertEqual([member.name for member in self.successResultOf(waiting)], ["w1", "w2"])
+        self.assertEqual(names_of(self.successResultOf(waiting)), ["w1", "w2"])
         self.assertEqual(len(self.successResultOf(view.wait_for(3))), 5)
 
     def test_wait_for_accepts_a_predicate(self) -> None:
@@ -643,7 +682,7 @@ class WaitTests(ViewCase):
         self.assertNoResult(waiting)
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY)
-        self.assertEqual([member.name for member in self.successResultOf(waiting)], ["n1", "n2"])
+        self.assertEqual(names_of(self.successResultOf(waiting)), ["n1", "n2"])
 
     def test_a_predicate_that_raises_fails_its_own_deferred_only(self) -> None:
         view = self.ready_view()
@@ -653,7 +692,8 @@ class WaitTests(ViewCase):
                 raise RuntimeError("broken predicate")
             return False
 
-        waiting, other = view.wait_for(broken), view.wait_for(1, status="failed")
+        waiting = view.wait_for(broken)
+        other = view.wait_for(1, status="failed")
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY)
         self.failureResultOf(waiting, RuntimeError)
@@ -664,6 +704,7 @@ class WaitTests(ViewCase):
         waiting = view.wait_for(5, timeout=2.0)
         self.run_for(1.9)
         self.assertNoResult(waiting)
+
         self.run_for(0.2)
         failure = self.failureResultOf(waiting, RequestTimeout)
         self.assertEqual(str(failure.value), "wait_for: 3 of 5 members matched within 2.0 s")
@@ -671,15 +712,18 @@ class WaitTests(ViewCase):
     def test_cancelling_leaves_no_timer_and_spares_other_calls(self) -> None:
         view = self.ready_view()
         before = len(self.clock.getDelayedCalls())
-        waiting, ready = view.wait_for(9, timeout=5.0), view.when_ready()
+        waiting = view.wait_for(9, timeout=5.0)
+        ready = view.when_ready()
         waiting.cancel()
         self.failureResultOf(waiting, CancelledError)
         self.assertEqual(len(self.clock.getDelayedCalls()), before)
         self.successResultOf(ready)
+
         fresh = self.new_view()
-        request = fresh.when_ready()
+        cancelled = fresh.when_ready()
         other = fresh.when_ready()
-        request.cancel()
-        self.failureResultOf(request, CancelledError)
+        cancelled.cancel()
+        self.failureResultOf(cancelled, CancelledError)
+
         self.run_for(0.2)
         self.successResultOf(other)

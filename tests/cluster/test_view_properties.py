@@ -1,4 +1,4 @@
-"""Random stories of a cluster: at their end a view has what its agent has, and its changes led there."""
+"""After any sequence of faults, a view agrees with its agent, and so do its listeners."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from tests.cluster.view_case import ChangeRecorder
+from tests.cluster.view_case import ChangeRecorder, names_of
 from txserf.cluster.view import ClusterView
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import SerfError
 from txserf.rpc.model import Member
 from txserf.serf.serf import Serf
 
-AGENTS = ["n1", "n2", "n3"]  # of the view
+AGENTS = ["n1", "n2", "n3"]  # The view connects to these.
 NODES = [*AGENTS, "n4", "n5"]
 RESYNC = 40.0
 GRACE = 5.0
@@ -66,7 +66,7 @@ class ViewMachine(RuleBasedStateMachine):
     def ignore_errors(self, request: Deferred[None]) -> None:
         request.addErrback(lambda failure: failure.trap(SerfError))
 
-    # -- what may happen
+    # Actions
 
     @rule(seconds=st.sampled_from([0.0, 0.01, 0.1, 0.3, 0.5, 1.0, 1.1, 2.5, 4.0, 12.0, RESYNC]))
     def advance_time(self, seconds: float) -> None:
@@ -86,9 +86,13 @@ class ViewMachine(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(NODES), role=st.sampled_from(["web", "db", ""]))
     def set_tags(self, name: str, role: str) -> None:
-        if self.cluster.agents[name].running:
-            tags, delete = ({"role": role}, ()) if role else ({}, ("role",))
-            self.ignore_errors(self.serf_by_node[name].set_tags(tags, delete=delete, timeout=2.0))
+        if not self.cluster.agents[name].running:
+            return
+        serf = self.serf_by_node[name]
+        if role:
+            self.ignore_errors(serf.set_tags({"role": role}, timeout=2.0))
+        else:
+            self.ignore_errors(serf.set_tags({}, delete=["role"], timeout=2.0))
 
     @rule(name=st.sampled_from(NODES), prune=st.booleans())
     def force_leave(self, name: str, prune: bool) -> None:
@@ -122,57 +126,75 @@ class ViewMachine(RuleBasedStateMachine):
     @precondition(lambda self: not self.view.stale)
     @rule()
     def read_members_concurrently(self) -> None:
-        """A reading under way is no hindrance to another one."""
+        """Another caller can read the members while the view does."""
         self.ignore_errors(self.serf.members().addCallback(lambda _: None))
 
-    # -- what has to hold
+    # Checks
 
     @invariant()
     def select_agrees_with_members(self) -> None:
         members = list(self.view.members.values())
-        assert [member.name for member in members] == sorted(member.name for member in members)
+        assert names_of(members) == sorted(names_of(members))
+
+        alive = [member for member in members if member.status == "alive"]
         for role in ("web", "db"):
-            found = [m for m in members if m.status == "alive" and m.tags.get("role") == role]
-            assert self.view.select(role=role) == found
+            expected = [member for member in alive if member.tags.get("role") == role]
+            assert self.view.select(role=role) == expected
 
     def teardown(self) -> None:
+        self.end_all_faults()
+        repairs_before = self.view.repairs
+        self.check_full_view()
+        self.check_filtered_view()
+        assert self.view.repairs - repairs_before <= len(NODES)  # at most one for every member
+        self.close_and_check_timers()
+
+    def end_all_faults(self) -> None:
         for agent in self.cluster.agents.values():
             agent.resume()
         self.cluster.heal()
-        self.run_for(10.0)  # one may be leaving
+        self.run_for(10.0)  # A node may still be leaving.
         self.cluster.recover("n1")
         self.run_for(30.0)
-        request: list[list[Member] | Failure] = []
-        before = self.view.repairs
-        self.run_for(2 * RESYNC)
-        self.serf.members().addBoth(request.append)
+
+    def read_members(self) -> list[Member]:
+        results: list[list[Member] | Failure] = []
+        self.serf.members().addBoth(results.append)
         self.run_for(0.5)
-        (found,) = request
-        assert isinstance(found, list), found
+        (members,) = results
+        assert isinstance(members, list), members
+        return members
+
+    def check_full_view(self) -> None:
+        self.run_for(2 * RESYNC)
+        expected = {member.name: member for member in self.read_members()}
         assert not self.view.stale
-        assert dict(self.view.members) == {member.name: member for member in found}
-        assert self.recorder.members == self.view.members
-        # The other one reads them only after a loss.
+        assert dict(self.view.members) == expected
+        assert self.recorder.members == expected
+
+    def check_filtered_view(self) -> None:
+        # This view has no resync, so it needs a reconnect to catch up.
         for agent in self.cluster.agents.values():
             agent.drop_connections()
         self.run_for(10.0)
-        self.serf.members().addBoth(request.append)
-        self.run_for(0.5)
-        found = request[-1]
-        assert isinstance(found, list), found
-        alive = {m.name: m for m in found if m.status == "alive" and "role" in m.tags}
-        assert dict(self.filtered_view.members) == alive == self.filtered_recorder.members
-        assert self.view.repairs - before <= len(NODES)  # each is mended once
-        # Nothing is left.
+
+        alive = [member for member in self.read_members() if member.status == "alive"]
+        expected = {member.name: member for member in alive if "role" in member.tags}
+        assert dict(self.filtered_view.members) == expected
+        assert self.filtered_recorder.members == expected
+
+    def close_and_check_timers(self) -> None:
         self.view.stopService()
         self.filtered_view.stopService()
         for serf in (self.serf, *self.serf_by_node.values()):
             serf.close()
         self.run_for(10.0)
-        assert [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)] == []
+
+        leftover = [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)]
+        assert leftover == []
 
 
-class ViewPropertyTests(ViewMachine.TestCase):  # type: ignore[misc, valid-type]  # hypothesis makes the class
+class ViewPropertyTests(ViewMachine.TestCase):  # type: ignore[misc, valid-type]  # generated
     settings = settings(
         max_examples=25,
         stateful_step_count=25,

@@ -1,9 +1,10 @@
-"""The base class for tests of views: an embedded cluster under a `Clock`, and a `Serf` for it."""
+"""The base class for tests of views, with an embedded cluster that runs on a `Clock`."""
 
 from __future__ import annotations
 
 import math
-from typing import Any, TypeVar
+from collections.abc import Iterable
+from typing import Any
 
 from tests.embedded.helpers import ClusterTestCase
 from txserf.cluster.changes import Change
@@ -11,15 +12,26 @@ from txserf.cluster.view import ClusterView
 from txserf.rpc.model import Member
 from txserf.serf.serf import Serf
 
-T = TypeVar("T")
+# An embedded agent sends a member event at most this many seconds after the change.
+EVENT_DELAY = 4.0
+
+
+def names_of(members: Iterable[Member]) -> list[str]:
+    return [member.name for member in members]
+
+
+def _status_of(member: Member | None) -> str | None:
+    if member is None:
+        return None
+    return str(member.status)
 
 
 class ChangeRecorder:
     """
-    A function of `on_change` that replays the changes.
+    A listener for `on_change` that records the changes, and checks that they fit together.
 
     :ivar changes: the changes, in order.
-    :ivar members: what they lead to.
+    :ivar members: the result of applying them.
     """
 
     def __init__(self) -> None:
@@ -29,9 +41,9 @@ class ChangeRecorder:
     def __call__(self, old: Member | None, new: Member | None) -> None:
         change = Change(old, new)
         assert old != new
-        assert self.members.get(change.name) == old, (
-            f"{change} behind {self.members.get(change.name)}"
-        )
+        current = self.members.get(change.name)
+        assert current == old, f"{change} does not follow {current}"
+
         self.changes.append(change)
         if new is None:
             del self.members[change.name]
@@ -39,23 +51,17 @@ class ChangeRecorder:
             self.members[change.name] = new
 
     def pop_changes(self) -> list[tuple[str, str | None, str | None]]:
-        """Return names with the old and the new status of the changes since the last call."""
-        changes, self.changes = self.changes, []
-        return [
-            (
-                change.name,
-                None if change.old is None else str(change.old.status),
-                None if change.new is None else str(change.new.status),
-            )
-            for change in changes
-        ]
+        """Return the name, old status and new status of every change since the last call."""
+        changes = self.changes
+        self.changes = []
+        return [(change.name, _status_of(change.old), _status_of(change.new)) for change in changes]
 
 
 class ViewCase(ClusterTestCase):
     """
     A test with a cluster of three, a `Serf` for the agents ``n1`` and ``n2``, and views.
 
-    A test that does not close its views and its `Serf` has that done at its end, and nothing may be left in the reactor.
+    At the end, the views and the `Serf` are closed, and none of their timers may remain.
     """
 
     def setUp(self) -> None:
@@ -67,7 +73,7 @@ class ViewCase(ClusterTestCase):
     def new_serf(self, *names: str) -> Serf:
         hosts = [self.nodes.agents[name].endpoint() for name in names]
         serf = Serf(hosts, reactor=self.clock, timeout=10.0)
-        serf.factory.jitter = 0  # else it would wait after a loss
+        serf.factory.jitter = 0  # Reconnect without a random delay.
         self.addCleanup(self.close_and_check_timers, serf)
         return serf
 
@@ -77,7 +83,8 @@ class ViewCase(ClusterTestCase):
         self.run_for(0.5)
         for deferred in (*stopped, closed):
             self.successResultOf(deferred)
-        self.run_for(10.0)  # the cluster's own calls, as long as anybody watched it
+
+        self.run_for(10.0)  # Let the cluster's own timers run out.
         leftover = [call for call in self.clock.getDelayedCalls() if "Scheduler" not in str(call)]
         self.assertEqual(leftover, [], "timers are left")
 
@@ -101,7 +108,7 @@ class ViewCase(ClusterTestCase):
         return view
 
     def record_changes(self, view: ClusterView) -> ChangeRecorder:
-        """Replay the changes of a view from now on."""
+        """Record the changes of a view from now on."""
         recorder = ChangeRecorder()
         recorder.members.update(view.members)
         view.on_change(recorder)
@@ -111,7 +118,7 @@ class ViewCase(ClusterTestCase):
         return {name: str(member.status) for name, member in view.members.items()}
 
     def read_members(self, serf: Serf | None = None) -> dict[str, Member]:
-        """Return the members as the agent has them now."""
+        """Return the members that the agent lists now."""
         request = (serf or self.serf).members()
         self.run_for(0.1)
         return {member.name: member for member in self.successResultOf(request)}

@@ -1,4 +1,4 @@
-"""A scheduler for Serf's events, and a choice of workers by the machines that are alive."""
+"""Starts builds for Serf's events, on workers whose machines are alive."""
 
 from buildbot.process.properties import Properties
 from buildbot.schedulers.base import ReconfigurableBaseScheduler
@@ -10,7 +10,7 @@ view = txserf.ClusterView(serf)
 
 
 class EventScheduler(ReconfigurableBaseScheduler):
-    """Starts a build for each user event with this name. The payload becomes the property ``version``."""
+    """Starts a build for every event with this name. Its payload is the property ``version``."""
 
     def checkConfig(self, builderNames, event, **options):
         super().checkConfig(builderNames, **options)
@@ -37,6 +37,9 @@ class EventScheduler(ReconfigurableBaseScheduler):
 
 
 def alive(builder, workers, request):
-    """Choose a worker whose machine has not failed. Workers have the names of their machines in Serf."""
+    """Choose a worker whose machine has not failed. Workers are named after their Serf nodes."""
     failed = {member.name for member in view.select(status="failed")}
-    return next((worker for worker in workers if worker.worker.workername not in failed), None)
+    for candidate in workers:
+        if candidate.worker.workername not in failed:
+            return candidate
+    return None
