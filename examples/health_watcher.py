@@ -3,7 +3,8 @@ Print the members that fail and those that come back, until you stop the program
 
     SERF_RPC_ADDR=10.0.0.1,10.0.0.2 python health_watcher.py
 
-If the agent dies, it connects to the next one and compares the members, so that it misses no failure.
+If the agent dies, it connects to the next one and compares the members, so that it misses no
+failure.
 """
 
 from __future__ import annotations

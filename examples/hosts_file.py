@@ -3,7 +3,8 @@ Keep a hosts file of the members that are alive, until you stop the program.
 
     SERF_RPC_ADDR=10.0.0.1,10.0.0.2 python hosts_file.py /etc/hosts.serf [COMMAND]
 
-When members join or leave, it writes the file again and runs the command. It needs ``pip install jinja2``.
+When members join or leave, it writes the file again and runs the command. It needs
+``pip install jinja2``.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@ Run the handlers of a node: deploy by a script, answer queries for its load, pri
 
     python node_handlers.py ./deploy.sh
 
-The event's payload is the script's standard input. Try ``serf event deploy v2`` and ``serf query load``.
+The event's payload is the script's standard input. Try ``serf event deploy v2`` and
+``serf query load``.
 """
 
 from __future__ import annotations
