@@ -58,5 +58,5 @@ class EndpointCase(ViewCase):
         self.last_factory.clientConnectionFailed(None, Failure(reason))
 
     def add_node(self, name: str, **tags: str) -> None:
-        self.nodes.add_node(name, tags)
+        self.nodes.add(name, tags)
         self.run_for(EVENT_DELAY)

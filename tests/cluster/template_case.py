@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, succeed
 
@@ -70,7 +70,7 @@ class TemplateCase(ViewCase):
         self.pending_commands.append(finished)
         return finished
 
-    def fail_command(self, command: str) -> Deferred[bytes]:
+    def fail_command(self, command: str) -> NoReturn:
         raise ScriptFailed("exit code 1", output=b"line 3: no such thing\n")
 
     def count_logged(self, text: str) -> int:

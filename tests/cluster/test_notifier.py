@@ -7,10 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from tests.cluster.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from txserf import constant
 from txserf.cluster.changes import Change, Changes
-from txserf.errors import (
-    RequestTimeout,
-    StopReceiveData,
-)
+from txserf.errors import RequestTimeout, StopReceiveData
 from txserf.rpc.model import Member
 
 

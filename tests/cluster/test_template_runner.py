@@ -25,6 +25,7 @@ class SchedulingTests(TemplateCase):
         # During a burst, the agent sends events every three seconds, so settle must be longer.
         self.start_template(view=view, settle=4.0)
         self.commands.clear()
+
         change_times: list[float] = []
         view.on_change(lambda old, new: change_times.append(self.clock.seconds()))
         for number in range(20):
@@ -48,13 +49,13 @@ class SchedulingTests(TemplateCase):
         for number in range(20):
             self.set_tags("n3", number=str(number))
             self.run_for(3.0)
+
         reload_times = [time for time, _ in self.commands]
         gaps = [later - earlier for earlier, later in itertools.pairwise(reload_times)]
         self.assertGreater(len(gaps), 2)
         self.assertTrue(all(12.0 <= gap < 12.0 + EVENT_DELAY for gap in gaps), gaps)
 
     def test_changes_during_a_reload_are_rendered_after_it(self) -> None:
-
         self.on_command = self.hold_command
         self.start_template()
         self.nodes.fail("n3")
@@ -110,6 +111,7 @@ class SchedulingTests(TemplateCase):
         self.successResultOf(template.stopService())
         self.nodes.fail("n3")
         self.run_for(3 * EVENT_DELAY)
+
         early = Template(self.new_view(), self.source, self.file)
         early.startService()
         early.stopService()  # before its view is ready
@@ -210,18 +212,16 @@ class CommandTests(TemplateCase):
         self.on_command = check
         self.start_template(check="check %s x")
         self.assertEqual(seen, [("n1\nn2\nn3\n", "old", "x")])
-        self.assertEqual(
-            [command.split()[0] for command in self.pop_commands()], ["check", "reload"]
-        )
+        programs = [command.split()[0] for command in self.pop_commands()]
+        self.assertEqual(programs, ["check", "reload"])
 
     def test_a_failed_check_keeps_the_old_file_and_is_retried(self) -> None:
         self.file.write_text("old")
         self.on_command = self.fail_command
         self.start_template(check="check %s")
         self.assertEqual(len(self.pop_commands()), 1)
-        self.assertEqual(
-            self.count_logged("out: the check failed: exit code 1: line 3: no such thing"), 1
-        )
+        message = "out: the check failed: exit code 1: line 3: no such thing"
+        self.assertEqual(self.count_logged(message), 1)
         self.assertEqual(self.file.read_text(), "old")
         self.assertEqual(sorted(os.listdir(self.folder)), ["out", "t.j2"])
 
@@ -248,7 +248,6 @@ class CommandTests(TemplateCase):
         self.assertEqual(self.pop_commands(), ["reload"])
 
     def test_a_stop_kills_a_check_and_waits_for_a_reload(self) -> None:
-
         template = self.start_template(check="check %s")  # Its first update is complete.
         self.on_command = self.hold_command
         self.nodes.fail("n3")
@@ -282,7 +281,7 @@ class ReloadGroupTests(TemplateCase):
             if command != "check":
                 contents = {(self.folder / name).read_text() for name in "abc"}
                 reloads.append((command, contents))
-            return deferLater(self.clock, 1.0, bytes)
+            return deferLater(self.clock, 1.0, lambda: b"")
 
         self.on_command = record_reload
         self.start_templates(
@@ -299,7 +298,11 @@ class ReloadGroupTests(TemplateCase):
 
     def test_a_slow_reload_holds_back_its_own_files_only(self) -> None:
         durations = {"slow": 20.0, "quick": 0.0}
-        self.on_command = lambda command: deferLater(self.clock, durations[command], bytes)
+
+        def pass_later(command: str) -> Deferred[bytes]:
+            return deferLater(self.clock, durations[command], lambda: b"")
+
+        self.on_command = pass_later
         self.start_templates(a={"reload": "slow"}, b={"reload": "slow"}, c={"reload": "quick"})
 
         self.nodes.fail("n3")

@@ -8,10 +8,7 @@ from twisted.logger import capturedLogs
 from tests.cluster.view_case import EVENT_DELAY, ViewCase, names_of
 from txserf import Router
 from txserf.cluster.view import ClusterView
-from txserf.errors import (
-    Disconnected,
-    InvalidRequest,
-)
+from txserf.errors import Disconnected, InvalidRequest
 from txserf.rpc.model import Member, UserEvent
 
 
@@ -93,7 +90,7 @@ class SnapshotTests(ViewCase):
         assert owner is not None
         self.assertEqual(owner.name, "w1")
         self.assertEqual(len(view.ring(role="web")), 0)
-        self.assertEqual(names_of(view.ring()), ["n1", "n2", "n3"])
+        self.assertEqual([member.name for member in view.ring()], ["n1", "n2", "n3"])
 
     def test_members_enter_and_leave_a_filtered_view(self) -> None:
         self.nodes.add("n4", {"role": "web"})

@@ -11,10 +11,7 @@ from tests.fakes import MEMBER
 from tests.serf.serf_case import SerfCase
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import Host
-from txserf.errors import (
-    AuthenticationError,
-    Disconnected,
-)
+from txserf.errors import AuthenticationError, Disconnected
 from txserf.serf.serf import Serf
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
 from typing import Any
 
 from tests.embedded.helpers import ClusterTestCase
@@ -16,7 +15,7 @@ from txserf.serf.serf import Serf
 EVENT_DELAY = 4.0
 
 
-def names_of(members: Iterable[Member]) -> list[str]:
+def names_of(members: list[Member]) -> list[str]:
     return [member.name for member in members]
 
 
