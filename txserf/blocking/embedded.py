@@ -10,8 +10,8 @@ from twisted.internet.interfaces import IAddress, IListeningPort
 
 from txserf import embedded
 from txserf.blocking.endpoint import Endpoint
-from txserf.blocking.proxy import Attribute, Proxy, forward, proxy_of, wait
-from txserf.blocking.streams import QueryEvent, in_worker
+from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward, forward_and_wait, proxy_of
+from txserf.blocking.streams import QueryEvent, wrap_in_worker
 from txserf.blocking.workers import WorkerPool
 from txserf.errors import hides_arguments
 
@@ -43,13 +43,13 @@ class EmbeddedAgent:
         self.name = name
         self.proxy = Proxy(lambda _: cluster.target().agents[name])
 
-    bind = Attribute[str]()
-    running = Attribute[bool]()
-    tags = Attribute[Mapping[str, str]]()
-    latency = Attribute[float]()
-    keyring = Attribute[embedded.Keyring | None]()
-    connections = Attribute[int]()
-    log = Attribute[list[str]]()
+    bind = ForwardedAttribute[str]()
+    running = ForwardedAttribute[bool]()
+    tags = ForwardedAttribute[Mapping[str, str]]()
+    latency = ForwardedAttribute[float]()
+    keyring = ForwardedAttribute[embedded.Keyring | None]()
+    connections = ForwardedAttribute[int]()
+    log = ForwardedAttribute[list[str]]()
 
     drop_connections = forward(embedded.EmbeddedAgent.drop_connections)
     pause = forward(embedded.EmbeddedAgent.pause)
@@ -73,7 +73,7 @@ class EmbeddedAgent:
         if function is not None:
             workers = WorkerPool()
             workers.close()  # so that no idle thread outlives the test
-            handler = in_worker(workers, function)
+            handler = wrap_in_worker(workers, function)
         self.proxy.call(lambda target: target.handle_query(name, handler))
 
 
@@ -82,7 +82,7 @@ class EmbeddedCluster:
     A simulated cluster for tests of programs that use `txserf.blocking`.
 
     It has the arguments and methods of `txserf.embedded.EmbeddedCluster`, but always runs in real
-    time. ``with`` closes it. A forked child gets a new cluster with the first agents.
+    time. ``with`` closes it. A forked child gets a new cluster with only the initial agents.
     """
 
     @hides_arguments
@@ -123,8 +123,8 @@ class EmbeddedCluster:
 
     def listen(self, port: int = 0, *, interface: str = "127.0.0.1") -> list[ListeningPort]:
         """Also accept TCP connections; see `txserf.embedded.EmbeddedCluster.listen`."""
-        ports = self.proxy.call(lambda target: target.listen(port, interface=interface))
-        return [ListeningPort(each) for each in ports]
+        listeners = self.proxy.call(lambda target: target.listen(port, interface=interface))
+        return [ListeningPort(listener) for listener in listeners]
 
     def add(
         self, name: str, tags: Mapping[str, str] | None = None, *, join: bool = True
@@ -133,12 +133,12 @@ class EmbeddedCluster:
         self.proxy.call(lambda target: target.add(name, tags, join=join))
         return EmbeddedAgent(self.proxy, name)
 
-    failure_detection = Attribute[float]()
+    failure_detection = ForwardedAttribute[float]()
 
     fail = forward(embedded.EmbeddedCluster.fail)
     recover = forward(embedded.EmbeddedCluster.recover)
     restart = forward(embedded.EmbeddedCluster.restart)
     partition = forward(embedded.EmbeddedCluster.partition)
     heal = forward(embedded.EmbeddedCluster.heal)
-    leave = wait(embedded.EmbeddedCluster.leave)
-    close = wait(embedded.EmbeddedCluster.close)
+    leave = forward_and_wait(embedded.EmbeddedCluster.leave)
+    close = forward_and_wait(embedded.EmbeddedCluster.close)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
@@ -13,6 +12,7 @@ from txserf.blocking.thread import reactor_thread
 from txserf.connection.hosts import Host
 from txserf.embedded.memory import MemoryEndpoint
 from txserf.errors import InvalidHostURL
+from txserf.system.reactors import IReactor
 
 
 @implementer(IStreamClientEndpoint)
@@ -27,7 +27,7 @@ class Endpoint:
 
     def __init__(
         self,
-        create: Callable[[Any], IStreamClientEndpoint],
+        create: Callable[[IReactor], IStreamClientEndpoint],
         name: str = "a custom endpoint",
         auth_key: str | None = None,
     ) -> None:

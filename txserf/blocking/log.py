@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-import queue
 import threading
+from queue import SimpleQueue
 
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from zope.interface import implementer
@@ -31,10 +31,8 @@ class LoggingObserver:
     """
 
     def __init__(self) -> None:
-        self._records: queue.SimpleQueue[tuple[logging.LogRecord, threading.Event]] = (
-            queue.SimpleQueue()
-        )
-        threading.Thread(target=self._write, name="txserf-log", daemon=True).start()
+        self._records: SimpleQueue[tuple[logging.LogRecord, threading.Event]] = SimpleQueue()
+        threading.Thread(target=self._write_records, name="txserf-log", daemon=True).start()
 
     def __call__(self, event: LogEvent) -> None:
         name = event["log_namespace"]
@@ -42,15 +40,18 @@ class LoggingObserver:
         logger = logging.getLogger(name)
         if not logger.isEnabledFor(level):
             return
+
         record = logger.makeRecord(name, level, "", 0, formatEvent(event), (), None)
-        if failure := event.get("log_failure"):
+        failure = event.get("log_failure")
+        if failure:
             record.exc_info = (failure.type, failure.value, failure.value.__traceback__)
             record.exc_text = failure.getTraceback().rstrip()  # with escaped control characters
+
         written = threading.Event()
         self._records.put((record, written))
         written.wait(_WRITE_TIMEOUT)
 
-    def _write(self) -> None:
+    def _write_records(self) -> None:
         while True:
             record, written = self._records.get()
             try:

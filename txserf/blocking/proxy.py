@@ -9,6 +9,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from twisted.internet.defer import Deferred
 
 from txserf.blocking.thread import Inbox, ReactorThread, reactor_thread
+from txserf.system.reactors import IReactor
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -17,7 +18,7 @@ Target = TypeVar("Target")
 
 class Proxy(Generic[Target]):
     """
-    Passes calls to a Twisted object, of which every process creates its own at the first call.
+    Passes calls to a Twisted object. Every process creates its own object at its first call.
 
     :param create: receives the reactor, and returns the object.
     :param finalize: receives the object when this proxy is garbage collected.
@@ -26,7 +27,7 @@ class Proxy(Generic[Target]):
 
     def __init__(
         self,
-        create: Callable[[Any], Target],
+        create: Callable[[IReactor], Target],
         finalize: Callable[[Target], object] | None = None,
         thread: ReactorThread | None = None,
     ) -> None:
@@ -74,18 +75,20 @@ def forward(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[An
 
     @functools.wraps(method)
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        # By name, because the object may be of a subclass.
+        # Look the method up by name, because a subclass may override it.
         return self.proxy.call(lambda target: getattr(target, method.__name__)(*args, **kwargs))
 
     return call
 
 
-def wait(method: Callable[Concatenate[Any, P], Deferred[T]]) -> Callable[Concatenate[Any, P], T]:
+def forward_and_wait(
+    method: Callable[Concatenate[Any, P], Deferred[T]],
+) -> Callable[Concatenate[Any, P], T]:
     """Like `forward`, for a method that returns a Deferred."""
     return forward(method)  # type: ignore[arg-type]  # `Proxy.call` waits for the result
 
 
-class Attribute(Generic[T]):
+class ForwardedAttribute(Generic[T]):
     """An attribute of the Twisted object behind ``self.proxy``."""
 
     def __set_name__(self, owner: type, name: str) -> None:

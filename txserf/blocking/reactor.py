@@ -22,7 +22,7 @@ else:
     from twisted.internet.pollreactor import PollReactor as BaseReactor
 
 # In seconds. poll() refuses a timeout of more than 24 days.
-_LONGEST_WAIT = 3600.0
+_MAX_POLL_TIMEOUT = 3600.0
 
 
 class PrivateReactor(BaseReactor):
@@ -40,8 +40,8 @@ class PrivateReactor(BaseReactor):
     def timeout(self) -> float:
         delay = super().timeout()
         if delay is None:
-            return _LONGEST_WAIT
-        return min(delay, _LONGEST_WAIT)
+            return _MAX_POLL_TIMEOUT
+        return min(delay, _MAX_POLL_TIMEOUT)
 
     def runUntilCurrent(self) -> None:
         if self._abandoned:
@@ -57,6 +57,6 @@ class PrivateReactor(BaseReactor):
             for selectable in {*self.getReaders(), *self.getWriters()}:
                 self.removeReader(selectable)
                 self.removeWriter(selectable)
-                # Replaced and not closed, because its Python object still owns the number.
+                # Do not close the descriptor, because its Python object still owns the number.
                 with suppress(OSError):  # the parent was just closing it
                     os.dup2(null.fileno(), selectable.fileno(), inheritable=False)

@@ -12,8 +12,8 @@ from twisted.internet.defer import Deferred
 
 from txserf import constant
 from txserf.blocking.endpoint import check_hosts
-from txserf.blocking.proxy import Attribute, Proxy, proxy_of, wait
-from txserf.blocking.streams import Stream, in_worker
+from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
+from txserf.blocking.streams import Stream, wrap_in_worker
 from txserf.blocking.thread import reactor_thread
 from txserf.blocking.workers import WorkerPool, is_worker_thread
 from txserf.connection.hosts import Hosts
@@ -34,9 +34,9 @@ class Advertisement:
         self.proxy = proxy_of(target)
         self.tags = target.tags
 
-    is_set = Attribute[bool]()
-    when_set = wait(advertise.Advertisement.when_set)
-    withdraw = wait(advertise.Advertisement.withdraw)
+    is_set = ForwardedAttribute[bool]()
+    when_set = forward_and_wait(advertise.Advertisement.when_set)
+    withdraw = forward_and_wait(advertise.Advertisement.withdraw)
 
 
 class RouterService:
@@ -45,11 +45,11 @@ class RouterService:
     def __init__(self, target: router_service.RouterService) -> None:
         self.proxy = proxy_of(target)
 
-    queued = Attribute[int]()
-    working = Attribute[int]()
-    dropped = Attribute[int]()
-    unready = Attribute[str | None]()
-    when_active = wait(router_service.RouterService.when_active)
+    queued = ForwardedAttribute[int]()
+    working = ForwardedAttribute[int]()
+    dropped = ForwardedAttribute[int]()
+    unready = ForwardedAttribute[str | None]()
+    when_active = forward_and_wait(router_service.RouterService.when_active)
 
 
 class Serf:
@@ -87,12 +87,14 @@ class Serf:
         create = partial(
             serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
-        self._hosts = parsed = create(hosts).factory.hosts  # this checks all arguments
-        check_hosts(parsed)
-        self.proxy = Proxy(lambda reactor: create(parsed, reactor=reactor), serf.Serf.close)
+        parsed_hosts = create(hosts).factory.hosts  # this checks all arguments
+        check_hosts(parsed_hosts)
+        self._hosts = parsed_hosts
+        self.proxy = Proxy(lambda reactor: create(parsed_hosts, reactor=reactor), serf.Serf.close)
 
     def __repr__(self) -> str:
-        return f"<blocking.Serf: {','.join(host.label for host in self._hosts)}>"
+        hosts = ",".join(host.label for host in self._hosts)
+        return f"<blocking.Serf: {hosts}>"
 
     def __enter__(self) -> Self:
         self.proxy.call(serf.Serf.startService)
@@ -111,52 +113,52 @@ class Serf:
         may_be_handler = is_worker_thread()
 
         def close(target: serf.Serf) -> object:
-            closed = self._close()
+            closed = self._close_on_reactor()
             if may_be_handler and target.close_hooks:
                 return None  # the closing may wait for the caller
             return closed
 
         self.proxy.call(close)
 
-    def _close(self) -> Deferred[None]:
+    def _close_on_reactor(self) -> Deferred[None]:
         target = self.proxy.target()
 
-        def forget(_: None) -> None:
+        def remove_exit_hook(_: None) -> None:
             if not target.running:  # another thread may have opened it again
-                reactor_thread().at_exit.discard(self._close)
+                reactor_thread().at_exit.discard(self._close_on_reactor)
 
-        return target.close().addCallback(forget)
+        return target.close().addCallback(remove_exit_hook)
 
     def when_connected(self, timeout: float | None = None) -> Self:
         """Connect, and wait until the agent answers; see `txserf.Serf.when_connected`."""
         self.ping(timeout=timeout)
         return self
 
-    why_disconnected = Attribute[str | None]()
+    why_disconnected = ForwardedAttribute[str | None]()
 
-    members = wait(serf.Serf.members)
-    me = wait(serf.Serf.me)
-    join = wait(serf.Serf.join)
-    leave = wait(serf.Serf.leave)
-    force_leave = wait(serf.Serf.force_leave)
-    set_tags = wait(serf.Serf.set_tags)
-    event = wait(serf.Serf.event)
-    query = wait(serf.Serf.query)
-    install_key = hides_arguments(wait(serf.Serf.install_key))
-    use_key = hides_arguments(wait(serf.Serf.use_key))
-    remove_key = hides_arguments(wait(serf.Serf.remove_key))
-    list_keys = wait(serf.Serf.list_keys)
-    stats = wait(serf.Serf.stats)
-    coordinate = wait(serf.Serf.coordinate)
-    rtt = wait(serf.Serf.rtt)
-    ping = wait(serf.Serf.ping)
+    members = forward_and_wait(serf.Serf.members)
+    me = forward_and_wait(serf.Serf.me)
+    join = forward_and_wait(serf.Serf.join)
+    leave = forward_and_wait(serf.Serf.leave)
+    force_leave = forward_and_wait(serf.Serf.force_leave)
+    set_tags = forward_and_wait(serf.Serf.set_tags)
+    event = forward_and_wait(serf.Serf.event)
+    query = forward_and_wait(serf.Serf.query)
+    install_key = hides_arguments(forward_and_wait(serf.Serf.install_key))
+    use_key = hides_arguments(forward_and_wait(serf.Serf.use_key))
+    remove_key = hides_arguments(forward_and_wait(serf.Serf.remove_key))
+    list_keys = forward_and_wait(serf.Serf.list_keys)
+    stats = forward_and_wait(serf.Serf.stats)
+    coordinate = forward_and_wait(serf.Serf.coordinate)
+    rtt = forward_and_wait(serf.Serf.rtt)
+    ping = forward_and_wait(serf.Serf.ping)
 
     def advertise(self, tags: Mapping[str, str], *, any_node: bool = False) -> Advertisement:
         """Keep tags until `close`, or until this process exits; see `txserf.Serf.advertise`."""
 
         def start(target: serf.Serf) -> Advertisement:
             advertisement = Advertisement(target.advertise(tags, any_node=any_node))
-            reactor_thread().at_exit.add(self._close)
+            reactor_thread().at_exit.add(self._close_on_reactor)
             return advertisement
 
         return self.proxy.call(start)
@@ -207,12 +209,13 @@ class Serf:
         :raises InvalidRequest: for an invalid option, and if a handler is a coroutine function.
         """
         workers = WorkerPool()
-        routes = router.routes().with_wrapper(partial(in_worker, workers))
+        routes = router.routes().with_wrapper(partial(wrap_in_worker, workers))
 
         def bind(target: serf.Serf) -> RouterService:
             service = router.bind(target, **options)
             service.replace(routes)
-            router.serf = self._wrapping(router.serf)  # type: ignore[assignment]  # threads must not call the Twisted one
+            # The handlers run in worker threads, which must not call the Twisted `Serf`.
+            router.serf = self._wrap_router_serf(router.serf)  # type: ignore[assignment]
             return RouterService(service)
 
         def stop(service: router_service.RouterService) -> Deferred[None]:
@@ -229,8 +232,8 @@ class Serf:
             if not service.proxy.is_inherited:
                 service.proxy.call(stop)
 
-    def _wrapping(self, target: serf.Serf) -> Serf:
-        """Return a blocking `Serf` for that of a router, which may refuse some calls."""
+    def _wrap_router_serf(self, target: serf.Serf) -> Serf:
+        """Return a blocking version of a router's `Serf`, which may refuse some calls."""
         if target is self.proxy.target():
             return self
         restricted = copy.copy(self)

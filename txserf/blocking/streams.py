@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from txserf.blocking.proxy import Attribute, proxy_of, wait
+from txserf.blocking.proxy import ForwardedAttribute, forward_and_wait, proxy_of
 from txserf.blocking.thread import reactor_thread
 from txserf.blocking.workers import WorkerPool, check_plain_functions
 from txserf.callbacks import Callback
@@ -32,21 +33,25 @@ class QueryEvent(model.QueryEvent, frozen=True):
         super().respond(payload)
 
 
-def for_threads(item: Any) -> Any:
+def make_thread_safe(item: Any) -> Any:
     """Return an item that any thread can use. Only a query needs a replacement."""
     if not isinstance(item, model.QueryEvent):
         return item
     thread = reactor_thread()
     query = QueryEvent(item.id, item.name, item.payload, item.ltime)
-    return query.with_responder(lambda _, payload: thread.call(lambda: item.respond(payload)))
+
+    def respond(query_id: int, payload: bytes) -> Any:
+        return thread.call(partial(item.respond, payload))
+
+    return query.with_responder(respond)
 
 
-def in_worker(
+def wrap_in_worker(
     workers: WorkerPool, function: Callable[[Any], object]
 ) -> Callable[[Any], Deferred[Any]]:
     """Return a callback for the reactor, which passes its item to *function* in a worker."""
     check_plain_functions(function)
-    return lambda item: workers.run(function, for_threads(item))
+    return lambda item: workers.submit(function, make_thread_safe(item))
 
 
 class Feed(Generic[T]):
@@ -60,14 +65,14 @@ class Feed(Generic[T]):
         raises `RequestTimeout`, and you can continue it. You can change this attribute.
     """
 
-    dropped = Attribute[int]()
-    unreadable = Attribute[int]()
-    error = Attribute[BaseException | None]()
+    dropped = ForwardedAttribute[int]()
+    unreadable = ForwardedAttribute[int]()
+    error = ForwardedAttribute[BaseException | None]()
 
     def __init__(self, owner: object, target: feed.Feed[T], timeout: float | None) -> None:
         self.proxy = proxy_of(target, _stop)
         self.timeout = timeout
-        self._time_limit()  # raises for an invalid one
+        self._check_timeout()
         self._owner = owner  # it would be closed if it were garbage collected
         self._workers: WorkerPool | None = None
         # Items wait here, because Ctrl-C would lose them if they were the result of a call.
@@ -96,23 +101,23 @@ class Feed(Generic[T]):
 
     def _receive(self, target: feed.Feed[T]) -> Deferred[bool]:
         """Move the next item to `_received`. The result is False after the last one."""
-        limit = self._time_limit()
+        timeout = self._check_timeout()
 
         async def receive() -> bool:
             async for item in target:
-                self._received.append(for_threads(item))
+                self._received.append(make_thread_safe(item))
                 return True
             return False
 
         def timed_out(*_: object) -> NoReturn:
-            raise RequestTimeout(f"{target!r}: nothing arrived within {limit} s")
+            raise RequestTimeout(f"{target!r}: nothing arrived within {timeout} s")
 
         received = Deferred.fromCoroutine(receive())
-        if limit < math.inf:
-            received.addTimeout(limit, reactor_thread().reactor, timed_out)
+        if timeout < math.inf:
+            received.addTimeout(timeout, reactor_thread().reactor, timed_out)
         return received
 
-    def _time_limit(self) -> float:
+    def _check_timeout(self) -> float:
         if self.timeout is None:
             return math.inf
         return check_seconds(self.timeout, "timeout")
@@ -128,9 +133,12 @@ class Feed(Generic[T]):
 
         def add(target: feed.Feed[T]) -> None:
             if self._workers is None:
-                self._workers = workers = WorkerPool(self)
+                workers = WorkerPool(self)
+                self._workers = workers
                 target.finished.addCallback(lambda _: workers.close())
-            target.add_callback(*[in_worker(self._workers, function) for function in functions])
+
+            callbacks = [wrap_in_worker(self._workers, function) for function in functions]
+            target.add_callback(*callbacks)
 
         self.proxy.call(add)
         return self
@@ -148,5 +156,5 @@ def _stop(target: Any) -> object:
 class Stream(Feed[T]):
     """A `Feed` of events or log lines, like `txserf.EventStream` and `txserf.LogStream`."""
 
-    is_active = Attribute[bool]()
-    when_active = wait(streams.Stream.when_active)
+    is_active = ForwardedAttribute[bool]()
+    when_active = forward_and_wait(streams.Stream.when_active)

@@ -47,7 +47,9 @@ class Inbox:
             try:
                 callback = self._callbacks.get(timeout=_SIGNAL_CHECK_INTERVAL)
             except queue.Empty:
-                callback = thread.check_process  # a callback or a signal handler may have forked
+                callback = (
+                    thread.check_not_inherited
+                )  # a callback or a signal handler may have forked
             if callback is None:
                 return self._result
             callback()
@@ -64,15 +66,15 @@ class ReactorThread:
         # If the reactor imported these during a fork, the child would wait for the import forever.
         import_module("twisted.internet.endpoints")
         import_module("encodings.idna")
-        self.reactor: Any = PrivateReactor()  # type: ignore[no-untyped-call]  # Twisted's own
+        self.reactor = PrivateReactor()  # type: ignore[no-untyped-call]  # untyped in Twisted
         self.at_exit: set[Callable[[], Deferred[None]]] = set()
         self._pid = os.getpid()
-        self._thread = threading.Thread(target=self._run, name="txserf", daemon=True)
+        self._thread = threading.Thread(target=self._run_reactor, name="txserf", daemon=True)
         use_steady_clock(self.reactor)
         self._observer = LoggingObserver()
         self._thread.start()
 
-    def _run(self) -> None:
+    def _run_reactor(self) -> None:
         thread_observer.set(self._observer)
         self.reactor.run(installSignalHandlers=False)
 
@@ -86,10 +88,14 @@ class ReactorThread:
         """Whether the caller runs in this thread."""
         return self._thread.ident == threading.get_ident()
 
-    def check_process(self) -> None:
+    def check_not_inherited(self) -> None:
         """Raise `Disconnected` in a forked child."""
         if self.is_inherited:
             raise Disconnected("this was opened before fork(); open it again in this process")
+
+    def run_exit_hooks(self) -> Deferred[Any]:
+        """Call the functions in `at_exit`. Call this only on the reactor."""
+        return DeferredList([function() for function in list(self.at_exit)])
 
     def submit(self, function: Callable[..., object], *args: object) -> None:
         """Call a function on the reactor without waiting. In a forked child, do nothing."""
@@ -103,12 +109,14 @@ class ReactorThread:
         An exception during the wait, such as ``KeyboardInterrupt``, cancels the Deferred. The
         caller holds no lock, so a signal handler can make calls, too.
         """
-        self.check_process()
-        _check_interpreter()
+        self.check_not_inherited()
+        _check_not_finalizing()
         if self.is_current:
             raise RuntimeError(
-                "a predicate or observer cannot make blocking calls, because it runs in txserf's thread"
+                "a predicate or observer cannot make blocking calls, "
+                "because it runs in txserf's thread"
             )
+
         inbox = inbox or Inbox()
         pending: Deferred[None] | None = None
 
@@ -133,6 +141,7 @@ class ReactorThread:
         except BaseException:
             self.submit(cancel)
             raise
+
         if isinstance(result, Failure):
             assert result.value is not None
             raise result.value
@@ -150,18 +159,20 @@ _abandoned: list[ReactorThread] = []
 def reactor_thread() -> ReactorThread:
     """Return the thread of this process, and start it if necessary."""
     pid = os.getpid()
-    if pid not in _threads:
-        _check_interpreter()
-        with _locks.setdefault(pid, threading.RLock()):
-            if pid not in _threads:
-                _threads.setdefault(pid, ReactorThread())  # a signal handler may have been faster
-                if multiprocessing.parent_process() is not None:
-                    # A forked child of multiprocessing skips the atexit functions of its parent.
-                    multiprocessing.util.Finalize(None, _before_exit, exitpriority=0)
+    if pid in _threads:
+        return _threads[pid]
+
+    _check_not_finalizing()
+    with _locks.setdefault(pid, threading.RLock()):
+        if pid not in _threads:
+            _threads.setdefault(pid, ReactorThread())  # a signal handler may have been faster
+            if multiprocessing.parent_process() is not None:
+                # A forked child of multiprocessing skips the atexit functions of its parent.
+                multiprocessing.util.Finalize(None, _before_exit, exitpriority=0)
     return _threads[pid]
 
 
-def _check_interpreter() -> None:
+def _check_not_finalizing() -> None:
     if sys.is_finalizing():  # daemon threads no longer run
         raise RuntimeError("cannot make a blocking call while Python exits; use 'with' or atexit")
 
@@ -169,7 +180,7 @@ def _check_interpreter() -> None:
 def _before_exit() -> None:
     thread = _threads.get(os.getpid())
     if thread is not None and thread.at_exit:
-        thread.call(lambda: DeferredList([function() for function in list(thread.at_exit)]))
+        thread.call(thread.run_exit_hooks)
 
 
 def _before_fork() -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from txserf.blocking.proxy import Attribute, Proxy, wait
+from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait
 from txserf.blocking.serf import Serf
 from txserf.blocking.streams import Feed
 from txserf.blocking.thread import reactor_thread
@@ -55,7 +55,7 @@ class ClusterView:
         print(view.select(role="web"))
 
     It has the arguments, methods and errors of `txserf.ClusterView`, and starts at its first use
-    in every process. `members`, `select` and `ring` wait for the first reading, like `when_ready`.
+    in every process. `members`, `select` and `ring` wait until the members are known, like `when_ready`.
     After that, they read from memory.
 
     Predicates run in txserf's thread. They must be quick, and cannot call txserf.
@@ -101,7 +101,7 @@ class ClusterView:
     @property
     def members(self) -> Mapping[str, Member]:
         """A copy of the current members by name, sorted by name."""
-        return self._read(lambda target: dict(target.members))
+        return self._read_when_ready(lambda target: dict(target.members))
 
     def select(
         self,
@@ -116,15 +116,17 @@ class ClusterView:
             members = target.select(status=status, tags=tags, **more_tags)
             return _Selection(target, target.revision, members)
 
-        if not _only_patterns(status, tags, more_tags):
-            return self._read(select).members
+        if not _is_cacheable(status, tags, more_tags):
+            return self._read_when_ready(select).members
+
         # The cache saves two thread switches, and makes a call 30 times as fast at 20 members.
         key = (reactor_thread(), status, *tags.items(), *more_tags.items())
         selection = self._cache.get(key)
         if selection is None or not selection.is_current:
             if len(self._cache) >= _CACHE_SIZE:
                 self._cache.clear()
-            selection = self._cache[key] = self._read(select)
+            selection = self._read_when_ready(select)
+            self._cache[key] = selection
         return list(selection.members)
 
     def ring(
@@ -135,9 +137,11 @@ class ClusterView:
         **more_tags: TagMatch,
     ) -> Ring[Member]:
         """Return a `Ring` of the members that match; see `txserf.ClusterView.ring`."""
-        return self._read(lambda target: target.ring(status=status, tags=tags, **more_tags))
+        return self._read_when_ready(
+            lambda target: target.ring(status=status, tags=tags, **more_tags)
+        )
 
-    def _read(self, function: Callable[[view.ClusterView], T]) -> T:
+    def _read_when_ready(self, function: Callable[[view.ClusterView], T]) -> T:
         def read(target: view.ClusterView) -> Any:
             if target.stale:
                 return target.when_ready().addCallback(function)
@@ -149,17 +153,18 @@ class ClusterView:
     @property
     def stale(self) -> bool:
         """Whether the members may be out of date. This never waits for an agent."""
-        return self.proxy.call(lambda target: _started(target).stale)
+        return self.proxy.call(lambda target: _ensure_started(target).stale)
 
     @property
     def isolated(self) -> bool:
         """Whether the agent is cut off; see `txserf.ClusterView.isolated`."""
-        return self.proxy.call(lambda target: _started(target).isolated)
+        return self.proxy.call(lambda target: _ensure_started(target).isolated)
 
-    repairs = Attribute[int]()
+    repairs = ForwardedAttribute[int]()
 
-    nearest = wait(view.ClusterView.nearest)  # type: ignore[arg-type]  # no tag is called self
-    wait_for = wait(view.ClusterView.wait_for)  # type: ignore[arg-type]  # no tag is called self
+    # These take tags as keyword arguments, and mypy objects that one might be called "self".
+    nearest = forward_and_wait(view.ClusterView.nearest)  # type: ignore[arg-type]
+    wait_for = forward_and_wait(view.ClusterView.wait_for)  # type: ignore[arg-type]
 
     def changes(self, *, buffer: int | None = None, timeout: float | None = None) -> Feed[Change]:
         """
@@ -186,29 +191,29 @@ class ClusterView:
         workers = WorkerPool(self)
 
         def subscribe(target: view.ClusterView) -> Callable[[], None]:
-            unsubscribe = _started(target).on_change(partial(workers.run, function))
+            unsubscribe = _ensure_started(target).on_change(partial(workers.submit, function))
             assert target.stream is not None
             target.stream.finished.addCallback(lambda _: workers.close())
             return unsubscribe
 
         unsubscribe = self.proxy.call(subscribe)
 
-        def end() -> None:
+        def stop_calls() -> None:
             thread.call(unsubscribe)
             thread.call(workers.close)
 
-        return end
+        return stop_calls
 
 
-def _only_patterns(status: object, tags: object, more_tags: Mapping[str, object]) -> bool:
+def _is_cacheable(status: object, tags: object, more_tags: Mapping[str, object]) -> bool:
     """Return whether a selection can be cached. A predicate may give another answer next time."""
     if not isinstance(tags, dict):
         return False
     criteria = [status, *tags.values(), *more_tags.values()]
-    return all(isinstance(each, str | None) for each in criteria)
+    return all(isinstance(criterion, str | None) for criterion in criteria)
 
 
-def _started(target: view.ClusterView) -> view.ClusterView:
+def _ensure_started(target: view.ClusterView) -> view.ClusterView:
     """Start a view without waiting for it. Unlike ``startService()``, this reopens nothing."""
     ready = target.when_ready(math.inf)
     ready.addErrback(Failure.trap, CancelledError, SerfError)

@@ -16,7 +16,7 @@ from txserf.callbacks import check_callables
 from txserf.errors import InvalidRequest
 
 # The jobs of a thread. None ends it.
-_Worker: TypeAlias = "queue.SimpleQueue[Callable[[], None] | None]"
+_JobQueue: TypeAlias = "queue.SimpleQueue[Callable[[], None] | None]"
 
 _THREAD_NAME = "txserf-worker"
 
@@ -27,7 +27,7 @@ def is_worker_thread() -> bool:
 
 
 def check_plain_functions(*functions: object) -> None:
-    """Raise `InvalidRequest` unless all functions do their work when they are called."""
+    """Raise `InvalidRequest` for a coroutine function, or for an object that is not callable."""
     check_callables(functions)
     for function in functions:
         if inspect.iscoroutinefunction(function):
@@ -43,15 +43,15 @@ class WorkerPool:
     Consecutive functions run in the same thread, and so keep their database connections.
     The caller limits how many run at the same time.
 
-    :param owner: is kept from garbage collection, which would end the calls.
+    :param owner: an object to keep alive, because its garbage collection would end the calls.
     """
 
     def __init__(self, owner: object = None) -> None:
         self._owner = owner
-        self._idle: list[_Worker] = []
+        self._idle: list[_JobQueue] = []
         self._closed = False
 
-    def run(self, function: Callable[..., object], *args: object) -> Deferred[Any]:
+    def submit(self, function: Callable[..., object], *args: object) -> Deferred[Any]:
         """Return a Deferred of the function's result. Cancelling it does not stop the function."""
         thread = reactor_thread()
         worker = self._acquire()
@@ -81,14 +81,17 @@ class WorkerPool:
         while self._idle:
             self._idle.pop().put(None)
 
-    def _acquire(self) -> _Worker:
+    def _acquire(self) -> _JobQueue:
         if self._idle:
             return self._idle.pop()
-        worker: _Worker = queue.SimpleQueue()
-        threading.Thread(target=_work, args=[worker], name=_THREAD_NAME, daemon=True).start()
+        worker: _JobQueue = queue.SimpleQueue()
+        threading.Thread(target=_worker_loop, args=[worker], name=_THREAD_NAME, daemon=True).start()
         return worker
 
 
-def _work(jobs: _Worker) -> None:
-    while job := jobs.get():
+def _worker_loop(jobs: _JobQueue) -> None:
+    while True:
+        job = jobs.get()
+        if job is None:
+            return
         job()
