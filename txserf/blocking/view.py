@@ -54,9 +54,9 @@ class ClusterView:
         view = txserf.blocking.ClusterView(txserf.blocking.Serf())
         print(view.select(role="web"))
 
-    It has the arguments, methods and errors of `txserf.ClusterView`, and starts at its first use
-    in every process. `members`, `select` and `ring` wait until the members are known, like `when_ready`.
-    After that, they read from memory.
+    It has the arguments, methods and errors of `txserf.ClusterView`, and starts at its first use in
+    every process. `members`, `select` and `ring` wait until the members are known, like
+    `when_ready`. After that, they read from memory.
 
     Predicates run in txserf's thread. They must be quick, and cannot call txserf.
     """
