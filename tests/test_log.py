@@ -1,9 +1,10 @@
-"""Nothing from the cluster brings a control character into the log."""
+"""The logger escapes control characters."""
 
 from __future__ import annotations
 
 import io
 import json
+from typing import Any
 
 from twisted.logger import LogEvent, LogPublisher, eventAsJSON, textFileLogObserver
 from twisted.trial.unittest import SynchronousTestCase
@@ -14,7 +15,7 @@ NAME = "evil\x1b[2J\r\x9b\u202e\udcff"
 ESCAPED = r"evil\x1b[2J\r\x9b\u202e\udcff"
 
 
-class Named:
+class HostileRepr:
     def __repr__(self) -> str:
         return NAME
 
@@ -23,11 +24,11 @@ class LoggerTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.output = io.StringIO()
         self.events: list[LogEvent] = []
-        observers = LogPublisher(textFileLogObserver(self.output), self.events.append)  # type: ignore[arg-type]  # any callable works
-        self.log = Logger(namespace="test", observer=observers)
+        observers: list[Any] = [textFileLogObserver(self.output), self.events.append]
+        self.log = Logger(namespace="test", observer=LogPublisher(*observers))
 
     def test_texts_errors_and_other_objects_are_escaped(self) -> None:
-        for value in (NAME, ValueError(NAME), Named()):
+        for value in (NAME, ValueError(NAME), HostileRepr()):
             self.log.info("{value}", value=value)
         self.assertEqual(self.output.getvalue().count(ESCAPED), 3)
 
@@ -43,6 +44,7 @@ class LoggerTests(SynchronousTestCase):
             self.log.failure("failed")
         self.assertIn(f"ValueError: {ESCAPED}\n", self.output.getvalue())
         self.assertIn("raise error\n", self.output.getvalue())
+
         (event,) = self.events
         self.assertIs(event["log_failure"].value, error)
         self.assertIn("log_failure", json.loads(eventAsJSON(event)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from hypothesis import given, settings
@@ -35,47 +36,51 @@ class DeadlinesTests(SynchronousTestCase):
         self.deadlines = Deadlines(lambda: self.clock)
         self.called = ""
 
-    def add(self, delay: float, what: str | Callable[[], object]) -> Expiring:
-        """Watch a letter, which is noted when it is due, or a function."""
+    def add(self, delay: float, function: Callable[[], object]) -> Expiring:
+        item = Expiring(function)
+        self.deadlines.add(delay, item)
+        return item
 
-        def note() -> None:
-            self.called += str(what)
+    def add_letter(self, delay: float, letter: str) -> Expiring:
+        """Add a deadline that appends *letter* to `called`."""
 
-        due = Expiring(note if isinstance(what, str) else what)
-        self.deadlines.add(delay, due)
-        return due
+        def record() -> None:
+            self.called += letter
+
+        return self.add(delay, record)
 
     def timers(self) -> list[float]:
         """Return the times of the reactor's timers."""
         return [timer.getTime() for timer in self.clock.getDelayedCalls()]
 
-    def test_what_was_cancelled_is_let_go_of_though_its_time_is_far(self) -> None:
-        """Most deadlines are cancelled: an answered call must not stay in memory until its timeout."""
+    def test_discarded_items_are_freed_before_their_deadline(self) -> None:
+        """An answered call must not stay in memory until its timeout."""
         for _ in range(1000):
-            far = self.add(1e6, "x")
-            self.add(0.0, "")
-            self.clock.advance(0)  # with which the far one is sorted, too
-            self.deadlines.discard(far)
+            distant = self.add_letter(1e6, "x")
+            self.add_letter(0.0, "")
+            self.clock.advance(0)  # this moves both items to the heap
+            self.deadlines.discard(distant)
         self.assertLess(len(self.deadlines._heap), 200)
 
-    def test_one_may_add_and_cancel_others_and_is_not_interrupted_by_them(self) -> None:
+    def test_a_callback_can_add_and_discard_deadlines(self) -> None:
         def call() -> None:
             self.called += "("
-            self.add(0.0, "b")
+            self.add_letter(0.0, "b")
             self.deadlines.discard(later)
             self.deadlines.close()
             self.called += ")"
 
         self.add(1.0, call)
-        later = self.add(1.0, "x")
-        self.add(1.0, "a")
+        later = self.add_letter(1.0, "x")
+        self.add_letter(1.0, "a")
         self.clock.advance(1.0)
         self.clock.advance(0)
-        self.assertEqual((self.called, self.timers()), ("()ab", []))
+        self.assertEqual(self.called, "()ab")
+        self.assertEqual(self.timers(), [])
 
-    def test_one_that_raises_holds_up_none_of_the_later_ones(self) -> None:
+    def test_an_exception_does_not_affect_later_deadlines(self) -> None:
         self.add(1.0, lambda: 1 / 0)
-        self.add(2.0, "b")
+        self.add_letter(2.0, "b")
         self.assertRaises(ZeroDivisionError, self.clock.advance, 1.0)
         self.clock.advance(1.0)
         self.assertEqual(self.called, "b")
@@ -94,33 +99,33 @@ _STEPS = st.lists(
 class PropertyTests(SynchronousTestCase):
     @given(steps=_STEPS)
     @settings(deadline=None)
-    def test_whatever_is_added_and_cancelled_each_comes_when_due_or_not_at_all(
+    def test_items_expire_in_order_unless_they_are_discarded(
         self, steps: list[tuple[str, Any]]
     ) -> None:
         clock = Clock()
         deadlines = Deadlines(lambda: clock)
         added: list[Any] = []
-        due: dict[
+        pending: dict[
             int, float
-        ] = {}  # a simple model: the deadlines that were neither called nor cancelled
+        ] = {}  # the model: deadlines that are neither expired nor cancelled
         called: list[int] = []
         expected: list[int] = []
-        for what, value in steps:
-            if what == "add":
+        for action, value in steps:
+            if action == "add":
                 number = len(added)
-                due[number] = clock.seconds() + value
-                added.append(Expiring(lambda number=number: called.append(number)))  # type: ignore[misc]  # bound now
+                pending[number] = clock.seconds() + value
+                added.append(Expiring(partial(called.append, number)))
                 deadlines.add(value, added[-1])
-            elif what == "cancel" and added:
+            elif action == "cancel" and added:
                 deadlines.discard(added[value % len(added)])
-                due.pop(value % len(added), None)
-            elif what == "wait":
+                pending.pop(value % len(added), None)
+            elif action == "wait":
                 clock.advance(value)
-                over = sorted((at, number) for number, at in due.items() if at <= clock.seconds())
-                expected += [number for _, number in over]
-                for _, number in over:
-                    del due[number]
-            elif what == "close":
+                for number in sorted(pending, key=pending.__getitem__):
+                    if pending[number] <= clock.seconds():
+                        expected.append(number)
+                        del pending[number]
+            elif action == "close":
                 deadlines.close()
             self.assertEqual(called, expected)
             self.assertLessEqual(len(clock.getDelayedCalls()), 1)

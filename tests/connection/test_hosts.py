@@ -1,4 +1,4 @@
-"""Host lists: what is accepted, what is refused, and that no key is shown."""
+"""Parsing host lists, and hiding their keys in errors."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from txserf.errors import InvalidHostURL
 
 ENDPOINT = Endpoint()
 
-ACCEPTED: list[tuple[Hosts, list[Host]]] = [
+VALID: list[tuple[Hosts, list[Host]]] = [
     ("127.0.0.1", [Host("127.0.0.1", 7373)]),
     ("db_1.example:7374", [Host("db_1.example", 7374)]),
     ("[::1]", [Host("::1", 7373)]),
@@ -34,7 +34,7 @@ ACCEPTED: list[tuple[Hosts, list[Host]]] = [
     ("serf://db1.example:7374/", [Host("db1.example", 7374)]),
     ("SERF://[::1]:1/?AuthKey=K", [Host("::1", 1, "K")]),
     ("serf://[fe80::1%eth0]?AuthKey=k", [Host("fe80::1%eth0", 7373, "k")]),
-    ("serf://[fe80::1%25eth0]", [Host("fe80::1%eth0")]),  # as RFC 6874 has it
+    ("serf://[fe80::1%25eth0]", [Host("fe80::1%eth0")]),  # RFC 6874
     ("serf://a?AuthKey=", [Host("a", auth_key="")]),
     ("serf://a?AuthKey=%2525%2C%26%23+%C3%A9é%FF", [Host("a", auth_key="%25,&#+éé\udcff")]),
     ("serf://a?AuthKey=a/b:c@d=?; e", [Host("a", auth_key="a/b:c@d=?; e")]),
@@ -51,8 +51,8 @@ ACCEPTED: list[tuple[Hosts, list[Host]]] = [
     (ENDPOINT, [Host(endpoint=ENDPOINT)]),
 ]
 
-#: What is refused, and how the refusal names it.
-REFUSED: list[tuple[Any, str]] = [
+#: Invalid host lists, each with the beginning of its error message.
+INVALID: list[tuple[Any, str]] = [
     ([], "the host list is empty"),
     ("", "'' is not a host"),
     (["a", None], "NoneType is not a host"),
@@ -90,27 +90,27 @@ REFUSED: list[tuple[Any, str]] = [
 ]
 
 
-def shown_by(hosts: Any) -> str:
-    """Return all that a host list shows: its hosts, or the traceback of its refusal."""
+def visible_text(hosts: Any) -> str:
+    """Return the parsed hosts as text, or the traceback if the list is not valid."""
     try:
-        found = parse_hosts(hosts, {})
+        parsed = parse_hosts(hosts, {})
     except InvalidHostURL as error:
         return "".join(traceback.format_exception(error))
-    return f"{found} {[host.label for host in found]}"
+    return f"{parsed} {[host.label for host in parsed]}"
 
 
 class HostListTests(SynchronousTestCase):
-    def test_every_form_of_an_entry_is_understood(self) -> None:
-        for hosts, expected in ACCEPTED:
+    def test_every_form_of_an_entry_is_parsed(self) -> None:
+        for hosts, expected in VALID:
             with self.subTest(hosts):
                 self.assertEqual(list(parse_hosts(hosts, {})), expected)
 
-    def test_a_refusal_names_the_entry_without_its_key(self) -> None:
-        for hosts, text in REFUSED:
+    def test_an_error_shows_the_entry_without_its_key(self) -> None:
+        for hosts, text in INVALID:
             with self.subTest(hosts):
                 error = self.assertRaises(InvalidHostURL, parse_hosts, hosts, {})
                 self.assertTrue(str(error).startswith(text), str(error))
-                self.assertNotIn("s3cret", shown_by(hosts))
+                self.assertNotIn("s3cret", visible_text(hosts))
 
     @given(
         before=st.text("a1:/[]@%#&;,?= ")
@@ -118,75 +118,81 @@ class HostListTests(SynchronousTestCase):
         name=st.sampled_from(("AuthKey", "authkey", "Key")),
         after=st.text("a1:/[]@%#&;,?= "),
     )
-    def test_no_key_is_shown_whatever_stands_around_it(
-        self, before: str, name: str, after: str
-    ) -> None:
-        self.assertNotIn("s3cret", shown_by(f"{before}?{name}=s3cret{after}"))
+    def test_a_key_is_hidden_in_any_entry(self, before: str, name: str, after: str) -> None:
+        self.assertNotIn("s3cret", visible_text(f"{before}?{name}=s3cret{after}"))
 
-    def test_the_environment_has_the_defaults(self) -> None:
-        address, key = {"SERF_RPC_ADDR": "a:1,serf://b?AuthKey=own"}, {"SERF_RPC_AUTH": "100%25,&"}
-        rows: list[tuple[Hosts, dict[str, str], list[Host]]] = [
+    def test_defaults_come_from_the_environment(self) -> None:
+        address = {"SERF_RPC_ADDR": "a:1,serf://b?AuthKey=own"}
+        key = {"SERF_RPC_AUTH": "100%25,&"}
+        cases: list[tuple[Hosts, dict[str, str], list[Host]]] = [
             (None, {}, [Host("127.0.0.1", 7373)]),
             (None, {"SERF_RPC_ADDR": "", "SERF_RPC_AUTH": ""}, [Host("127.0.0.1", 7373)]),
             (None, address, [Host("a", 1), Host("b", auth_key="own")]),
             (None, address | key, [Host("a", 1, "100%25,&"), Host("b", auth_key="own")]),
             ("c", address, [Host("c")]),
-            ([Host("c", auth_key=""), ENDPOINT], key, [Host("c", auth_key=""), Host(auth_key="100%25,&", endpoint=ENDPOINT)]),
-        ]  # fmt: skip
-        for hosts, environ, expected in rows:
+            (
+                [Host("c", auth_key=""), ENDPOINT],
+                key,
+                [Host("c", auth_key=""), Host(auth_key="100%25,&", endpoint=ENDPOINT)],
+            ),
+        ]
+        for hosts, environ, expected in cases:
             self.assertEqual(list(parse_hosts(hosts, environ)), expected)
             self.patch(os, "environ", environ)
             self.assertEqual(list(parse_hosts(hosts)), expected)
 
-    def test_a_refusal_names_the_variable_that_has_the_list(self) -> None:
+    def test_an_error_names_the_environment_variable(self) -> None:
         error = self.assertRaises(InvalidHostURL, parse_hosts, None, {"SERF_RPC_ADDR": "a,x:y"})
         self.assertIn("$SERF_RPC_ADDR: 'x***'", str(error))
 
 
 class HostTests(SynchronousTestCase):
-    def test_its_key_is_not_in_its_repr(self) -> None:
-        shown = "Host(address='a', port=1, auth_key='***', endpoint=None)"
-        self.assertEqual(repr(Host("a", 1, "s3cret")), shown)
+    def test_the_repr_hides_the_key(self) -> None:
+        expected = "Host(address='a', port=1, auth_key='***', endpoint=None)"
+        self.assertEqual(repr(Host("a", 1, "s3cret")), expected)
 
-    def test_wrong_fields_are_refused_and_not_shown(self) -> None:
-        wrong: list[dict[str, Any]] = [
-            *({"address": each} for each in ("", "a b", None, b"a", "a:1", "[::1]", "fe80::1%a;b", "a?AuthKey=s3cret")),
-            *({"port": each} for each in (0, 65536, "7373", True, None, "s3cret")),
-            *({"auth_key": each} for each in (b"s3cret", "s3cret\ud800")),
-            {"endpoint": "tcp:a:s3cret"},
-        ]  # fmt: skip
-        for fields in wrong:
-            with self.subTest(fields):
-                self.assertNotIn("s3cret", str(self.assertRaises(InvalidHostURL, Host, **fields)))
+    def test_invalid_fields_are_rejected_without_showing_a_key(self) -> None:
+        invalid_values: dict[str, list[Any]] = {
+            "address": ["", "a b", None, b"a", "a:1", "[::1]", "fe80::1%a;b", "a?AuthKey=s3cret"],
+            "port": [0, 65536, "7373", True, None, "s3cret"],
+            "auth_key": [b"s3cret", "s3cret\ud800"],
+            "endpoint": ["tcp:a:s3cret"],
+        }
+        for name, values in invalid_values.items():
+            for value in values:
+                fields = {name: value}
+                with self.subTest(fields):
+                    error = self.assertRaises(InvalidHostURL, Host, **fields)
+                    self.assertNotIn("s3cret", str(error))
 
-    def test_errors_name_it_by_its_address_or_by_what_its_endpoint_says(self) -> None:
+    def test_the_label_shows_the_address_or_the_endpoint(self) -> None:
         class Tunnel(Endpoint):
             def __repr__(self) -> str:
                 return "<a tunnel to db1>"
 
-        reactor: Any = MemoryReactorClock()
+        reactor = MemoryReactorClock()
         options: Any = object()
-        named = HostnameEndpoint(reactor, b"db1", 7373)
+        by_name = HostnameEndpoint(reactor, b"db1", 7373)
         unix = UNIXClientEndpoint(reactor, "/run/serf.sock")
         for host, label in (
             (Host("a", 1, "s3cret"), "a:1"),
             (Host("::1"), "[::1]:7373"),
             (Host(endpoint=TCP4ClientEndpoint(reactor, "10.0.0.1", 7373)), "tcp:10.0.0.1:7373"),
             (Host(endpoint=TCP6ClientEndpoint(reactor, "::1", 7373)), "tcp:[::1]:7373"),
-            (Host(endpoint=named), "tcp:db1:7373"),
+            (Host(endpoint=by_name), "tcp:db1:7373"),
             (Host(endpoint=unix), "unix:/run/serf.sock"),
             (Host(endpoint=SSL4ClientEndpoint(reactor, "db1", 7373, options)), "ssl:db1:7373"),
-            (Host(endpoint=wrapClientTLS(options, named)), "tls:db1:7373"),
+            (Host(endpoint=wrapClientTLS(options, by_name)), "tls:db1:7373"),
             (Host(endpoint=wrapClientTLS(options, unix)), "tls:unix:/run/serf.sock"),
             (Host(endpoint=Tunnel()), "<a tunnel to db1>"),
         ):
             self.assertEqual(host.label, label)
 
-    def test_an_address_is_dialled_by_the_kind_of_endpoint_that_it_needs(self) -> None:
+    def test_the_type_of_the_endpoint_depends_on_the_address(self) -> None:
         reactor = MemoryReactorClock()
-        for address, kind in (
+        for address, endpoint_type in (
             ("10.0.0.1", TCP4ClientEndpoint),
             ("::1", TCP6ClientEndpoint),
             ("db.example", HostnameEndpoint),
         ):
-            self.assertIsInstance(Host(address).make_endpoint(reactor, 5.0), kind)
+            self.assertIsInstance(Host(address).make_endpoint(reactor, 5.0), endpoint_type)

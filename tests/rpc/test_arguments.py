@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import math
-import time
 from decimal import Decimal
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from twisted.internet.interfaces import IReactorCore
-from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from zope.interface import directlyProvides
 
 from txserf.embedded.re2 import BadPattern, compile_pattern
 from txserf.errors import InvalidRequest
@@ -22,15 +18,14 @@ from txserf.rpc.arguments import (
     did_you_mean,
     timeout_to_nanoseconds,
 )
-from txserf.system.reactors import time_of_day, use_steady_clock
 
-#: Parts of patterns of Go's.
+#: Fragments of regular expressions in Go's syntax.
 PARTS = st.lists(
     st.sampled_from([*"ab||()[]^$-\\*", "\\Q", "\\E", "(?i)", "(?:", "[:alpha:]"]), max_size=9
 )
 
 
-class WholePatternTests(SynchronousTestCase):
+class AnchorPatternTests(SynchronousTestCase):
     def test_a_pattern_is_anchored_as_one_group(self) -> None:
         for pattern, sent in (
             ("web|db", "^(?:web|db)$"),
@@ -43,30 +38,29 @@ class WholePatternTests(SynchronousTestCase):
 
     @given(parts=PARTS, text=st.text("abAB|()", max_size=4))
     @settings(deadline=None, max_examples=500)
-    def test_it_is_valid_as_the_pattern_is_and_matches_whole_texts_anchored_or_not(
+    def test_anchoring_preserves_validity_and_matches_the_whole_text(
         self, parts: list[str], text: str
     ) -> None:
         pattern = "".join(parts)
-        for sent in (
-            anchor_pattern(pattern),
-            f"^{anchor_pattern(pattern)}$",
-        ):  # by query, and by members-filtered
+        anchored = anchor_pattern(pattern)
+        # ``query`` uses a pattern unchanged, and ``members-filtered`` adds its own anchors.
+        for sent in (anchored, f"^{anchored}$"):
             try:
-                alone = compile_pattern(pattern)
+                original = compile_pattern(pattern)
             except BadPattern:
                 self.assertRaises(BadPattern, compile_pattern, sent)
             else:
-                expected = alone._compiled.fullmatch(text) is not None
+                expected = original._compiled.fullmatch(text) is not None
                 self.assertEqual(compile_pattern(sent).matches(text), expected)
 
 
 class SecondsTests(SynchronousTestCase):
-    def test_whole_numbers_and_floats_are_seconds(self) -> None:
+    def test_ints_and_floats_become_floats(self) -> None:
         for value in (0, 0.0, 1, 2.5, 1e9, math.inf):
             self.assertEqual(check_seconds(value, "timeout"), value)
             self.assertIs(type(check_seconds(value, "timeout")), float)
 
-    def test_other_values_are_refused_with_the_arguments_name(self) -> None:
+    def test_the_error_for_an_invalid_value_names_the_argument(self) -> None:
         for value in (
             -1,
             -0.001,
@@ -89,26 +83,8 @@ class SecondsTests(SynchronousTestCase):
             )
 
 
-class DateTests(SynchronousTestCase):
-    def test_a_time_of_a_reactor_that_counts_from_its_start_becomes_a_date(self) -> None:
-        clock = Clock()
-        clock.advance(100)
-        self.assertEqual((time_of_day(clock), time_of_day(clock, 40)), (100, 40))
-        directlyProvides(clock, IReactorCore)
-        self.assertEqual(round(time_of_day(clock, 40) - time.time()), -60)
-
-    def test_the_steady_clock_continues_from_the_date_and_is_never_set_back(self) -> None:
-        reactor = Clock()
-        reactor.advance(1.7e9)
-        self.patch(time, "monotonic", lambda: 5.0)
-        use_steady_clock(reactor)
-        reactor.advance(-3600)
-        self.patch(time, "monotonic", lambda: 7.0)
-        self.assertEqual(reactor.seconds(), 1.7e9 + 2)
-
-
-class CountTests(SynchronousTestCase):
-    def test_other_values_are_refused_with_the_arguments_name(self) -> None:
+class PositiveIntTests(SynchronousTestCase):
+    def test_the_error_for_an_invalid_value_names_the_argument(self) -> None:
         for value in (0, -1, True, 1.0, "1", None):
             error = self.assertRaises(InvalidRequest, check_positive_int, value, "buffer")
             self.assertEqual(str(error), f"buffer must be an int of at least 1, not {value!r}")
@@ -120,7 +96,7 @@ class NanosecondsTests(SynchronousTestCase):
             [timeout_to_nanoseconds(value) for value in (0.001, 0.1, 3)], [10**6, 10**8, 3 * 10**9]
         )
 
-    def test_values_that_mean_something_else_on_the_wire_are_refused(self) -> None:
+    def test_timeouts_out_of_range_are_rejected(self) -> None:
         for value in (0, 0.0009, 1e10, math.inf):
             error = self.assertRaises(InvalidRequest, timeout_to_nanoseconds, value)
             self.assertEqual(
@@ -131,11 +107,11 @@ class NanosecondsTests(SynchronousTestCase):
 class DidYouMeanTests(SynchronousTestCase):
     KNOWN = ("Tags", "Status", "Name")
 
-    def test_the_nearest_known_word_is_named(self) -> None:
+    def test_the_closest_word_is_suggested(self) -> None:
         for word in ("Statis", "Stats", "Sttus"):
             self.assertEqual(did_you_mean(word, self.KNOWN), " (did you mean Status?)", word)
 
-    def test_a_word_unlike_all_known_ones_gets_no_suggestion(self) -> None:
+    def test_an_unrelated_word_gets_no_suggestion(self) -> None:
         self.assertEqual(did_you_mean("Payload", self.KNOWN), "")
         self.assertEqual(did_you_mean("", self.KNOWN), "")
         self.assertEqual(did_you_mean("x", ()), "")

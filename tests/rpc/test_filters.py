@@ -1,4 +1,4 @@
-"""Serf's event filters: their grammar, and the events that pass them."""
+"""Serf's event filters: their grammar, and the events that they match."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ class ParsingTests(SynchronousTestCase):
         }.items():
             self.assertEqual(list(parse_filter(text)), expected, text)
 
-    def test_each_event_type_of_serf_and_the_star_is_an_element(self) -> None:
+    def test_every_event_type_and_the_star_are_valid(self) -> None:
         members = "member-join member-leave member-failed member-update member-reap"
         self.assertEqual(" ".join(TYPES), f"user query {members} *")
-        self.assertEqual([each.type for each in parse_filter(",".join(TYPES))], list(TYPES))
+        self.assertEqual([element.type for element in parse_filter(",".join(TYPES))], list(TYPES))
 
-    def test_an_element_that_is_no_event_type_is_refused_by_name(self) -> None:
+    def test_the_error_for_an_unknown_type_names_it(self) -> None:
         for text, element in {
             "": "",
             "user,": "",
@@ -42,15 +42,15 @@ class ParsingTests(SynchronousTestCase):
             error = self.assertRaises(InvalidRequest, parse_filter, text)
             self.assertIn(f"{element!r} is not an event type; use *", str(error))
 
-    def test_a_wildcard_which_would_never_match_is_refused_with_a_hint(self) -> None:
+    def test_a_wildcard_is_rejected_with_a_hint(self) -> None:
         error = self.assertRaises(InvalidRequest, parse_filter, "member-join,user:crawl-*")
         self.assertIn("use @router.user_event('crawl-*')", str(error))
 
 
 class MatchingTests(SynchronousTestCase):
-    def test_an_event_passes_by_its_type_and_its_name_if_the_filter_has_one(self) -> None:
+    def test_an_event_matches_by_type_and_optionally_by_name(self) -> None:
         events = [("user", "deploy"), ("user", ""), ("query", "deploy"), ("member-join", None)]
-        for element, passing in {
+        for element, expected in {
             EventFilter("*"): events,
             EventFilter("user"): events[:2],
             EventFilter("user", "deploy"): events[:1],
@@ -60,6 +60,5 @@ class MatchingTests(SynchronousTestCase):
             EventFilter("member-join"): events[3:],
             EventFilter("member-leave"): [],
         }.items():
-            self.assertEqual(
-                [event for event in events if element.matches(*event)], passing, element
-            )
+            matching = [event for event in events if element.matches(*event)]
+            self.assertEqual(matching, expected, element)

@@ -1,4 +1,4 @@
-"""The values of the typed API are read from whatever an agent sends, and can't be changed."""
+"""The values of the typed API: decoding them, converting them, and their immutability."""
 
 from __future__ import annotations
 
@@ -35,25 +35,25 @@ from txserf.rpc.model import (
 )
 
 
-def of_record(read: Callable[[bytes], Any]) -> Callable[[Any], Any]:
-    """Return *read* for a record that is not packed yet."""
+def record_reader(read: Callable[[bytes], Any]) -> Callable[[Any], Any]:
+    """Return a function that packs a record and decodes it with *read*."""
     return lambda record: read(codec.pack(record))
 
 
-event_from_wire = of_record(decoders.read_event)
-joined_from_wire = of_record(decoders.read_joined)
-members_from_wire = of_record(decoders.read_members)
-query_record_from_wire = of_record(decoders.read_query_record)
-stats_from_wire = of_record(decoders.read_stats)
-key_reply_from_wire = of_record(decoders.read_keys)
-coordinate_from_wire = of_record(decoders.read_coordinate)
-log_line_from_wire = of_record(decoders.read_log_line)
-member_from_wire = of_record(codec.reader(Member))
+event_from_wire = record_reader(decoders.read_event)
+joined_from_wire = record_reader(decoders.read_joined)
+members_from_wire = record_reader(decoders.read_members)
+query_record_from_wire = record_reader(decoders.read_query_record)
+stats_from_wire = record_reader(decoders.read_stats)
+key_reply_from_wire = record_reader(decoders.read_keys)
+coordinate_from_wire = record_reader(decoders.read_coordinate)
+log_line_from_wire = record_reader(decoders.read_log_line)
+member_from_wire = record_reader(codec.reader(Member))
 
-Read = Callable[[Any], object]
+Reader = Callable[[Any], object]
 
 #: Text with a byte that is not UTF-8, as the codec decodes it.
-ODD = "n\udcff"
+NOT_UTF8 = "n\udcff"
 
 QUERY = {"Event": "query", "ID": 7, "LTime": 3, "Name": "load", "Payload": b"now"}
 MEMBER_EVENT = {"Event": "member-failed", "Members": [MEMBER]}
@@ -67,7 +67,7 @@ NO_COORDINATE = {
 LINE = "2026/11/24 00:47:08 [WARN] agent.ipc: Dropping event to 127.0.0.1:4"
 
 #: Each reader, and a record that it can read.
-READERS: list[tuple[Read, dict[str, Any]]] = [
+READERS: list[tuple[Reader, dict[str, Any]]] = [
     (member_from_wire, MEMBER),
     (members_from_wire, MEMBERS),
     (joined_from_wire, {"Num": 2}),
@@ -83,7 +83,7 @@ READERS: list[tuple[Read, dict[str, Any]]] = [
 
 
 class ModelCase(SynchronousTestCase):
-    def refused(self, read: Read, record: object) -> str:
+    def assertRejected(self, read: Reader, record: object) -> str:
         """Return the text of the error that reading *record* raises."""
         return str(self.assertRaises(ProtocolError, read, record))
 
@@ -99,9 +99,10 @@ class MemberTests(ModelCase):
         record = {"ProtocolMin": 1, "ProtocolMax": 2, "ProtocolCur": 3}
         record |= {"DelegateMin": 4, "DelegateMax": 5, "DelegateCur": 6}
         member = member_from_wire({**MEMBER, **record})
-        self.assertEqual((member.protocol, member.delegate), ((1, 2, 3), (4, 5, 6)))
+        self.assertEqual(member.protocol, (1, 2, 3))
+        self.assertEqual(member.delegate, (4, 5, 6))
 
-    def test_an_address_is_ipv4_where_it_can_be_and_none_if_it_is_not_one(self) -> None:
+    def test_mapped_addresses_become_ipv4_and_invalid_ones_none(self) -> None:
         for packed, address in (
             (bytes(15) + b"\x01", ipaddress.IPv6Address("::1")),
             (bytes(10) + b"\xff\xff\x0a\x09\x08\x07", ipaddress.IPv4Address("10.9.8.7")),
@@ -110,61 +111,56 @@ class MemberTests(ModelCase):
         ):
             self.assertEqual(member_from_wire({**MEMBER, "Addr": packed}).address, address)
 
-    def test_a_status_is_equal_to_serfs_word_also_if_only_a_newer_agent_knows_it(self) -> None:
-        for word in ("alive", "left", "suspect"):
-            status = member_from_wire({**MEMBER, "Status": word}).status
-            self.assertEqual((status, str(status), hash(status)), (word, word, hash(word)))
-            self.assertEqual(
-                (copy.deepcopy(status), pickle.loads(pickle.dumps(status))), (word, word)
-            )
+    def test_a_status_equals_its_text_even_if_it_is_unknown(self) -> None:
+        for text in ("alive", "left", "suspect"):
+            status = member_from_wire({**MEMBER, "Status": text}).status
+            self.assertEqual(status, text)
+            self.assertEqual(str(status), text)
+            self.assertEqual(hash(status), hash(text))
+            self.assertEqual(copy.deepcopy(status), text)
+            self.assertEqual(pickle.loads(pickle.dumps(status)), text)
         self.assertIs(member_from_wire(MEMBER).status, MemberStatus.ALIVE)
 
-    def test_tags_can_not_be_changed(self) -> None:
+    def test_tags_are_immutable(self) -> None:
         tags: Any = member_from_wire(MEMBER).tags
-        for change in (
-            lambda: tags.update(role="db"),
-            lambda: tags.pop("role"),
-            lambda: tags.__ior__({"a": "b"}),
-        ):
-            self.assertRaises(TypeError, change)
+        self.assertRaises(TypeError, tags.update, role="db")
+        self.assertRaises(TypeError, tags.pop, "role")
+        self.assertRaises(TypeError, tags.__ior__, {"a": "b"})
         with self.assertRaisesRegex(TypeError, "use set_tags"):
             tags["role"] = "db"
         self.assertEqual(tags, {"role": "web"})
 
-    def test_a_member_as_a_dict_can_be_written_by_the_strictest_json_library(self) -> None:
+    def test_a_member_can_be_encoded_as_strict_json(self) -> None:
         versions = {
             "protocol": {"min": 1, "max": 5, "current": 2},
             "delegate": {"min": 2, "max": 5, "current": 5},
         }
-        self.assertEqual(
-            json.loads(
-                msgspec.json.encode(
-                    Member.new("n\udcff", "::1", tags={"role": "\udcff\xe9"}).as_dict()
-                )
-            ),
-            {
-                "name": r"n\xff",
-                "address": "::1",
-                "port": 7946,
-                "status": "alive",
-                "tags": {"role": "\\xff\xe9"},
-                "versions": versions,
-            },
-        )
+        expected = {
+            "name": r"n\xff",
+            "address": "::1",
+            "port": 7946,
+            "status": "alive",
+            "tags": {"role": "\\xff\xe9"},
+            "versions": versions,
+        }
+
+        member = Member.new("n\udcff", "::1", tags={"role": "\udcff\xe9"})
+        encoded = msgspec.json.encode(member.as_dict())
+        self.assertEqual(json.loads(encoded), expected)
 
 
 class EventTests(ModelCase):
-    def test_an_event_knows_its_type_in_serfs_words(self) -> None:
+    def test_the_type_of_an_event_is_serfs_name_for_it(self) -> None:
         for record in ({"Event": "user", **user_event()}, QUERY, MEMBER_EVENT):
             self.assertEqual(event_from_wire(record).type, record["Event"])
         self.assertEqual(event_from_wire(MEMBER_EVENT).type, "member-failed")
 
-    def test_each_event_as_a_dict_can_be_written_as_json(self) -> None:
+    def test_every_event_can_be_encoded_as_json(self) -> None:
         member = Member.new("n1")
-        named = {"name": "load", "payload": r"\xff", "ltime": 3}
+        common = {"name": "load", "payload": r"\xff", "ltime": 3}
         for event, fields in (
-            (UserEvent("load", b"\xff", 3, True), {"type": "user", **named, "coalesce": True}),
-            (QueryEvent(7, "load", b"\xff", 3), {"type": "query", **named, "id": 7}),
+            (UserEvent("load", b"\xff", 3, True), {"type": "user", **common, "coalesce": True}),
+            (QueryEvent(7, "load", b"\xff", 3), {"type": "query", **common, "id": 7}),
             (
                 MemberEvent("failed", (member,)),
                 {"type": "member-failed", "members": [member.as_dict()]},
@@ -173,27 +169,28 @@ class EventTests(ModelCase):
         ):
             self.assertEqual(json.loads(msgspec.json.encode(event.as_dict())), fields)
 
-    def test_members_come_by_name_and_nobody_is_an_empty_list(self) -> None:
-        nameless = {**MEMBER, "Name": "n0", "Tags": None}
-        members = members_from_wire({"Members": [MEMBER, nameless]})
+    def test_members_are_sorted_by_name_and_may_be_absent(self) -> None:
+        untagged = {**MEMBER, "Name": "n0", "Tags": None}
+        members = members_from_wire({"Members": [MEMBER, untagged]})
         self.assertEqual(
             [(member.name, member.tags) for member in members],
             [("n0", {}), ("n1", {"role": "web"})],
         )
-        for nobody in (NO_MEMBERS, {"Members": None}, {}):
-            self.assertEqual(members_from_wire(nobody), [])
+        for empty_reply in (NO_MEMBERS, {"Members": None}, {}):
+            self.assertEqual(members_from_wire(empty_reply), [])
 
-    def test_nil_empty_and_left_out_are_the_same_empty_payload(self) -> None:
-        for read, record in ((event_from_wire, user_event()), (event_from_wire, QUERY)):
+    def test_a_nil_or_missing_payload_is_empty(self) -> None:
+        for record in (user_event(), QUERY):
             rest = {name: value for name, value in record.items() if name != "Payload"}
             for payload in ({"Payload": None}, {"Payload": b""}, {}):
-                self.assertEqual(read({**rest, **payload}).payload, b"")
+                self.assertEqual(event_from_wire({**rest, **payload}).payload, b"")
 
-    def test_the_connection_of_a_query_is_not_part_of_its_value(self) -> None:
+    def test_the_responder_of_a_query_does_not_affect_equality(self) -> None:
         query = QueryEvent(7, "load")
         bound = query.with_responder(lambda id, payload: succeed(None))
         self.assertEqual(bound, query)
-        self.assertEqual((hash(bound), repr(bound)), (hash(query), repr(query)))
+        self.assertEqual(hash(bound), hash(query))
+        self.assertEqual(repr(bound), repr(query))
 
 
 class LogLineTests(ModelCase):
@@ -209,53 +206,59 @@ class LogLineTests(ModelCase):
             ),
         )
 
-    def test_its_parts_may_be_longer_or_absent(self) -> None:
+    def test_the_subsystem_is_optional_and_the_text_may_span_lines(self) -> None:
         for line, parts in (
             ("[INFO] two words: and more", ("INFO", "", "two words: and more")),
             ("[ERR]  agent: 1 error:\n\t* no\n", ("ERR", "agent", "1 error:\n\t* no\n")),
         ):
-            read = LogLine.parse(f"2026/11/24 00:47:08 {line}")
-            self.assertEqual((read.level, read.subsystem, read.text), parts)
+            parsed = LogLine.parse(f"2026/11/24 00:47:08 {line}")
+            self.assertEqual((parsed.level, parsed.subsystem, parsed.text), parts)
 
-    def test_a_line_that_can_not_be_parsed_stays_whole(self) -> None:
+    def test_an_unparsable_line_becomes_the_text(self) -> None:
         for text in (
             "",
             "panic: runtime error",
             "2026/13/40 00:47:08 [INFO] agent: x",
             "[INFO] agent: x",
-            ODD,
+            NOT_UTF8,
         ):
             self.assertEqual(LogLine.parse(text), LogLine(text, None, "", "", text))
 
 
 class ReplyTests(ModelCase):
-    def test_keys_without_a_count_are_refused_and_no_key_is_in_the_text(self) -> None:
-        text = self.refused(key_reply_from_wire, {**KEYS, "Keys": {"s3cret==": "two"}})
+    def test_the_error_for_an_invalid_count_hides_the_key(self) -> None:
+        text = self.assertRejected(key_reply_from_wire, {**KEYS, "Keys": {"s3cret==": "two"}})
         self.assertEqual(text, "Expected `int`, got `str` - at `$.body.Keys[...]`")
 
-    def test_the_repr_of_a_key_reply_shows_how_many_keys_but_none_of_them(self) -> None:
-        shown = repr(key_reply_from_wire(KEYS))
-        self.assertNotIn("s3cret", shown)
-        self.assertIn("<1>", shown)
+    def test_the_repr_of_a_key_reply_shows_only_the_number_of_keys(self) -> None:
+        text = repr(key_reply_from_wire(KEYS))
+        self.assertNotIn("s3cret", text)
+        self.assertIn("<1>", text)
 
 
 class CoordinateTests(ModelCase):
-    def test_a_coordinate_is_read_and_whole_numbers_are_floats(self) -> None:
+    def test_the_fields_of_a_coordinate_are_floats(self) -> None:
         coordinate = coordinate_from_wire(COORDINATE)
         self.assertEqual(coordinate, Coordinate((1.0, 2.0, -3.5), 0.25, -0.5, 0.125))
-        whole = coordinate_from_wire(
-            {"Coord": {name: 1 for name in COORD} | {"Vec": [1]}, "Ok": True}
-        )
-        assert coordinate is not None and whole is not None
-        self.assertEqual(whole, Coordinate((1.0,), 1.0, 1.0, 1.0))
-        for value in (*coordinate.vec, *whole.vec, whole.error, whole.adjustment, whole.height):
+
+        ints = {"Adjustment": 1, "Error": 1, "Height": 1, "Vec": [1]}
+        converted = coordinate_from_wire({"Coord": ints, "Ok": True})
+        assert coordinate is not None and converted is not None
+        self.assertEqual(converted, Coordinate((1.0,), 1.0, 1.0, 1.0))
+        for value in (
+            *coordinate.vec,
+            *converted.vec,
+            converted.error,
+            converted.adjustment,
+            converted.height,
+        ):
             self.assertIs(type(value), float)
 
-    def test_it_is_none_if_the_agent_has_none(self) -> None:
+    def test_an_unknown_coordinate_is_none(self) -> None:
         self.assertIsNone(coordinate_from_wire(NO_COORDINATE))
         self.assertEqual(model.coordinate_to_wire(None), NO_COORDINATE)
 
-    def test_no_adjustment_counts_if_the_sum_would_not_stay_above_zero(self) -> None:
+    def test_adjustments_apply_only_if_the_distance_stays_positive(self) -> None:
         near = Coordinate((0.0,), adjustment=-0.75, height=0.0)
         far = Coordinate((1.0,), adjustment=-0.25, height=0.0)
         self.assertEqual(near.distance_to(far), 1.0)
@@ -265,27 +268,31 @@ class CoordinateTests(ModelCase):
 class ShapeTests(ModelCase):
     """Rules that hold for all kinds of records."""
 
-    def test_each_value_of_a_wrong_type_is_refused(self) -> None:
+    def test_a_field_of_the_wrong_type_is_rejected(self) -> None:
         for read, record in READERS:
             for name in record:
-                self.refused(read, {**record, name: 1.5})
+                self.assertRejected(read, {**record, name: 1.5})
 
-    def test_a_field_that_is_not_known_is_skipped(self) -> None:
+    def test_an_unknown_field_is_ignored(self) -> None:
         """A newer agent may send fields that txserf does not know."""
         for read, record in READERS:
             if read is not stats_from_wire:
                 self.assertEqual(read({**record, "New": {"a": [1]}}), read(record))
 
-    def test_values_that_were_read_can_not_be_changed(self) -> None:
+    def test_values_are_immutable(self) -> None:
         for value in VALUES:
             for name in getattr(value, "__match_args__", ("name", "tags", "status")):
                 self.assertRaises(AttributeError, setattr, value, name, None)
 
-    def test_equal_values_are_equal_and_survive_copy_and_pickle(self) -> None:
+    def test_values_survive_copy_and_pickle(self) -> None:
         for value in VALUES:
-            for same in (copy.copy(value), copy.deepcopy(value), pickle.loads(pickle.dumps(value))):
-                self.assertEqual(same, value)
-                self.assertIs(type(same), type(value))
+            for duplicate in (
+                copy.copy(value),
+                copy.deepcopy(value),
+                pickle.loads(pickle.dumps(value)),
+            ):
+                self.assertEqual(duplicate, value)
+                self.assertIs(type(duplicate), type(value))
 
 
 VALUES: list[Any] = [
@@ -334,7 +341,7 @@ _EVENTS: st.SearchStrategy[Event] = st.one_of(
 )
 
 
-def by_wire(record: Mapping[str, Any]) -> dict[str, Any]:
+def round_trip(record: Mapping[str, Any]) -> dict[str, Any]:
     """Pack a record and unpack it."""
     (received,) = codec.Unpacker().feed(codec.pack(record))
     assert isinstance(received, dict)
@@ -344,24 +351,22 @@ def by_wire(record: Mapping[str, Any]) -> dict[str, Any]:
 class PropertyTests(SynchronousTestCase):
     @given(data=st.data())
     @settings(deadline=None, max_examples=300)
-    def test_any_value_in_a_field_raises_nothing_but_protocol_error(
-        self, data: st.DataObject
-    ) -> None:
+    def test_an_arbitrary_field_raises_only_protocol_error(self, data: st.DataObject) -> None:
         read, record = data.draw(st.sampled_from(READERS))
         inner = record.get("Coord", record)
         name = data.draw(st.sampled_from([*record, *inner]))
         value = data.draw(_ANYTHING)
-        wrong = (
-            {**record, name: value}
-            if name in record
-            else {**record, "Coord": {**inner, name: value}}
-        )
+        if name in record:
+            modified = {**record, name: value}
+        else:
+            modified = {**record, "Coord": {**inner, name: value}}
+
         try:
-            read(wrong)
+            read(modified)
         except ProtocolError:
             pass
 
     @given(event=_EVENTS)
     @settings(deadline=None)
-    def test_any_event_comes_back_over_the_wire(self, event: Event) -> None:
-        self.assertEqual(event_from_wire(by_wire(event.to_wire())), event)
+    def test_any_event_round_trips(self, event: Event) -> None:
+        self.assertEqual(event_from_wire(round_trip(event.to_wire())), event)
