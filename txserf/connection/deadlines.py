@@ -49,9 +49,7 @@ class Deadlines:
     def __init__(self, get_clock: Callable[[], IReactorTime]) -> None:
         self._get_clock = get_clock
         self._seconds = self._bind_clock
-        self._unsorted: dict[
-            Expirable, None
-        ] = {}  # an ordered set of the items that are not in the heap yet
+        self._unsorted: dict[Expirable, None] = {}  # not in the heap yet, in the order of `add`
         self._sorted: dict[Expirable, _Entry] = {}  # the entries in the heap
         self._heap: list[_Entry] = []
         self._tie_breakers = itertools.count()

@@ -149,9 +149,8 @@ def _to_str_dict(value: Any) -> dict[str, str]:
         raise TypeError(f"must be a dict of str to str, not {_type_name(value)}")
     for key, item in value.items():
         if not isinstance(key, str) or not isinstance(item, str):
-            raise TypeError(
-                f"must be a dict of str to str, but contains {_type_name(key)} to {_type_name(item)}"
-            )
+            types = f"{_type_name(key)} to {_type_name(item)}"
+            raise TypeError(f"must be a dict of str to str, but contains {types}")
     return {_plain_str(key): _plain_str(item) for key, item in value.items()}
 
 
