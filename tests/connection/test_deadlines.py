@@ -105,9 +105,7 @@ class PropertyTests(SynchronousTestCase):
         clock = Clock()
         deadlines = Deadlines(lambda: clock)
         added: list[Any] = []
-        pending: dict[
-            int, float
-        ] = {}  # the model: deadlines that are neither expired nor cancelled
+        pending: dict[int, float] = {}  # the deadlines that have yet to expire
         called: list[int] = []
         expected: list[int] = []
         for action, value in steps:
