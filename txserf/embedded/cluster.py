@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import random
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
@@ -16,19 +17,17 @@ from txserf.embedded.agent import EmbeddedAgent
 from txserf.embedded.keyring import Keyring
 from txserf.embedded.limits import TAGS_LIMIT, too_large
 from txserf.embedded.membership import MembershipState
-from txserf.embedded.network import Network, SimulatedHost
+from txserf.embedded.network import Network
+from txserf.embedded.node import SimulatedHost
+from txserf.embedded.process import AgentConfig
+from txserf.embedded.scheduler import Scheduler
 from txserf.errors import hides_arguments
+from txserf.system.reactors import ReactorLike
 
 _FIRST_PORT = 7946
 
-# After this many seconds, all streams have reported a change. Agents hold changes back for up to three seconds.
-_REPORTED = 4.0
-
-
-def _check_tags(name: str, tags: Mapping[str, str]) -> None:
-    if too_large(tags, TAGS_LIMIT):
-        raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
-
+# Seconds until all streams have reported a change. Agents coalesce events for up to three seconds.
+_REPORTING_DELAY = 4.0
 
 # RFC 5737 reserves these networks for examples, so a program that connects to a member reaches
 # nobody. Larger clusters use the addresses again, with the next port.
@@ -36,26 +35,33 @@ _NETWORKS = ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
 _ADDRESSES = [host for network in _NETWORKS for host in ipaddress.IPv4Network(network).hosts()]
 
 
+def _check_tags(name: str, tags: Mapping[str, str]) -> None:
+    if too_large(tags, TAGS_LIMIT):
+        raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
+
+
 class EmbeddedCluster:
     """
     A simulated Serf cluster in this process, for tests and first steps.
 
-    Its first agents are already in the same cluster. With a `Clock` as its reactor, your test controls the time.
+    Its first agents are already in the same cluster. With a `Clock` as its reactor, your test
+    controls the time.
 
     :param reactor: the source of time. None: the global reactor.
     :param nodes: how many agents to start. Their names are ``n1``, ``n2`` and so on.
     :param auth_key: the key of the agents' RPC. None: no key.
     :param seed: makes runs under a `Clock` repeatable, because random values are then the same.
-    :param encrypt_key: the key that encrypts the gossip, from ``serf keygen``. None: no encryption. All key commands
-        then fail.
-    :param default_bind: whether the agents behave as if they were started without ``-bind``. Each then has a separate
-        address (``192.0.2.1`` and so on), which it sends in 16 bytes. Otherwise, all use 127.0.0.1, and send 4 bytes.
+    :param encrypt_key: the key that encrypts the gossip, from ``serf keygen``. None: no encryption.
+        All key commands then fail.
+    :param default_bind: whether the agents behave as if they were started without ``-bind``. Each
+        then has a separate address (``192.0.2.1`` and so on), which it sends in 16 bytes.
+        Otherwise, all use 127.0.0.1, and send 4 bytes.
     """
 
     @hides_arguments
     def __init__(
         self,
-        reactor: object | None = None,
+        reactor: ReactorLike | None = None,
         *,
         nodes: int = 1,
         auth_key: str | None = None,
@@ -66,12 +72,14 @@ class EmbeddedCluster:
         self._auth_key = auth_key or ""
         self._encrypt_key = encrypt_key
         self._default_bind = default_bind
-        self._network: Network = Network(reactor, seed)
+        self._scheduler = Scheduler(reactor)
+        self._network = Network(self._scheduler, random.Random(seed))
         self._agents: dict[str, EmbeddedAgent] = {}
-        self._leaving: list[Deferred[None]] = []
+        self._pending_leaves: list[Deferred[None]] = []
         for number in range(1, nodes + 1):
+            agent = self._create_agent(f"n{number}", {})
             # These agents seem to have run forever, so that their coordinates are known.
-            self._new_agent(f"n{number}", {}).start(self._network.home, float("-inf"))
+            agent.start(self._network.default_pool, started_at=float("-inf"))
 
     def __repr__(self) -> str:
         return f"<EmbeddedCluster: {len(self._agents)} agents>"
@@ -94,16 +102,20 @@ class EmbeddedCluster:
         Also accept connections on real TCP ports.
 
         :param port: the port of the first agent. The others use the ports after it. 0: free ports.
-        :param interface: the address to listen on. Every program that can reach it can control the agents, unless they
-            have a key.
-        :returns: a Deferred of the ports, in the order of the agents. It fails if a port is not available.
+        :param interface: the address to listen on. Every program that can reach it can control the
+            agents, unless they have a key.
+        :returns: a Deferred of the ports, in the order of the agents. It fails if a port is not
+            available.
         """
-        reactor = self._network.scheduler.clock
+        reactor = self._scheduler.clock
 
         async def listen_all() -> list[IListeningPort]:
             ports: list[IListeningPort] = []
-            for number, agent in enumerate(self._agents.values()):
-                endpoint = TCP4ServerEndpoint(reactor, port and port + number, interface=interface)
+            for offset, agent in enumerate(self._agents.values()):
+                number = 0
+                if port:
+                    number = port + offset
+                endpoint = TCP4ServerEndpoint(reactor, number, interface=interface)
                 ports.append(await agent.listen(endpoint))
             return ports
 
@@ -116,35 +128,47 @@ class EmbeddedCluster:
         Start another agent.
 
         :param tags: the tags of its node after each start.
-        :param join: whether it joins the others. If not, use ``Serf.join()`` with its `EmbeddedAgent.bind`.
+        :param join: whether it joins the others. If not, use ``Serf.join()`` with its
+            `EmbeddedAgent.bind`.
         :raises ValueError: if the name is in use, or the tags are too large for Serf.
         """
-        network = self._network
         if name in self._agents:
             raise ValueError(f"the cluster already has a node {name!r}")
-        _check_tags(name, tags or {})
-        agent = self._new_agent(name, tags or {})
-        agent.start(network.home if join else MembershipState(), network.scheduler.seconds())
+        tags = tags or {}
+        _check_tags(name, tags)
+
+        if join:
+            pool = self._network.default_pool
+        else:
+            pool = MembershipState()
+        agent = self._create_agent(name, tags)
+        agent.start(pool, self._scheduler.seconds())
         return agent
 
-    def _new_agent(self, name: str, tags: Mapping[str, str]) -> EmbeddedAgent:
-        number = len(self._agents)
-        if self._default_bind:
-            port_offset, index = divmod(number, len(_ADDRESSES))
-            address = _ADDRESSES[index]
-            port = _FIRST_PORT + port_offset
-        else:
-            address, port = ipaddress.IPv4Address("127.0.0.1"), _FIRST_PORT + number
-        keyring = None if self._encrypt_key is None else Keyring(self._encrypt_key)
-        seat = self._network.seats[name] = SimulatedHost(name, address, port, self._network.rng)
-        agent = self._agents[name] = EmbeddedAgent(
-            self._network, seat, tags, auth_key=self._auth_key, keyring=keyring
-        )
+    def _create_agent(self, name: str, tags: Mapping[str, str]) -> EmbeddedAgent:
+        keyring = None
+        if self._encrypt_key is not None:
+            keyring = Keyring(self._encrypt_key)
+        config = AgentConfig(dict(tags), self._auth_key, keyring)
+
+        address, port = self._next_address()
+        host = SimulatedHost(name, address, port, self._network.rng)
+        self._network.topology.hosts[name] = host
+
+        agent = EmbeddedAgent(self._network, host, config)
+        self._agents[name] = agent
         return agent
+
+    def _next_address(self) -> tuple[ipaddress.IPv4Address, int]:
+        number = len(self._agents)
+        if not self._default_bind:
+            return ipaddress.IPv4Address("127.0.0.1"), _FIRST_PORT + number
+        port_offset, index = divmod(number, len(_ADDRESSES))
+        return _ADDRESSES[index], _FIRST_PORT + port_offset
 
     # -- failures, leaves and partitions
 
-    def _agent(self, name: str) -> EmbeddedAgent:
+    def _get_agent(self, name: str) -> EmbeddedAgent:
         agent = self._agents.get(name)
         if agent is None:
             raise KeyError(f"the cluster has no node {name!r}")
@@ -154,11 +178,11 @@ class EmbeddedCluster:
         """
         Let an agent crash. Its connections are lost, and it refuses new ones.
 
-        The other agents notice this after `failure_detection` seconds, and report it a second later.
+        The others notice this after `failure_detection` seconds, and report it a second later.
         """
-        agent = self._agent(name)
+        agent = self._get_agent(name)
         if agent.process is not None:
-            agent.process.end(abort=True)
+            agent.process.exit(abort=True)
 
     def recover(self, name: str) -> None:
         """
@@ -166,9 +190,9 @@ class EmbeddedCluster:
 
         It joins the others, with its first tags, and listens on the same ports as before.
         """
-        agent = self._agent(name)
+        agent = self._get_agent(name)
         if agent.process is None:
-            agent.start(self._network.home, self._network.scheduler.seconds())
+            agent.start(self._network.default_pool, self._scheduler.seconds())
 
     def restart(self, name: str, tags: Mapping[str, str] | None = None) -> None:
         """
@@ -180,36 +204,35 @@ class EmbeddedCluster:
         :param tags: the tags of its node after this and every later start. None: its first tags.
         :raises ValueError: if the tags are too large for Serf.
         """
-        agent = self._agent(name)
+        agent = self._get_agent(name)
         if tags is not None:
             _check_tags(name, tags)
-            agent.initial_tags = dict(tags)
+            agent.config.initial_tags = dict(tags)
         process = agent.process
         if process is not None:
-            incarnation = agent.seat.incarnation
-            self._network.broadcast(process, lambda other: other.dead(name, incarnation))
-            process.end(abort=False)
+            process.broadcast_dead()
+            process.exit(abort=False)
         self.recover(name)
 
     def leave(self, name: str) -> Deferred[None]:
         """
         Let an agent leave the cluster and exit, like ``serf leave``.
 
-        :returns: a Deferred that fires when the agent has exited, after a little more than a second.
+        :returns: a Deferred that fires when the agent has exited, after just over a second.
         """
-        scheduler = self._network.scheduler
-        process = self._agent(name).process
+        process = self._get_agent(name).process
         if process is None:
             return succeed(None)
-        process.watch()
-        scheduler.observed()
+        process.activate()
+        self._scheduler.add_observer()
 
-        def left(result: object) -> None:
-            process.end(abort=False)
-            scheduler.unobserved()
+        def exit_process(_: object) -> None:
+            process.exit(abort=False)
+            self._scheduler.remove_observer()
 
-        self._leaving.append(Deferred.fromCoroutine(member_commands.leave(process)).addBoth(left))
-        return self._leaving[-1]
+        leaving = Deferred.fromCoroutine(member_commands.leave(process)).addBoth(exit_process)
+        self._pending_leaves.append(leaving)
+        return leaving
 
     def partition(self, *sides: Iterable[str]) -> None:
         """
@@ -218,13 +241,15 @@ class EmbeddedCluster:
         A side with at least half of the nodes fails all others after `failure_detection` seconds.
         A smaller side notices later, and fails them one by one. This replaces an earlier partition.
 
-        :param sides: lists of names, such as ``["n1", "n2"], ["n3"]``. All other nodes form one more side.
+        :param sides: lists of names, such as ``["n1", "n2"], ["n3"]``. All other nodes form one
+            more side.
         :raises KeyError: for an unknown name.
         """
-        listed = [tuple(side) for side in sides]
-        for name in (name for side in listed for name in side):
-            self._agent(name)
-        self._network.partition(listed)
+        groups = [tuple(side) for side in sides]
+        for group in groups:
+            for name in group:
+                self._get_agent(name)
+        self._network.partition(groups)
 
     def heal(self) -> None:
         """End a partition. All nodes find each other again, and receive the events they missed."""
@@ -233,11 +258,11 @@ class EmbeddedCluster:
     @property
     def failure_detection(self) -> float:
         """Seconds until an unreachable node counts as failed: 1.0, unless you change it."""
-        return self._network.detection
+        return self._network.failure_detector.timeout
 
     @failure_detection.setter
     def failure_detection(self, seconds: float) -> None:
-        self._network.detection = seconds
+        self._network.failure_detector.timeout = seconds
 
     # -- in tests
 
@@ -245,17 +270,21 @@ class EmbeddedCluster:
         """
         Advance a `Clock` until everything has happened.
 
-        Call this after each step of a test. It runs all timers of the next `failure_detection` plus four seconds. After
-        that, programs are connected, requests and queries are answered, and all streams and views know who has joined,
-        left or failed. In a partition, it continues until the small side has failed its last peer.
+        Call this after each step of a test. It runs all timers of the next `failure_detection` plus
+        four seconds. After that, programs are connected, requests and queries are answered, and all
+        streams and views know who has joined, left or failed. In a partition, it continues until
+        the small side has failed its last peer.
 
         :param clock: the reactor of the cluster and of the program that you test.
         """
-        detected = max(clock.seconds() + self.failure_detection, self._network.last_failure_time())
-        end = detected + _REPORTED
-        while clock.calls and clock.calls[0].getTime() < end:
-            clock.advance(max(0.0, clock.calls[0].getTime() - clock.seconds()))
-        clock.advance(end - clock.seconds())
+        last_failure = self._network.failure_detector.last_failure_time()
+        detected_at = max(clock.seconds() + self.failure_detection, last_failure)
+        deadline = detected_at + _REPORTING_DELAY
+
+        while clock.calls and clock.calls[0].getTime() < deadline:
+            delay = clock.calls[0].getTime() - clock.seconds()
+            clock.advance(max(0.0, delay))
+        clock.advance(deadline - clock.seconds())
 
     def close(self) -> Deferred[None]:
         """
@@ -267,8 +296,8 @@ class EmbeddedCluster:
         async def close_all() -> None:
             for agent in self._agents.values():
                 agent.drop_connections()
-                await agent.close()
-            for leaving in self._leaving:
+                await agent.close_ports()
+            for leaving in self._pending_leaves:
                 leaving.cancel()
 
         return Deferred.fromCoroutine(close_all())

@@ -1,54 +1,43 @@
 """
 Combines events in the same way as Serf's agents (``serf/coalesce.go``).
 
-Agents hold back member events, and user events with ``coalesce=True``, until a second has passed without another one.
-They wait at most three seconds.
+Agents hold back member events, and user events with ``coalesce=True``, until a second has passed
+without another one. They wait at most three seconds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
-from txserf.embedded.queries import ReceivedQuery
-from txserf.embedded.scheduler import Entry, Scheduler
-from txserf.rpc.model import Member, MemberEvent, UserEvent
+from txserf.embedded.scheduler import ScheduledCall, Scheduler
+from txserf.rpc.model import Member, MemberEvent, MemberStatus, UserEvent
 
-QUIET = 1.0
-AT_MOST = 3.0
-
-#: Everything that a stream can contain.
-AgentEvent = UserEvent | MemberEvent | ReceivedQuery
+_QUIESCENT_PERIOD = 1.0
+_COALESCE_PERIOD = 3.0
 
 
-def describe(event: AgentEvent) -> str:
-    """Return the name of an event in the agent's log."""
-    if isinstance(event, MemberEvent):
-        return event.type
-    return f"{'user-event' if event.type == UserEvent.type else event.type}: {event.name}"
-
-
-class _Holder:
-    """Calls *flush* after a second without events, but at most three after the first."""
+class _Debouncer:
+    """Calls *flush* a second after the last trigger, but at most three after the first."""
 
     def __init__(self, scheduler: Scheduler, flush: Callable[[], None]) -> None:
         self._scheduler = scheduler
         self._flush = flush
-        self._quiet: Entry | None = None
-        self._latest: Entry | None = None
+        self._quiescent_timer: ScheduledCall | None = None
+        self._deadline_timer: ScheduledCall | None = None
 
-    def held(self) -> None:
-        """Restart the second, because another event is held back."""
-        if self._latest is None:
-            self._latest = self._scheduler.later(AT_MOST, self._over)
-        if self._quiet is not None:
-            self._quiet.cancel()
-        self._quiet = self._scheduler.later(QUIET, self._over)
+    def trigger(self) -> None:
+        if self._deadline_timer is None:
+            self._deadline_timer = self._scheduler.call_later(_COALESCE_PERIOD, self._expired)
+        if self._quiescent_timer is not None:
+            self._quiescent_timer.cancel()
+        self._quiescent_timer = self._scheduler.call_later(_QUIESCENT_PERIOD, self._expired)
 
-    def _over(self) -> None:
-        for entry in (self._quiet, self._latest):
-            if entry is not None:
-                entry.cancel()
-        self._quiet = self._latest = None
+    def _expired(self) -> None:
+        for timer in (self._quiescent_timer, self._deadline_timer):
+            if timer is not None:
+                timer.cancel()
+        self._quiescent_timer = None
+        self._deadline_timer = None
         self._flush()
 
 
@@ -56,51 +45,60 @@ class MemberCoalescer:
     """
     Groups changes of members by kind. Only the latest change of each node counts.
 
-    If it has the same kind as the last report about this node, it is left out, except for an update.
+    A change is left out if the last event about its node had the same kind, unless it is an update.
 
     :param emit: called with each event.
-    :param reported: the kind of the last report about each node.
+    :param members: the members whose current status counts as reported.
     """
 
     def __init__(
-        self, scheduler: Scheduler, emit: Callable[[MemberEvent], None], reported: dict[str, str]
+        self, scheduler: Scheduler, emit: Callable[[MemberEvent], None], members: Iterable[Member]
     ) -> None:
-        self._holder = _Holder(scheduler, self._flush)
+        self._debouncer = _Debouncer(scheduler, self._flush)
         self._emit = emit
-        self._reported = reported
+        self._last_kinds = {member.name: _kind_of_last_event(member) for member in members}
         self._changes: dict[str, tuple[str, Member]] = {}
 
-    def hold(self, kind: str, member: Member) -> None:
-        """Hold back a change of a member."""
+    def add(self, kind: str, member: Member) -> None:
         self._changes[member.name] = (kind, member)
-        self._holder.held()
+        self._debouncer.trigger()
 
     def _flush(self) -> None:
-        changes, self._changes = self._changes, {}
-        groups: dict[str, list[Member]] = {}
-        for name, (kind, member) in changes.items():
-            if kind == self._reported.get(name) and kind != "update":
+        members_by_kind: dict[str, list[Member]] = {}
+        for kind, member in self._changes.values():
+            repeated = kind == self._last_kinds.get(member.name)
+            if repeated and kind != "update":
                 continue
-            self._reported[name] = kind
-            groups.setdefault(kind, []).append(member)
-        for kind, members in groups.items():
+            self._last_kinds[member.name] = kind
+            members_by_kind.setdefault(kind, []).append(member)
+        self._changes.clear()
+
+        for kind, members in members_by_kind.items():
             self._emit(MemberEvent(kind, tuple(members)))
+
+
+def _kind_of_last_event(member: Member) -> str:
+    if member.status == MemberStatus.FAILED:
+        return "failed"
+    if member.status == MemberStatus.LEFT:
+        return "leave"
+    return "join"
 
 
 class UserCoalescer:
     """Reports only the latest user event with each name, by calling *emit*."""
 
     def __init__(self, scheduler: Scheduler, emit: Callable[[UserEvent], None]) -> None:
-        self._holder = _Holder(scheduler, self._flush)
+        self._debouncer = _Debouncer(scheduler, self._flush)
         self._emit = emit
         self._latest: dict[str, UserEvent] = {}
 
-    def hold(self, event: UserEvent) -> None:
-        """Hold back an event."""
+    def add(self, event: UserEvent) -> None:
         self._latest[event.name] = event
-        self._holder.held()
+        self._debouncer.trigger()
 
     def _flush(self) -> None:
-        latest, self._latest = self._latest, {}
-        for event in latest.values():
+        events = list(self._latest.values())
+        self._latest.clear()
+        for event in events:
             self._emit(event)

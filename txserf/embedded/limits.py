@@ -19,4 +19,4 @@ def too_large(fields: Mapping[str, Any], limit: int) -> bool:
 
     The gossip uses an older version of MessagePack, so the result can be wrong by a few bytes.
     """
-    return len(pack(fields)) >= limit  # another byte contains the type of the message
+    return len(pack(fields)) >= limit  # One more byte contains the type of the message.

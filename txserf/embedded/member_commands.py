@@ -1,126 +1,158 @@
 """
-The commands that wait for other nodes: join, leave, force-leave and tags.
+The commands that change members: join, leave, force-leave and tags.
 
-They raise `Refused` with the error messages of Serf and memberlist.
+They raise `CommandError` with the error messages of Serf and memberlist.
 """
 
 from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
+from txserf.embedded.errors import CommandError
 from txserf.embedded.limits import TAGS_LIMIT, too_large
-from txserf.embedded.process import (
-    BROADCAST_TIMEOUT,
-    LEAVE_PROPAGATE_DELAY,
-    AgentProcess,
-    AgentState,
-)
-from txserf.embedded.queries import GOSSIP_INTERVAL, Refused
+from txserf.embedded.network import GOSSIP_INTERVAL
+from txserf.embedded.node import NodeState
+from txserf.embedded.process import AgentProcess
 
-#: Seconds for which a join waits if an address does not answer.
-TCP_TIMEOUT = 1.0
+# Seconds for which a join waits if an address does not answer.
+_TCP_TIMEOUT = 1.0
 
-# -- joining
+# Seconds for which a leaving agent waits, so that all nodes learn about it.
+_LEAVE_PROPAGATE_DELAY = 1.0
+
+# Seconds until a broadcast counts as failed.
+_BROADCAST_TIMEOUT = 5.0
+
+_ADDRESS = re.compile(r"(?:[^/]+/)?(?P<host>\[.*\]|[^:]*)(?::(?P<port>\d{1,5}))?")
 
 
 async def join(process: AgentProcess, addresses: Iterable[str], replay: bool) -> int:
-    """Join the nodes at these gossip addresses, in order. Return how many worked."""
-    if process.state is not AgentState.ALIVE:
-        raise Refused("Serf can't Join after Leave or Shutdown")
-    joined, failures = 0, []
+    """Join the nodes at these gossip addresses, in order. Return how many were joined."""
+    if process.state is not NodeState.ALIVE:
+        raise CommandError("Serf can't Join after Leave or Shutdown")
+
+    joined = 0
+    errors = []
     async with process.join_lock:
         for address in addresses:
             try:
                 await _join_one(process, address, replay)
+            except CommandError as error:
+                errors.append(str(error))
+            else:
                 joined += 1
-            except Refused as failure:
-                failures.append(f"\t* {failure}\n")
+
     if joined:
         process.log("INFO", f"agent: joined: {joined} nodes")
         process.broadcast_join()
-    elif failures:
-        count = f"{len(failures)} error{'s' if len(failures) > 1 else ''} occurred:"
-        raise Refused(f"{count}\n{''.join(failures)}\n")
+    elif errors:
+        raise CommandError(_format_errors(errors))
     return joined
 
 
 async def _join_one(process: AgentProcess, address: str, replay: bool) -> None:
-    ip, port = _resolve(address, process.seat.port)
-    target = process.network.node_at(ip, port)
-    where = f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+    ip, port = _resolve(address, default_port=process.host.port)
+    prefix = f"Failed to join {ip}: dial tcp {_format_address(ip, port)}"
+
+    target = process.network.topology.node_at(ip, port)
     if target is None:
-        raise Refused(f"Failed to join {ip}: dial tcp {where}: connect: connection refused")
-    if target.frozen_at is not None or not process.network.connected(process, target):
-        await process.scheduler.sleep(TCP_TIMEOUT)
-        raise Refused(f"Failed to join {ip}: dial tcp {where}: i/o timeout")
-    await process.scheduler.sleep(2 * process.seat.delay_to(target.seat))
-    process.network.merge(process, target, replay=replay)
+        raise CommandError(f"{prefix}: connect: connection refused")
+    if not process.network.can_reach(process, target):
+        await process.scheduler.sleep(_TCP_TIMEOUT)
+        raise CommandError(f"{prefix}: i/o timeout")
+
+    await process.scheduler.sleep(2 * process.host.delay_to(target.host))
+    process.network.join(process, target, replay=replay)
 
 
-def _resolve(address: str, own_port: int) -> tuple[str, int]:
+def _resolve(address: str, default_port: int) -> tuple[str, int]:
     """Return the IP address and the port in ``[NODE/]HOST[:PORT]``."""
-    parts = re.fullmatch(r"(?:[^/]+/)?(\[.*\]|[^:]*)(?::(\d{1,5}))?", address)
-    host = "" if parts is None else parts[1].strip("[]")
-    port = own_port if parts is None or parts[2] is None else int(parts[2])
+    host = ""
+    port = default_port
+    match = _ADDRESS.fullmatch(address)
+    if match is not None:
+        host = match["host"].strip("[]")
+        port = int(match["port"] or default_port)
+
+    if host == "localhost":
+        return "127.0.0.1", port
     try:
-        return str(ipaddress.ip_address("127.0.0.1" if host == "localhost" else host)), port
+        return str(ipaddress.ip_address(host)), port
     except ValueError:
-        raise Refused(
-            f"Failed to resolve {address}: lookup {host or address}: no such host"
-        ) from None
+        reason = f"lookup {host or address}: no such host"
+        raise CommandError(f"Failed to resolve {address}: {reason}") from None
 
 
-# -- leaving
+def _format_address(ip: str, port: int) -> str:
+    if ":" in ip:
+        return f"[{ip}]:{port}"
+    return f"{ip}:{port}"
+
+
+def _format_errors(errors: Sequence[str]) -> str:
+    items = "".join(f"\t* {error}\n" for error in errors)
+    if len(errors) == 1:
+        return f"1 error occurred:\n{items}\n"
+    return f"{len(errors)} errors occurred:\n{items}\n"
 
 
 async def leave(process: AgentProcess) -> None:
-    """Leave the cluster. The caller must end the agent afterwards, even on an error."""
-    if process.state is AgentState.LEAVING:
-        raise Refused("Leave already in progress")
+    """Leave the cluster. The caller must end the process afterwards, even on an error."""
+    if process.state is NodeState.LEAVING:
+        raise CommandError("Leave already in progress")
     process.log("INFO", "agent: requesting graceful leave from Serf")
-    process.state = AgentState.LEAVING
-    knowledge, name = process.knowledge, process.name
-    knowledge.refutes = False
-    knowledge.leave_intent(name)
-    if knowledge.others_alive():
-        process.network.broadcast(process, lambda other: other.leave_intent(name))
+    process.state = NodeState.LEAVING
+    process.membership.leaving = True
+
+    process.membership.handle_leave_intent(process.name)
+    if process.membership.has_alive_peers():
+        process.network.broadcast(process, lambda peer: peer.handle_leave_intent(process.name))
         await process.scheduler.sleep(GOSSIP_INTERVAL)
-    incarnation = process.seat.incarnation
-    knowledge.dead(name)
-    process.network.broadcast(process, lambda other: other.dead(name, incarnation))
-    await process.gossip()
-    await process.scheduler.sleep(LEAVE_PROPAGATE_DELAY)
+
+    process.membership.handle_dead(process.name)
+    process.broadcast_dead()
+    await _wait_for_broadcast(process)
+    await process.scheduler.sleep(_LEAVE_PROPAGATE_DELAY)
 
 
-async def force_leave(process: AgentProcess, node: str, prune: bool) -> None:
+async def force_leave(process: AgentProcess, name: str, prune: bool) -> None:
     """Mark a failed node as left. With *prune*, remove it from the list."""
-    process.log("INFO", f"agent: Force leaving node: {node}")
-    knowledge = process.knowledge
-    knowledge.leave_intent(node, prune)
-    # A node that was alive is now leaving for this agent. If it was the only other one, Serf sends no message.
-    if knowledge.others_alive():
-        seat = process.network.seats.get(node)
-        if seat is not None and seat.node is not None:
-            seat.node.watch()  # so that it can object
-        process.network.broadcast(process, lambda other: other.leave_intent(node, prune))
-        await process.scheduler.sleep(GOSSIP_INTERVAL)
+    process.log("INFO", f"agent: Force leaving node: {name}")
+    process.membership.handle_leave_intent(name, prune)
+
+    # A node that was alive now counts as leaving. If it was the only peer, Serf sends no message.
+    if not process.membership.has_alive_peers():
+        return
+
+    host = process.network.topology.hosts.get(name)
+    if host is not None and host.node is not None:
+        host.node.activate()  # Only an active node can refute the message.
+    process.network.broadcast(process, lambda peer: peer.handle_leave_intent(name, prune))
+    await process.scheduler.sleep(GOSSIP_INTERVAL)
 
 
-# -- tags
-
-
-async def set_tags(process: AgentProcess, new: Mapping[str, str], deleted: Iterable[str]) -> None:
+async def set_tags(process: AgentProcess, added: Mapping[str, str], deleted: Iterable[str]) -> None:
     """Delete tags of the agent's node, and then set others."""
-    gone = set(deleted)
-    tags = {**{name: value for name, value in process.tags.items() if name not in gone}, **new}
+    tags = dict(process.tags)
+    for name in deleted:
+        tags.pop(name, None)
+    tags.update(added)
     if too_large(tags, TAGS_LIMIT):
-        raise Refused(f"Encoded length of tags exceeds limit of {TAGS_LIMIT} bytes")
+        raise CommandError(f"Encoded length of tags exceeds limit of {TAGS_LIMIT} bytes")
+
     process.tags = tags
-    process.seat.incarnation += 1
-    if process.state is not AgentState.ALIVE:  # the other nodes ignore a node that is leaving
-        await process.scheduler.sleep(BROADCAST_TIMEOUT)
-        raise Refused("timeout waiting for update broadcast")
+    process.host.incarnation += 1
+    if process.state is not NodeState.ALIVE:
+        # The other nodes ignore a node that is leaving.
+        await process.scheduler.sleep(_BROADCAST_TIMEOUT)
+        raise CommandError("timeout waiting for update broadcast")
+
     process.broadcast_alive()
-    await process.gossip()
+    await _wait_for_broadcast(process)
+
+
+async def _wait_for_broadcast(process: AgentProcess) -> None:
+    if process.membership.has_reachable_peers():
+        await process.scheduler.sleep(GOSSIP_INTERVAL)

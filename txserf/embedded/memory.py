@@ -1,14 +1,13 @@
 """
 Connections in memory, between two protocols in this process.
 
-Bytes arrive in a later turn of the clock, so that no protocol is called during its own call. The transport supports
-only what the protocols of txserf use.
+Bytes arrive in a later turn of the clock, so that no protocol is called during its own call. The
+transport supports only what the protocols of txserf use.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
 
 from twisted.internet import error
 from twisted.internet.address import IPv4Address
@@ -29,12 +28,12 @@ from txserf.log import Logger
 
 _log = Logger(namespace="txserf.embedded")
 
-# At most this many bytes arrive in one turn. If more are waiting, the producer is paused. Sockets in Twisted do the
-# same.
-_BUFFER = 65536
+# At most this many bytes arrive in one turn. If more are waiting, the producer is paused.
+# Twisted's sockets do the same.
+_BUFFER_SIZE = 65536
 
 # The address of every client, because a connection in memory does not use a port.
-_CLIENT = IPv4Address("TCP", "127.0.0.1", 40000)
+_CLIENT_ADDRESS = IPv4Address("TCP", "127.0.0.1", 40000)
 
 
 @implementer(ITransport)
@@ -42,27 +41,38 @@ class MemoryTransport:
     """
     One end of a connection.
 
-    :ivar protocol: the protocol that uses this end.
-    :ivar other: the other end.
+    :param protocol: the protocol that uses this end.
+    :param other: the other end, if it already exists. The two ends are then connected.
+    :ivar reading: whether this end accepts bytes from the other one.
     """
 
-    def __init__(self, clock: IReactorTime, host: IPv4Address, peer: IPv4Address) -> None:
+    def __init__(
+        self,
+        clock: IReactorTime,
+        protocol: IProtocol,
+        address: IPv4Address,
+        other: MemoryTransport | None = None,
+    ) -> None:
+        self.other: MemoryTransport
+        if other is not None:
+            self.other = other
+            other.other = self
+
+        self.protocol = protocol
+        self.disconnecting = False
+        self.reading = True
         self._clock = clock
-        self._host, self._peer = host, peer
-        self.protocol: Any = None
-        self.other: MemoryTransport = self
-        self.disconnecting: bool = False
+        self._address = address
         self._closed = False
-        self._out = bytearray()
-        self._turn: IDelayedCall | None = None  # the delayed call that delivers `_out`
-        self._reading = True
+        self._write_buffer = bytearray()
+        self._delivery: IDelayedCall | None = None
         self._producer: IPushProducer | None = None
 
     def getHost(self) -> IPv4Address:
-        return self._host
+        return self._address
 
     def getPeer(self) -> IPv4Address:
-        return self._peer
+        return self.other.getHost()
 
     def setTcpNoDelay(self, enabled: bool) -> None:
         """Do nothing, because there is no TCP."""
@@ -75,9 +85,9 @@ class MemoryTransport:
     def write(self, data: bytes) -> None:
         if self.disconnecting or self._closed:
             return
-        self._out += data
-        self._wake()
-        if self._producer is not None and len(self._out) > _BUFFER:
+        self._write_buffer += data
+        self.schedule_delivery()
+        if self._producer is not None and len(self._write_buffer) > _BUFFER_SIZE:
             self._producer.pauseProducing()
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
@@ -92,54 +102,56 @@ class MemoryTransport:
     def loseConnection(self) -> None:
         """Close the connection after all written bytes were delivered."""
         self.disconnecting = True
-        self._wake()
+        self.schedule_delivery()
 
     def abortConnection(self) -> None:
         """Close the connection immediately."""
-        self._close(error.ConnectionAborted())
-        self.other._close(error.ConnectionLost())
+        self.close(error.ConnectionAborted())
+        self.other.close(error.ConnectionLost())
 
     # -- reading
 
     def pauseProducing(self) -> None:
-        self._reading = False
+        self.reading = False
 
     def resumeProducing(self) -> None:
-        self._reading = True
-        self.other._wake()
+        self.reading = True
+        self.other.schedule_delivery()
 
-    # -- delivery
+    # -- delivery, for which the two ends call each other
 
-    def _wake(self) -> None:
-        if self._turn is None and not self._closed and (self._out or self.disconnecting):
-            self._turn = self._clock.callLater(0, self._deliver)
+    def schedule_delivery(self) -> None:
+        if self._closed or self._delivery is not None:
+            return
+        if self._write_buffer or self.disconnecting:
+            self._delivery = self._clock.callLater(0, self._deliver)
 
     def _deliver(self) -> None:
-        self._turn = None
+        self._delivery = None
         other = self.other
         if self._closed:
             return
-        if self._out and other._reading:
-            data = bytes(self._out[:_BUFFER])
-            del self._out[:_BUFFER]
+        if self._write_buffer and other.reading:
+            data = bytes(self._write_buffer[:_BUFFER_SIZE])
+            del self._write_buffer[:_BUFFER_SIZE]
             if not other.disconnecting:
-                other._receive(data)
-            if self._producer is not None and not self._out:
+                other.receive(data)
+            if self._producer is not None and not self._write_buffer:
                 self._producer.resumeProducing()
-            self._wake()
+            self.schedule_delivery()
         elif self.disconnecting:
-            # As with a socket, the side that closes does not wait until the other one has read everything.
-            self._close(error.ConnectionDone())
-            other._close(error.ConnectionDone())
+            # As with a socket, the closing end does not wait until the other has read everything.
+            self.close(error.ConnectionDone())
+            other.close(error.ConnectionDone())
 
-    def _receive(self, data: bytes) -> None:
+    def receive(self, data: bytes) -> None:
         try:
             self.protocol.dataReceived(data)
         except Exception:
             _log.failure("{protocol} failed while it received data", protocol=self.protocol)
             self.abortConnection()
 
-    def _close(self, reason: Exception) -> None:
+    def close(self, reason: Exception) -> None:
         """Close this end, and notify its protocol in a later turn."""
         if not self._closed:
             self._closed = True
@@ -155,7 +167,7 @@ class MemoryEndpoint:
     :param address: the address of the server.
     :param accept: returns the server's protocol, or None to refuse the connection.
     :param name: the name of the server, for error messages and the log.
-    :param auth_key: the key for the server, which replaces ``$SERF_RPC_AUTH``. None: that one.
+    :param auth_key: the key for the server. None: use ``$SERF_RPC_AUTH``.
     """
 
     # Tests can list all embedded agents as hosts without passing `any_node`.
@@ -180,8 +192,8 @@ class MemoryEndpoint:
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
         """Connect soon, or fail with `ConnectionRefusedError` if *accept* refuses."""
-        connecting: Deferred[IProtocol] = Deferred(lambda _: turn.cancel())
-        turn = self._clock().callLater(0, self._connect, protocolFactory, connecting)
+        connecting: Deferred[IProtocol] = Deferred(lambda _: attempt.cancel())
+        attempt = self._clock().callLater(0, self._connect, protocolFactory, connecting)
         return connecting
 
     def _connect(self, factory: IProtocolFactory, connecting: Deferred[IProtocol]) -> None:
@@ -192,10 +204,9 @@ class MemoryEndpoint:
             return
         client = factory.buildProtocol(self._address)
         assert client is not None
-        near = MemoryTransport(clock, _CLIENT, self._address)
-        far = MemoryTransport(clock, self._address, _CLIENT)
-        near.other, far.other = far, near
-        near.protocol, far.protocol = client, server
-        server.makeConnection(far)
-        client.makeConnection(near)
+
+        client_transport = MemoryTransport(clock, client, _CLIENT_ADDRESS)
+        server_transport = MemoryTransport(clock, server, self._address, client_transport)
+        server.makeConnection(server_transport)
+        client.makeConnection(client_transport)
         connecting.callback(client)

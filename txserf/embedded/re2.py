@@ -1,8 +1,8 @@
 """
 The regular expressions of Go (RE2), which Serf uses as filters.
 
-The extra ``embedded`` installs google-re2, which reads them in the same way as Go, and always needs little time.
-Without it, Python's `re` is used. There, a pattern such as ``(a+)+$`` can block the process.
+The extra ``embedded`` installs google-re2, which has Go's syntax and always runs in linear time.
+Without it, Python's `re` is used, in which a pattern such as ``(a+)+$`` can block the process.
 """
 
 from __future__ import annotations
@@ -20,7 +20,13 @@ try:
 except ImportError:
     re2 = None
 
-_ERRORS = (re.error, getattr(re2, "error", re.error), UnicodeError, OverflowError, RecursionError)
+_COMPILE_ERRORS = (
+    re.error,
+    getattr(re2, "error", re.error),
+    UnicodeError,
+    OverflowError,
+    RecursionError,
+)
 
 
 class BadPattern(ValueError):
@@ -34,8 +40,10 @@ class Pattern:
     _compiled: Any
 
     def matches(self, text: str) -> bool:
-        """Return whether any part of *text* matches. As in Go, a byte that is not UTF-8 is U+FFFD."""
-        return self._compiled.search(as_bytes(text).decode("utf-8", "replace")) is not None
+        """Return whether any part of *text* matches."""
+        # As in Go, a byte that is not UTF-8 counts as U+FFFD.
+        valid_text = as_bytes(text).decode("utf-8", "replace")
+        return self._compiled.search(valid_text) is not None
 
 
 @functools.lru_cache(maxsize=256)
@@ -51,8 +59,9 @@ def compile_pattern(pattern: str) -> Pattern:
         options = re2.Options()
         options.log_errors = False
         return Pattern(re2.compile(pattern, options))
-    except _ERRORS as error:
-        why = str(error)
-        if isinstance(error.args[0], bytes):  # from google-re2, with the wrong part of the pattern
-            why = error.args[0].partition(b":")[0].decode()
-        raise BadPattern(f"error parsing regexp: {why}: `{pattern}`") from None
+    except _COMPILE_ERRORS as error:
+        reason = str(error)
+        if isinstance(error.args[0], bytes):
+            # google-re2 appends the invalid part of the pattern.
+            reason = error.args[0].partition(b":")[0].decode()
+        raise BadPattern(f"error parsing regexp: {reason}: `{pattern}`") from None

@@ -1,7 +1,7 @@
 """
 Decodes requests like Serf's agent.
 
-IncompleteResult values are zero or empty. A value of the wrong type closes the connection.
+Missing values are zero or empty. A value of the wrong type closes the connection.
 """
 
 from __future__ import annotations
@@ -10,17 +10,13 @@ from typing import Any, get_origin
 
 import msgspec
 
+from txserf.embedded.errors import CloseConnection
 from txserf.rpc import arguments
 from txserf.rpc.arguments import Kind
 from txserf.rpc.codec import as_bytes
 from txserf.rpc.commands import Command
 
-
-class Closed(Exception):
-    """The agent closes the connection without a reply. The text is for its log."""
-
-
-_PAYLOADS = (arguments.PAYLOAD, arguments.EVENT_PAYLOAD)
+_PAYLOAD_KINDS = (arguments.PAYLOAD, arguments.EVENT_PAYLOAD)
 _TYPES: dict[Kind, Any] = {
     arguments.TEXT: str,
     arguments.FILLED_TEXT: str,
@@ -36,43 +32,46 @@ _TYPES: dict[Kind, Any] = {
 }
 
 
-def _decode(value: Any, kind: Any) -> Any:
+def _decode(value: object, expected_type: Any) -> Any:
     if value is None:
-        return (get_origin(kind) or kind)()
+        plain_type = get_origin(expected_type) or expected_type
+        return plain_type()
     try:
-        return msgspec.convert(value, kind)
-    except (
-        msgspec.ValidationError,
-        UnicodeEncodeError,
-    ) as error:  # the latter for bytes instead of a number
-        raise Closed(str(error)) from None
+        return msgspec.convert(value, expected_type)
+    except (msgspec.ValidationError, UnicodeEncodeError) as error:
+        # msgspec raises UnicodeEncodeError if it finds invalid text instead of a number.
+        raise CloseConnection(str(error)) from None
 
 
-def _payload(value: Any) -> bytes:
+def _decode_payload(value: Any) -> bytes:
     if value is not None and not isinstance(value, (bytes, str)):
-        raise Closed(f"a payload must be bytes or str, not {type(value).__name__}")
+        raise CloseConnection(f"a payload must be bytes or str, not {type(value).__name__}")
     return as_bytes(value or b"")
 
 
-def decode_header(value: Any, command: str, seq: int) -> tuple[str, int]:
+def decode_header(value: object, previous_command: str, previous_seq: int) -> tuple[str, int]:
     """
     Return the command and Seq of a header.
 
-    :param command: the command of the previous header, which is repeated if this one has none. This happens when the
-        agent has refused a request without reading its body, and then reads the body as a header.
-    :param seq: the Seq of the previous header, for the same case.
+    Missing fields keep their values from the previous header. This matters when the agent has
+    refused a request without reading its body, and then reads the body as a header.
     """
     header = _decode(value, dict[str, Any])
-    return _decode(header.get("Command", command), str), _decode(header.get("Seq", seq), int)
+    command = _decode(header.get("Command", previous_command), str)
+    seq = _decode(header.get("Seq", previous_seq), int)
+    return command, seq
 
 
-def decode_body(row: Command, value: Any) -> dict[str, Any]:
+def decode_body(command: Command, value: object) -> dict[str, Any]:
     """Return the arguments in the body of a request."""
-    body = _decode(value, dict[str, Any])
-    return {
-        arg.name: _payload(body.get(arg.name))
-        if arg.kind in _PAYLOADS
-        else _decode(body.get(arg.name), _TYPES[arg.kind])
-        for arg in row.args
-        if arg.sent
-    }
+    fields = _decode(value, dict[str, Any])
+    body: dict[str, Any] = {}
+    for argument in command.args:
+        if not argument.sent:
+            continue
+        field = fields.get(argument.name)
+        if argument.kind in _PAYLOAD_KINDS:
+            body[argument.name] = _decode_payload(field)
+        else:
+            body[argument.name] = _decode(field, _TYPES[argument.kind])
+    return body

@@ -1,0 +1,11 @@
+"""The two ways in which an agent rejects a request."""
+
+from __future__ import annotations
+
+
+class CommandError(Exception):
+    """The agent replies with an error. The text is the error message."""
+
+
+class CloseConnection(Exception):
+    """The agent closes the connection. The text is for its log."""
