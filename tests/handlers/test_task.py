@@ -310,9 +310,7 @@ class NameTests(RouterCase):
             "member-failed of 'n0', 'n1', 'n2', 'n3', 'n4', 1 more",
         )
 
-    def test_a_label_is_the_qualified_name(
-        self,
-    ) -> None:
+    def test_a_label_is_the_qualified_name(self) -> None:
         for function in (describe, partial(partial(describe), 1)):
             self.assertEqual(FunctionHandler(function).label, "txserf.handlers.task.describe")
         self.assertEqual(FunctionHandler(self.received.append).label, "?.list.append")

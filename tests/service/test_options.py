@@ -40,9 +40,7 @@ class OptionsTests(OptionsCase):
         router = self.load_options("--handler", "user:a=one", "--handler", "two").config.router
         self.assertEqual(router.scripts, ["one", "two"])
 
-    def test_script_rpc_auth_applies_to_all_scripts(
-        self,
-    ) -> None:
+    def test_script_rpc_auth_applies_to_all_scripts(self) -> None:
         def rpc_auth_flags(*arguments: str) -> list[bool]:
             router = self.load_options("--handler", "one", *arguments).config.router
             handlers: Any = router.routes().handlers(UserEvent("x"))
