@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from operator import attrgetter
 
-from txserf.cluster.matching import MemberMatcher, value_of
+import attrs
+
+from txserf.cluster.matching import MemberMatcher, TagMatch, value_of
 from txserf.rpc.model import Member
 
 # How many indexes are kept. An index needs about 30 bytes for each member that has the tag, and
@@ -18,6 +21,16 @@ _SCAN_FRACTION = 1 / 8
 # The names of the members by value. The key None contains those without the tag. A dict needs half
 # the memory of a set.
 _Index = dict[str | None, dict[str, None]]
+
+
+@attrs.define
+class _Lookup:
+    """The values in an index that fulfill a criterion. Each bucket has the names for one value."""
+
+    key: str | None
+    values: set[str | None]
+    buckets: Sequence[Collection[str]]
+    member_count: int
 
 
 class Members(Mapping[str, Member]):
@@ -91,27 +104,27 @@ class MemberTable:
 
     def select(self, matcher: MemberMatcher) -> list[Member]:
         """Return the members that match, sorted by name."""
-        # Find the criterion that the fewest members fulfill. Only those need to be examined.
-        accepted_values: dict[str | None, set[str | None]] = {}
-        candidates: Sequence[Collection[str]] = [self.by_name]
-        candidate_count = len(self.by_name)
-        for key, criterion in matcher.criteria.items():
-            index = self._index(key)
-            if isinstance(criterion, str):
-                accepted_values[key] = {criterion}
-            else:
-                accepted_values[key] = {value for value in index if criterion(value)}
+        if not matcher.criteria:
+            return self._sorted_members([self.by_name])
 
-            buckets = [index[value] for value in accepted_values[key] if value in index]
-            count = sum(map(len, buckets))
-            if count < candidate_count:
-                candidates = buckets
-                candidate_count = count
-
-        members = self._sorted_members(candidates)
-        for key, values in accepted_values.items():
-            members = [member for member in members if value_of(member, key) in values]
+        lookups = [self._lookup(key, criterion) for key, criterion in matcher.criteria.items()]
+        # Start with the criterion that the fewest members fulfill, and filter by the others.
+        narrowest, *others = sorted(lookups, key=attrgetter("member_count"))
+        members = self._sorted_members(narrowest.buckets)
+        for other in others:
+            members = [member for member in members if value_of(member, other.key) in other.values]
         return members
+
+    def _lookup(self, key: str | None, criterion: TagMatch) -> _Lookup:
+        index = self._index(key)
+        values: set[str | None]
+        if isinstance(criterion, str):
+            values = {criterion}
+        else:
+            values = {value for value in index if criterion(value)}
+
+        buckets = [index[value] for value in values if value in index]
+        return _Lookup(key, values, buckets, member_count=sum(map(len, buckets)))
 
     def _sorted_members(self, buckets: Sequence[Collection[str]]) -> list[Member]:
         """Return the members whose name is in one of the buckets."""
