@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 import shlex
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock, succeed
@@ -26,6 +26,7 @@ from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import Member
 from txserf.system.processes import ScriptFailed, inherited_environment, run_shell
+from txserf.system.reactors import IReactor
 
 _log = Logger(namespace="txserf.cluster")
 
@@ -267,7 +268,7 @@ class TemplateRunner:
 
     async def _run_command(self, step: str, command: str) -> None:
         """Run a shell command. Raise `SerfError` if it fails or takes too long."""
-        reactor = self.view.serf.clock
+        reactor = cast(IReactor, self.view.serf.clock)
         timeout = constant.HANDLER_TIMEOUT
         environment = inherited_environment(rpc_auth=False)
 
