@@ -187,7 +187,7 @@ class EventTests(ModelCase):
 
     def test_the_responder_of_a_query_does_not_affect_equality(self) -> None:
         query = QueryEvent(7, "load")
-        bound = query.with_responder(lambda id, payload: succeed(None))
+        bound = query.bound(lambda id, payload: succeed(None))
         self.assertEqual(bound, query)
         self.assertEqual(hash(bound), hash(query))
         self.assertEqual(repr(bound), repr(query))

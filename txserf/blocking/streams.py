@@ -43,7 +43,7 @@ def make_thread_safe(item: Any) -> Any:
     def respond(query_id: int, payload: bytes) -> Any:
         return thread.call(partial(item.respond, payload))
 
-    return query.with_responder(respond)
+    return query.bound(respond)
 
 
 def wrap_in_worker(

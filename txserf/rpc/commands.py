@@ -118,6 +118,11 @@ class Command:
         self._args_by_name = {arg.name: arg for arg in self.args}
         self._args_by_python_name = {arg.python_name: arg for arg in self.args}
 
+    @property
+    def wire(self) -> str:
+        """The same as `name`. Users know it as ``response.request.command.wire``."""
+        return self.name
+
     def has_body(self, error: str = "") -> bool:
         """Return whether the reply has a body, given its error (empty for none)."""
         if error:

@@ -289,7 +289,7 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
         accepted: Deferred[None] = responder(self.id, payload)
         return accepted
 
-    def with_responder(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
+    def bound(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
         """Make `respond` call *responder(id, payload)*, and return this query."""
         # The responder is not a field, so that it does not count when queries are compared.
         self.__dict__["responder"] = responder
