@@ -8,7 +8,7 @@ from pathlib import Path
 PAGE = Path(__file__).parents[1] / "docs" / "mistakes.rst"
 
 
-def rows() -> dict[str, str]:
+def read_messages() -> dict[str, str]:
     """Return the message for each cause, without the marks around it."""
     cells = [
         " ".join(cell.split())
@@ -20,4 +20,4 @@ def rows() -> dict[str, str]:
     }
 
 
-MESSAGES = rows()
+MESSAGES = read_messages()

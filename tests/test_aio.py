@@ -28,17 +28,17 @@ from txserf.embedded import EmbeddedCluster
 
 ROOT = Path(__file__).parents[1]
 
-Story = Callable[[Serf, EmbeddedCluster], Coroutine[None, None, None]]
-STORIES: dict[str, Story] = {}
+Scenario = Callable[[Serf, EmbeddedCluster], Coroutine[None, None, None]]
+SCENARIOS: dict[str, Scenario] = {}
 
 
-def story(function: Story) -> Story:
-    STORIES[function.__name__] = function
+def scenario(function: Scenario) -> Scenario:
+    SCENARIOS[function.__name__] = function
     return function
 
 
-@story
-async def calls_run_side_by_side_in_tasks(serf: Serf, cluster: EmbeddedCluster) -> None:
+@scenario
+async def calls_run_concurrently(serf: Serf, cluster: EmbeddedCluster) -> None:
     members, seconds = await asyncio.gather(
         serf.members(name="n1"), asyncio.create_task(serf.ping())
     )
@@ -46,20 +46,20 @@ async def calls_run_side_by_side_in_tasks(serf: Serf, cluster: EmbeddedCluster) 
     assert seconds > 0
 
 
-@story
-async def the_signals_are_left_to_the_program(serf: Serf, cluster: EmbeddedCluster) -> None:
+@scenario
+async def no_signal_handler_is_installed(serf: Serf, cluster: EmbeddedCluster) -> None:
     await serf.ping()
     assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
 
 
-@story
-async def an_error_is_the_one_of_txserf(serf: Serf, cluster: EmbeddedCluster) -> None:
+@scenario
+async def calls_raise_txserf_errors(serf: Serf, cluster: EmbeddedCluster) -> None:
     with pytest.raises(txserf.RpcError, match="exceeds configured limit"):
         await serf.event("deploy", b"x" * 1000)
 
 
-@story
-async def a_cancelled_task_cancels_what_it_waits_for(serf: Serf, cluster: EmbeddedCluster) -> None:
+@scenario
+async def cancelling_a_task_cancels_its_deferred(serf: Serf, cluster: EmbeddedCluster) -> None:
     cancelled: list[Deferred[None]] = []
     task: asyncio.Task[None] = asyncio.create_task(from_twisted(Deferred(cancelled.append)))
     await asyncio.sleep(0)
@@ -69,8 +69,8 @@ async def a_cancelled_task_cancels_what_it_waits_for(serf: Serf, cluster: Embedd
     assert len(cancelled) == 1
 
 
-@story
-async def a_stream_reports_events_and_the_gap_of_a_lost_connection(
+@scenario
+async def a_stream_delivers_events_and_gaps(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
     stream = serf.stream("user", gaps=True)
@@ -85,8 +85,8 @@ async def a_stream_reports_events_and_the_gap_of_a_lost_connection(
     assert [item async for item in stream] == []
 
 
-@story
-async def an_event_that_comes_as_its_reader_is_cancelled_is_not_lost(
+@scenario
+async def a_cancelled_reader_loses_no_event(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
     stream = serf.stream("user")
@@ -99,7 +99,7 @@ async def an_event_that_comes_as_its_reader_is_cancelled_is_not_lost(
     assert (await anext(stream)).name == "deploy"
 
 
-@story
+@scenario
 async def a_query_has_answers_and_a_result_and_can_be_cancelled(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
@@ -119,7 +119,7 @@ async def a_query_has_answers_and_a_result_and_can_be_cancelled(
         await unanswered
 
 
-@story
+@scenario
 async def advertised_tags_are_set_and_withdrawn(serf: Serf, cluster: EmbeddedCluster) -> None:
     advertisement = serf.advertise({"http": "8080"})
     await advertisement.when_set()
@@ -128,8 +128,8 @@ async def advertised_tags_are_set_and_withdrawn(serf: Serf, cluster: EmbeddedClu
     assert cluster.agents["n1"].tags == {}
 
 
-@story
-async def a_closed_one_can_be_opened_again_as_tests_of_fastapi_do(
+@scenario
+async def a_closed_serf_can_be_reopened(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
     view = ClusterView(serf)
@@ -139,7 +139,7 @@ async def a_closed_one_can_be_opened_again_as_tests_of_fastapi_do(
             assert list(view.members) == ["n1", "w1"]
 
 
-@story
+@scenario
 async def a_view_stops_if_its_block_cannot_begin(serf: Serf, cluster: EmbeddedCluster) -> None:
     cluster.fail("n1")
     async with Serf([cluster.agents["n1"].endpoint()], timeout=0.01) as unreachable:
@@ -150,7 +150,7 @@ async def a_view_stops_if_its_block_cannot_begin(serf: Serf, cluster: EmbeddedCl
         assert not view.twisted.running
 
 
-@story
+@scenario
 async def a_view_knows_the_members_and_reports_changes(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
@@ -163,7 +163,7 @@ async def a_view_knows_the_members_and_reports_changes(
     assert [change async for change in changes] == []  # the view has ended
 
 
-@story
+@scenario
 async def an_async_callback_may_await_asyncio_and_deferreds(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
@@ -180,7 +180,7 @@ async def an_async_callback_may_await_asyncio_and_deferreds(
         assert await done == "w1"
 
 
-@story
+@scenario
 async def an_async_handler_answers_after_awaiting_asyncio(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
@@ -196,7 +196,7 @@ async def an_async_handler_answers_after_awaiting_asyncio(
         assert (await serf.query("load", expect=1)).responses == {"n1": b"0.31"}
 
 
-@story
+@scenario
 async def a_script_that_exits_after_closing_its_output_finishes(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:
@@ -206,7 +206,7 @@ async def a_script_that_exits_after_closing_its_output_finishes(
         assert (await serf.query("load", expect=1, timeout=15)).responses == {"n1": b"0.31"}
 
 
-async def run_story(function: Story) -> None:
+async def run_scenario(function: Scenario) -> None:
     cluster = EmbeddedCluster(nodes=1)
     cluster.add("w1", tags={"role": "web"})
     async with Serf(cluster.agents["n1"].endpoint()) as serf:
@@ -215,31 +215,31 @@ async def run_story(function: Story) -> None:
     await from_twisted(cluster.close())
 
 
-def run_stories(run_loop: Callable[[Coroutine[None, None, None]], None]) -> None:
+def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> None:
     """Run each story on a loop of its own, and print the tracebacks as JSON, by name."""
     failures = {}
-    for name, function in STORIES.items():
+    for name, function in SCENARIOS.items():
         try:
-            run_loop(run_story(function))
+            run_loop(run_scenario(function))
         except (Exception, asyncio.CancelledError):
             failures[name] = traceback.format_exc()
     print(json.dumps(failures))
 
 
 @functools.cache
-def run(program: str) -> tuple[str, str]:
+def run_program(program: str) -> tuple[str, str]:
     """Run a program in a new process, and return what it prints to standard output and to standard error."""
     argv = [sys.executable, "-W", "error", "-c", f"import asyncio, txserf\n{program}"]
-    ended = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=50)
-    return ended.stdout, ended.stderr
+    process = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=50)
+    return process.stdout, process.stderr
 
 
-@pytest.mark.parametrize("name", STORIES)
+@pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_on_the_event_loop(loop: str, name: str) -> None:
     if loop != "asyncio":
         pytest.importorskip(loop)
-    failures, log = run(f"import {loop}, tests.test_aio as here; here.run_stories({loop}.run)")
+    failures, log = run_program(f"import {loop}, tests.test_aio as module; module.run_scenarios({loop}.run)")
     assert log == ""
     failure = json.loads(failures).get(name)
     assert failure is None, failure
@@ -257,7 +257,7 @@ async def call():
 
 
 @pytest.mark.parametrize("name", ["Serf", "ClusterView", "Query", "Advertisement"])
-def test_the_classes_have_the_methods_of_their_namesakes(name: str) -> None:
+def test_the_classes_have_the_methods_of_the_twisted_classes(name: str) -> None:
     methods = {
         method
         for method, _ in inspect.getmembers(getattr(txserf, name), callable)
@@ -267,7 +267,7 @@ def test_the_classes_have_the_methods_of_their_namesakes(name: str) -> None:
 
 
 def test_an_open_serf_is_refused_on_another_loop() -> None:
-    _, log = run("""
+    _, log = run_program("""
 serf = txserf.aio.Serf(txserf.embedded.EmbeddedCluster().endpoints())
 asyncio.run(serf.ping())
 asyncio.run(serf.ping())
@@ -287,7 +287,7 @@ async def grow(size):
 asyncio.run(grow(2))
 asyncio.run(grow(3))
 """
-    assert run(program) == ("2\n3\n", "")
+    assert run_program(program) == ("2\n3\n", "")
 
 
 def test_loops_leave_no_descriptors_threads_or_reactors() -> None:
@@ -306,7 +306,7 @@ for count in (2, 10):
     loops = sum(issubclass(type(each), asyncio.BaseEventLoop) for each in gc.get_objects())
     print(len(os.listdir("/dev/fd")), threading.active_count(), loops)
 """
-    printed, log = run(program)
+    printed, log = run_program(program)
     assert log == ""
     before, after = printed.splitlines()
     assert after == before
@@ -314,15 +314,15 @@ for count in (2, 10):
 
 def test_an_embedded_cluster_can_be_made_before_the_event_loop_runs() -> None:
     """As in a normal fixture of a test for FastAPI."""
-    made = 'cluster = txserf.embedded.EmbeddedCluster(); cluster.add("web-1")'
+    setup = 'cluster = txserf.embedded.EmbeddedCluster(); cluster.add("web-1")'
     call = CALL.replace("    cluster = txserf.embedded.EmbeddedCluster()\n", "")
-    assert run(f"{made}\n{call}\nasyncio.run(call())") == ("", "")
+    assert run_program(f"{setup}\n{call}\nasyncio.run(call())") == ("", "")
 
 
-def test_a_call_outside_of_the_event_loop_does_not_spoil_later_ones() -> None:
+def test_a_call_outside_the_event_loop_does_not_break_later_calls() -> None:
     early = "try: txserf.aio.Serf().stream()\nexcept RuntimeError as error: print(error)"
-    assert run(f"{early}\n{CALL}\nasyncio.run(call())") == ("no running event loop\n", "")
+    assert run_program(f"{early}\n{CALL}\nasyncio.run(call())") == ("no running event loop\n", "")
 
 
 def test_it_works_beside_another_global_reactor() -> None:
-    assert run(f"from twisted.internet import reactor\n{CALL}\nasyncio.run(call())") == ("", "")
+    assert run_program(f"from twisted.internet import reactor\n{CALL}\nasyncio.run(call())") == ("", "")

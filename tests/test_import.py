@@ -21,15 +21,15 @@ def modules_after(statement: str) -> set[str]:
 
 
 class ImportTests(SynchronousTestCase):
-    def test_importing_txserf_loads_no_embedded_cluster_and_none_of_the_upper_layers(self) -> None:
+    def test_importing_txserf_loads_only_constants_and_errors(self) -> None:
         loaded = modules_after("import txserf")
         ours = {name for name in loaded if name.partition(".")[0] == "txserf"}
         self.assertEqual(ours, {"txserf", "txserf.constant", "txserf.errors"})
 
-    def test_serf_loads_what_dials_at_its_first_use(self) -> None:
+    def test_creating_a_serf_does_not_import_endpoints_or_tls(self) -> None:
         loaded = modules_after("import txserf; txserf.Serf()")
-        late = {"twisted.internet.endpoints", "twisted.internet.reactor", "OpenSSL"}
-        self.assertEqual(loaded & late, set())
+        deferred_modules = {"twisted.internet.endpoints", "twisted.internet.reactor", "OpenSSL"}
+        self.assertEqual(loaded & deferred_modules, set())
 
     def test_the_embedded_cluster_is_loaded_at_its_first_use(self) -> None:
         loaded = modules_after("import txserf; txserf.embedded.EmbeddedCluster()")
@@ -37,7 +37,7 @@ class ImportTests(SynchronousTestCase):
         self.assertNotIn("twisted.internet.reactor", loaded)
         self.assertIn("embedded", dir(txserf))
 
-    def test_importing_all_public_names_the_command_and_the_service_installs_no_reactor(
+    def test_no_import_installs_a_reactor(
         self,
     ) -> None:
         statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"

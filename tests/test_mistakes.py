@@ -35,7 +35,7 @@ FILES = [
 
 
 class PageTests(SynchronousTestCase):
-    def test_each_has_a_test_that_names_it(self) -> None:
+    def test_every_documented_mistake_has_a_test(self) -> None:
         named = {
             node.value
             for file in FILES
@@ -58,82 +58,82 @@ class MistakeCase(OptionsCase):
         self.clock = Clock()
         self.cluster: Any = EmbeddedCluster(self.clock, nodes=1, auth_key=self.auth_key, seed=1)
 
-    def serf(self, **settings: Any) -> Serf:
+    def make_serf(self, **settings: Any) -> Serf:
         serf = Serf(self.cluster.endpoints(), reactor=self.clock, **settings)
         self.addCleanup(self.clock.pump, [0.1] * 20)
         self.addCleanup(serf.close)
         return serf
 
-    def client(self) -> Client:
+    def make_client(self) -> Client:
         return Client(self.cluster.endpoints(), reactor=self.clock)
 
-    def message(self, result: Any, kind: type[BaseException]) -> str:
+    def error_message(self, result: Any, error_type: type[BaseException]) -> str:
         """Return the text of the error that a Deferred fails with."""
         self.clock.pump([0.1] * 50)
-        return str(self.failureResultOf(result, kind).value)
+        return str(self.failureResultOf(result, error_type).value)
 
-    def check(self, mistake: str, message: str) -> None:
+    def assert_documented(self, mistake: str, message: str) -> None:
         self.assertEqual(message, MESSAGES[mistake])
 
 
 class KeyTests(MistakeCase):
     auth_key = "s3cret"
 
-    def check_host(self, mistake: str, message: str) -> None:
-        self.check(mistake, message.replace("n1 (embedded)", "127.0.0.1:7373"))
+    def assert_documented_with_host(self, mistake: str, message: str) -> None:
+        self.assert_documented(mistake, message.replace("n1 (embedded)", "127.0.0.1:7373"))
 
-    def test_missing(self) -> None:
-        told = self.message(self.client().members().request(), AuthenticationError)
-        self.check_host("The agent's configuration contains an ``rpc_auth``.", told)
+    def test_missing_key(self) -> None:
+        message = self.error_message(self.make_client().members().request(), AuthenticationError)
+        self.assert_documented_with_host("The agent's configuration contains an ``rpc_auth``.", message)
 
-    def test_wrong(self) -> None:
+    def test_wrong_key(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "wrong"})
-        told = self.message(
-            self.client().auth(AuthKey="wrong").members().request(), AuthenticationError
+        message = self.error_message(
+            self.make_client().auth(AuthKey="wrong").members().request(), AuthenticationError
         )
-        self.check_host("The key is not the agent's ``rpc_auth``.", told)
+        self.assert_documented_with_host("The key is not the agent's ``rpc_auth``.", message)
 
 
 class ProgramTests(MistakeCase):
     def test_request_forgotten(self) -> None:
-        with warnings.catch_warnings(record=True) as told:
+        with warnings.catch_warnings(record=True) as message:
             warnings.simplefilter("always")
-            self.client().members(Status="alive")
+            self.make_client().members(Status="alive")
             gc.collect()
-        (warning,) = told
+        (warning,) = message
         name = warning.category.__name__
-        self.check(
+        self.assert_documented(
             "A `txserf.Client` sends its commands only when you call ``request()``.",
             f"{name}: {warning.message}",
         )
 
     def test_reactor_forgotten(self) -> None:
         program = "import txserf; txserf.Serf().members().addCallback(print)"
-        ended = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-c", program],
             capture_output=True,
             timeout=60,
             env=os.environ | {"PYTHONPATH": str(mistakes.PAGE.parents[1])},
         )
-        self.assertEqual((ended.returncode, ended.stdout, ended.stderr), (0, b"", b""))
-        self.check("The reactor does not run.", "Nothing. The program ends immediately.")
+        self.assertEqual((process.returncode, process.stdout, process.stderr), (0, b"", b""))
+        self.assert_documented("The reactor does not run.", "Nothing. The program ends immediately.")
 
     def test_await_in_a_task_of_asyncio(self) -> None:
-        members = self.serf().members()
+        members = self.make_serf().members()
         members.addErrback(lambda _: None)
 
         async def main() -> None:
             await members
 
         error = self.assertRaises(RuntimeError, asyncio.run, main())
-        told = re.sub("0x[0-9a-f]+", "0x...", f"RuntimeError: {error}")
-        self.check(
-            "You called txserf from an asyncio program.", re.sub(" current result.*>", ">", told)
+        message = re.sub("0x[0-9a-f]+", "0x...", f"RuntimeError: {error}")
+        self.assert_documented(
+            "You called txserf from an asyncio program.", re.sub(" current result.*>", ">", message)
         )
 
     def test_asyncio_outside_of_the_event_loop(self) -> None:
         error = self.assertRaises(RuntimeError, aio.ClusterView(aio.Serf()).select)
-        self.check(
+        self.assert_documented(
             "A function of ``txserf.aio`` or asyncio was called outside of the event loop.",
             f"RuntimeError: {error}",
         )
@@ -146,7 +146,7 @@ class ProgramTests(MistakeCase):
             self.clock.rightNow += 3.0  # time.sleep(3)
 
         deploy_label = f"{__name__}.{deploy.__qualname__}"
-        log, serf = Log(self), self.serf()
+        log, serf = Log(self), self.make_serf()
         service = router.bind(serf)
         serf.startService()
         service.startService()
@@ -154,29 +154,29 @@ class ProgramTests(MistakeCase):
         serf.event("deploy")
         self.clock.pump([0.1] * 20)
         service.stopService()
-        (told,) = (text for text in log.texts if "blocked" in text)
-        self.check(
+        (message,) = (text for text in log.texts if "blocked" in text)
+        self.assert_documented(
             "A handler called a slow function, such as ``time.sleep()``.",
-            told.replace(deploy_label, "ops.deploy"),
+            message.replace(deploy_label, "ops.deploy"),
         )
 
     def test_event_too_large(self) -> None:
-        told = str(self.assertRaises(InvalidRequest, self.serf().event, "deploy", b"x" * 2000))
-        self.check("Serf is made for short messages.", told)
+        message = str(self.assertRaises(InvalidRequest, self.make_serf().event, "deploy", b"x" * 2000))
+        self.assert_documented("Serf is made for short messages.", message)
 
     def test_agent_without_a_keyring(self) -> None:
-        told = self.message(self.serf().list_keys(), KeyringError)
-        self.check("The agents do not encrypt their gossip.", told)
+        message = self.error_message(self.make_serf().list_keys(), KeyringError)
+        self.assert_documented("The agents do not encrypt their gossip.", message)
 
     def test_stream_that_nobody_reads(self) -> None:
-        log, serf = Log(self), self.serf()
+        log, serf = Log(self), self.make_serf()
         stream = serf.stream("user")
         self.clock.pump([0.1] * 5)
         for _ in range(8193):
             stream._deliver(UserEvent("deploy"))
-        (told,) = (text for text in log.texts if "items are waiting" in text)
-        self.check("Your program opened a stream, but does not read it.", told)
+        (message,) = (text for text in log.texts if "items are waiting" in text)
+        self.assert_documented("Your program opened a stream, but does not read it.", message)
 
-    def test_pythons_re(self) -> None:
-        told = self.message(self.serf().members(name="web(?=-1)"), RpcError)
-        self.check("The filter uses Python's syntax, such as ``(?=...)`` or ``\\1``.", told)
+    def test_python_regex_syntax_in_a_filter(self) -> None:
+        message = self.error_message(self.make_serf().members(name="web(?=-1)"), RpcError)
+        self.assert_documented("The filter uses Python's syntax, such as ``(?=...)`` or ``\\1``.", message)

@@ -14,17 +14,17 @@ from txserf.embedded import EmbeddedCluster
 
 
 @pytest.mark.serf_cluster(Clock(), nodes=2, seed=1)
-def test_the_marker_says_how_the_cluster_is_made(serf_cluster: EmbeddedCluster) -> None:
+def test_the_marker_configures_the_cluster(serf_cluster: EmbeddedCluster) -> None:
     assert list(serf_cluster.agents) == ["n1", "n2"]
 
 
-def test_without_a_marker_it_is_one_agent(serf_cluster: EmbeddedCluster) -> None:
+def test_the_default_cluster_has_one_agent(serf_cluster: EmbeddedCluster) -> None:
     assert list(serf_cluster.agents) == ["n1"]
 
 
 @pytest.mark.xfail(raises=TypeError, strict=True)
 @pytest.mark.serf_cluster(Clock(), 3)
-def test_the_marker_refuses_what_the_cluster_refuses(serf_cluster: EmbeddedCluster) -> None:
+def test_the_marker_refuses_invalid_arguments(serf_cluster: EmbeddedCluster) -> None:
     """``nodes`` must be a keyword."""
 
 

@@ -34,8 +34,8 @@ PAIRS = [
 
 
 def parameters(function: Callable[..., object]) -> set[str]:
-    found = inspect.signature(function).parameters.values()
-    return {str(each) for each in found if each.name not in ("reactor", "on_event")}
+    declared = inspect.signature(function).parameters.values()
+    return {str(parameter) for parameter in declared if parameter.name not in ("reactor", "on_event")}
 
 
 @pytest.mark.parametrize(("original", "facade"), PAIRS)

@@ -12,7 +12,7 @@ import pytest
 
 from txserf import blocking
 
-Run = Callable[[str], str]
+ProgramRunner = Callable[[str], str]
 
 PRELUDE = """
 import os, signal, sys, threading
@@ -25,24 +25,24 @@ view = blocking.ClusterView(serf)
 
 
 @pytest.fixture
-def run(blocking_cluster: blocking.EmbeddedCluster) -> Run:
+def run_program(blocking_cluster: blocking.EmbeddedCluster) -> ProgramRunner:
     """Run a program that must succeed without any error message, and return its output."""
     address: Any = blocking_cluster.listen()[0].getHost()
 
-    def run(program: str) -> str:
+    def run_program(program: str) -> str:
         argv = [sys.executable, "-u", "-W", "ignore:This process", "-c", PRELUDE + dedent(program)]
-        done = subprocess.run(
+        process = subprocess.run(
             [*argv, f"127.0.0.1:{address.port}"], capture_output=True, text=True, timeout=50
         )
-        assert done.stderr == ""
-        assert done.returncode == 0
-        return done.stdout.strip()
+        assert process.stderr == ""
+        assert process.returncode == 0
+        return process.stdout.strip()
 
-    return run
+    return run_program
 
 
-def test_nothing_starts_before_the_first_call_and_no_reactor_is_installed(run: Run) -> None:
-    run("""
+def test_the_start_is_lazy_and_installs_no_reactor(run_program: ProgramRunner) -> None:
+    run_program("""
         blocking.Client()
         assert threading.active_count() == 1
         view.select()
@@ -54,8 +54,8 @@ def test_nothing_starts_before_the_first_call_and_no_reactor_is_installed(run: R
     """)
 
 
-def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(run: Run) -> None:
-    output = run("""
+def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(run_program: ProgramRunner) -> None:
+    output = run_program("""
         with serf, view, serf.handling(txserf.Router()), serf.stream("user", gaps=True) as stream:
             serf.advertise({"role": "web"}).when_set()
             if os.fork() == 0:
@@ -72,8 +72,8 @@ def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(run: Run) -> No
     assert "before fork()" in output
 
 
-def test_a_child_does_not_keep_the_connection_of_its_parent_open(run: Run) -> None:
-    run("""
+def test_a_child_does_not_keep_the_connection_of_its_parent_open(run_program: ProgramRunner) -> None:
+    run_program("""
         import pathlib
         def sockets():
             return [path for path in pathlib.Path("/dev/fd").iterdir() if path.is_socket()]
@@ -87,8 +87,8 @@ def test_a_child_does_not_keep_the_connection_of_its_parent_open(run: Run) -> No
     """)
 
 
-def test_a_child_can_connect_if_its_parent_was_just_connecting_to_a_host_name(run: Run) -> None:
-    run("""
+def test_a_child_can_connect_after_a_fork_during_name_resolution(run_program: ProgramRunner) -> None:
+    run_program("""
         importing = threading.Event()
         forked = threading.Event()
         def delay_import(event, arguments):
@@ -109,9 +109,9 @@ def test_a_child_can_connect_if_its_parent_was_just_connecting_to_a_host_name(ru
 
 
 def test_a_handler_can_close_the_serf_while_the_program_waits_for_it(
-    run: Run, blocking_serf: blocking.Serf
+    run_program: ProgramRunner, blocking_serf: blocking.Serf
 ) -> None:
-    run("""
+    run_program("""
         router = txserf.Router()
         started = threading.Event()
         @router.user_event("quit")
@@ -128,8 +128,8 @@ def test_a_handler_can_close_the_serf_while_the_program_waits_for_it(
     assert blocking_serf.me().tags == {}
 
 
-def test_a_normal_exit_withdraws_the_tags(run: Run, blocking_serf: blocking.Serf) -> None:
-    run("""
+def test_a_normal_exit_withdraws_the_tags(run_program: ProgramRunner, blocking_serf: blocking.Serf) -> None:
+    run_program("""
         import multiprocessing
         def advertise(tag):
             blocking.Serf(address.replace("127.0.0.1", "localhost")).advertise({tag: "1"}).when_set()
@@ -142,8 +142,8 @@ def test_a_normal_exit_withdraws_the_tags(run: Run, blocking_serf: blocking.Serf
     assert blocking_serf.me().tags == {}
 
 
-def test_ctrl_c_interrupts_every_wait(run: Run) -> None:
-    output = run("""
+def test_ctrl_c_interrupts_every_wait(run_program: ProgramRunner) -> None:
+    output = run_program("""
         view.when_ready()
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         for wait in [
@@ -161,8 +161,8 @@ def test_ctrl_c_interrupts_every_wait(run: Run) -> None:
     assert output.split() == ["n1"] * 4
 
 
-def test_a_signal_handler_can_close_the_serf(run: Run) -> None:
-    run("""
+def test_a_signal_handler_can_close_the_serf(run_program: ProgramRunner) -> None:
+    run_program("""
         stream = serf.stream("user")
         signal.signal(signal.SIGTERM, lambda *_: serf.close())
         threading.Timer(0.05, signal.raise_signal, [signal.SIGTERM]).start()
@@ -170,8 +170,8 @@ def test_a_signal_handler_can_close_the_serf(run: Run) -> None:
     """)
 
 
-def test_a_call_while_python_exits_raises(run: Run) -> None:
-    output = run("""
+def test_a_call_while_python_exits_raises(run_program: ProgramRunner) -> None:
+    output = run_program("""
         class Late:
             def __del__(self):
                 try:
@@ -184,8 +184,8 @@ def test_a_call_while_python_exits_raises(run: Run) -> None:
     assert "while Python exits" in output
 
 
-def test_logging_receives_errors_escaped_and_stderr_nothing(run: Run) -> None:
-    output = run(r"""
+def test_errors_are_escaped_and_go_only_to_logging(run_program: ProgramRunner) -> None:
+    output = run_program(r"""
         import logging
         logging.basicConfig(stream=sys.stdout)
         router = txserf.Router()
@@ -205,8 +205,8 @@ def test_logging_receives_errors_escaped_and_stderr_nothing(run: Run) -> None:
     assert "\x1b" not in output
 
 
-def test_it_works_beside_the_global_reactor(run: Run) -> None:
-    run("""
+def test_it_works_beside_the_global_reactor(run_program: ProgramRunner) -> None:
+    run_program("""
         from twisted.internet.task import react
         from twisted.python.threadable import isInIOThread
         async def main(reactor):
@@ -217,8 +217,8 @@ def test_it_works_beside_the_global_reactor(run: Run) -> None:
     """)
 
 
-def test_it_works_inside_an_event_loop_as_in_jupyter(run: Run) -> None:
-    run("""
+def test_it_works_inside_an_event_loop_as_in_jupyter(run_program: ProgramRunner) -> None:
+    run_program("""
         import asyncio
         async def main():
             async with txserf.aio.Serf(address) as other:
@@ -227,9 +227,9 @@ def test_it_works_inside_an_event_loop_as_in_jupyter(run: Run) -> None:
     """)
 
 
-def test_it_survives_a_late_monkey_patch_and_a_fork_under_gevent(run: Run) -> None:
+def test_it_survives_a_late_monkey_patch_and_a_fork_under_gevent(run_program: ProgramRunner) -> None:
     pytest.importorskip("gevent", reason="gevent not installed here; .ci/run installs it")
-    run("""
+    run_program("""
         import gevent.monkey
         gevent.monkey.patch_all(ssl=False)
         serf.ping()

@@ -24,15 +24,15 @@ class ClientCase(SynchronousTestCase):
         self.clock = Clock()
         self.hosts = [Endpoint(), Endpoint()]
 
-    def client(self, hosts: Any = None, **settings: Any) -> Client:
+    def make_client(self, hosts: Any = None, **settings: Any) -> Client:
         return Client(self.hosts if hosts is None else hosts, reactor=self.clock, **settings)
 
-    def connected(self, hosts: Any = None, **settings: Any) -> tuple[Client, Agent]:
+    def connect_client(self, hosts: Any = None, **settings: Any) -> tuple[Client, Agent]:
         """Return a client that is connected to the first agent, and the agent's end. The next Seq is 1."""
-        client = self.client(hosts, **settings).connect()
+        client = self.make_client(hosts, **settings).connect()
         return client, self.hosts[0].accept_and_handshake()
 
-    def reason(
+    def error_of(
         self, waiting: Deferred[Any], kind: type[BaseException] | tuple[type[BaseException], ...]
     ) -> Any:
         """Return the error that *waiting* failed with."""

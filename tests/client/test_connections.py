@@ -20,16 +20,16 @@ from txserf.errors import (
 
 
 class LossWithoutReconnectTests(ClientCase):
-    def test_a_loss_ends_what_was_in_flight_and_the_next_request_starts_with_the_next_host(
+    def test_a_loss_fails_pending_requests_and_switches_hosts(
         self,
     ) -> None:
-        client, agent = self.connected()
+        client, agent = self.connect_client()
         stream = client.stream().watch()
         agent.reply(1)
         lost = [stream, client.members().request(), client.event(Name="e").request()]
         agent.lose()
         for waiting in lost:
-            self.assertTrue(self.reason(waiting, ConnectionLost).host)
+            self.assertTrue(self.error_of(waiting, ConnectionLost).host)
         self.assertEqual((self.hosts[1].attempts, self.clock.getDelayedCalls()), (0, []))
         waiting = client.members().request()
         agent = self.hosts[1].accept_and_handshake()
@@ -40,39 +40,39 @@ class LossWithoutReconnectTests(ClientCase):
 class ReconnectTests(ClientCase):
     def setUp(self) -> None:
         super().setUp()
-        self.client_, self.agent = self.connected(auto_reconnect=True)
+        self.client, self.agent = self.connect_client(auto_reconnect=True)
         self.clock.advance(10)
 
-    def lose(self) -> Agent:
+    def fail_over(self) -> Agent:
         """Lose the agent, and return the next one's end."""
         self.agent.lose()
         return self.hosts[1].accept_and_handshake()
 
-    def test_a_batch_with_a_change_fails_as_one_and_nothing_of_it_is_sent_again(self) -> None:
-        waiting = self.client_.members().event(Name="e").request()
-        agent = self.lose()
-        self.reason(waiting, ConnectionLost)
+    def test_a_batch_with_an_unanswered_change_fails_and_is_not_retried(self) -> None:
+        waiting = self.client.members().event(Name="e").request()
+        agent = self.fail_over()
+        self.error_of(waiting, ConnectionLost)
         self.assertEqual(agent.read_requests(), [])
 
-    def test_a_batch_whose_change_was_answered_goes_on(self) -> None:
-        waiting = self.client_.event(Name="e").members().request()
+    def test_a_batch_is_retried_if_its_change_was_answered(self) -> None:
+        waiting = self.client.event(Name="e").members().request()
         self.agent.reply(1)
-        agent = self.lose()
+        agent = self.fail_over()
         self.assertEqual(agent.read_commands(), ["members"])
         agent.reply(2, MEMBERS)
         self.assertEqual(len(self.successResultOf(waiting)), 2)
 
-    def test_a_stream_is_opened_again_with_the_same_seq_and_its_callbacks_are_told(self) -> None:
+    def test_a_stream_is_reopened_with_the_same_seq(self) -> None:
         seen: list[Response] = []
-        waiting = self.client_.stream(Type="user").add_callback(seen.append).watch()
+        waiting = self.client.stream(Type="user").add_callback(seen.append).watch()
         asked = self.agent.expect_request("stream")
         self.agent.send(header(asked.seq), reply(asked.seq, user_event("a")))
-        agent = self.lose()
+        agent = self.fail_over()
         again = agent.expect_request("stream")
         self.assertEqual(again, asked)
         agent.send(header(asked.seq), reply(asked.seq, user_event("b")))
         self.assertEqual(
-            [(type(r).__name__, r.body and r.body["Name"]) for r in seen],
+            [(type(response).__name__, response.body and response.body["Name"]) for response in seen],
             [
                 ("ResponseStream", None),
                 ("ResponseStreamResult", "a"),
@@ -81,17 +81,17 @@ class ReconnectTests(ClientCase):
             ],
         )
         self.assertNoResult(waiting)
-        self.client_.stop(Stop=asked.seq).request()
+        self.client.stop(Stop=asked.seq).request()
         agent.reply(agent.expect_request("stop").seq)
         self.assertEqual(len(self.successResultOf(waiting)), 1)
 
-    def test_a_stream_of_a_seq_that_was_stopped_in_vain_is_stopped_on_the_next_connection(
+    def test_an_unanswered_stop_is_repeated_on_the_next_connection(
         self,
     ) -> None:
-        waiting = self.client_.stream().watch()
+        waiting = self.client.stream().watch()
         self.agent.reply(1)
-        stopping = self.client_.stop(Stop=1).request()
-        agent = self.lose()
+        stopping = self.client.stop(Stop=1).request()
+        agent = self.fail_over()
         self.assertEqual(agent.read_commands(), ["stream", "stop"])
         agent.send(header(1), header(2))
         self.successResultOf(stopping)
@@ -99,8 +99,8 @@ class ReconnectTests(ClientCase):
 
 
 class DisconnectTests(ClientCase):
-    def test_what_was_queued_is_not_sent(self) -> None:
-        client, agent = self.connected()
+    def test_queued_commands_are_discarded(self) -> None:
+        client, agent = self.connect_client()
         client.members()
         client.disconnect()
         agent.finish_closing()
@@ -108,17 +108,17 @@ class DisconnectTests(ClientCase):
         self.assertEqual(self.successResultOf(client.request()), [])
         self.assertEqual(agent.read_requests(), [])
 
-    def test_what_was_in_flight_or_waiting_ends_with_disconnected(self) -> None:
-        client, agent = self.connected()
+    def test_pending_requests_fail_with_disconnected(self) -> None:
+        client, agent = self.connect_client()
         waiting = client.members().request()
         self.disconnect(client, agent)
-        self.assertIs(type(self.reason(waiting, Disconnected)), Disconnected)
+        self.assertIs(type(self.error_of(waiting, Disconnected)), Disconnected)
         waiting = client.members().request()
         self.disconnect(client)
-        self.reason(waiting, Disconnected)
+        self.error_of(waiting, Disconnected)
 
-    def test_no_timer_outlasts_the_turn_so_that_trial_finds_a_clean_reactor(self) -> None:
-        client, agent = self.connected()
+    def test_no_timer_is_left_for_trial_to_find(self) -> None:
+        client, agent = self.connect_client()
         client.members().request()
         agent.reply(1, MEMBERS)
         client.disconnect()
@@ -129,8 +129,8 @@ class DisconnectTests(ClientCase):
         )
         self.clock.advance(0)
 
-    def test_with_wait_it_closes_behind_the_responses_of_the_coming_request(self) -> None:
-        client, agent = self.connected()
+    def test_with_wait_it_closes_after_the_next_request(self) -> None:
+        client, agent = self.connect_client()
         waiting = client.members().disconnect(wait=True).request()
         self.assertFalse(agent.closed_by_client)
         agent.reply(1, MEMBERS)
@@ -141,8 +141,8 @@ class DisconnectTests(ClientCase):
         self.assertEqual(len(self.successResultOf(waiting)), 1)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
-    def test_with_wait_and_nothing_else_it_just_closes_and_the_next_request_does_not(self) -> None:
-        client, agent = self.connected(auto_reconnect=True)
+    def test_wait_applies_to_one_request_even_if_it_is_empty(self) -> None:
+        client, agent = self.connect_client(auto_reconnect=True)
         waiting = client.disconnect(wait=True).request()
         agent.finish_closing()
         self.clock.advance(0)
@@ -153,17 +153,17 @@ class DisconnectTests(ClientCase):
         self.successResultOf(again)
         self.assertFalse(agent.closed_by_client)
 
-    def test_with_wait_it_closes_behind_a_failure_too(self) -> None:
-        client, agent = self.connected()
+    def test_with_wait_it_also_closes_after_a_failure(self) -> None:
+        client, agent = self.connect_client()
         waiting = client.members().disconnect(wait=True).request()
         self.clock.advance(2.1)
         self.assertTrue(agent.closed_by_client)
         agent.finish_closing()
         self.clock.advance(0)
-        self.reason(waiting, RequestTimeout)
+        self.error_of(waiting, RequestTimeout)
 
-    def test_a_request_behind_it_does_not_wait_as_after_a_loss(self) -> None:
-        client, agent = self.connected([self.hosts[0]])
+    def test_the_next_request_connects_without_backoff(self) -> None:
+        client, agent = self.connect_client([self.hosts[0]])
         self.clock.advance(10.0)
         client.disconnect().members().request()
         agent.finish_closing()
@@ -171,8 +171,8 @@ class DisconnectTests(ClientCase):
 
 
 class ContextTests(ClientCase):
-    def test_with_closes_once_what_was_requested_has_been_answered(self) -> None:
-        with self.client() as client:
+    def test_with_closes_after_all_requests_are_answered(self) -> None:
+        with self.make_client() as client:
             waiting = client.members().request()
             agent = self.hosts[0].accept_and_handshake()
         self.assertFalse(agent.closed_by_client)
@@ -182,9 +182,9 @@ class ContextTests(ClientCase):
         self.clock.advance(0)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
-    def test_with_waits_for_what_a_callback_requests_too(self) -> None:
+    def test_with_also_waits_for_requests_from_callbacks(self) -> None:
         more: list[object] = []
-        with self.client() as client:
+        with self.make_client() as client:
             client.members().request().addCallback(lambda _: more.append(client.stats().request()))
             agent = self.hosts[0].accept_and_handshake()
         agent.reply(1, MEMBERS)
@@ -196,7 +196,7 @@ class ContextTests(ClientCase):
         responses: list[Responses] = []
 
         async def main() -> None:
-            async with self.client() as client:
+            async with self.make_client() as client:
                 client.members().request().addCallback(responses.append)
 
         waiting = Deferred.fromCoroutine(main())
@@ -209,9 +209,9 @@ class ContextTests(ClientCase):
         self.successResultOf(waiting)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
-    def test_async_with_closes_though_what_waits_for_the_answers_is_cancelled(self) -> None:
+    def test_async_with_closes_even_if_it_is_cancelled(self) -> None:
         async def main() -> None:
-            async with self.client(auto_reconnect=True) as client:
+            async with self.make_client(auto_reconnect=True) as client:
                 client.stream().watch().addErrback(lambda _: None)
 
         waiting = Deferred.fromCoroutine(main())
@@ -219,31 +219,31 @@ class ContextTests(ClientCase):
         waiting.cancel()
         agent.finish_closing()
         self.clock.advance(0)
-        self.reason(waiting, CancelledError)
+        self.error_of(waiting, CancelledError)
 
     def test_async_with_does_not_hide_an_exception(self) -> None:
         async def main() -> None:
-            async with self.client():
+            async with self.make_client():
                 raise RuntimeError("a mistake")
 
         waiting = Deferred.fromCoroutine(main())
         self.clock.advance(0)
-        self.reason(waiting, RuntimeError)
+        self.error_of(waiting, RuntimeError)
 
 
 class ConnectedTests(ClientCase):
-    def test_when_connected_fails_where_the_attempt_has_failed_already(self) -> None:
-        client = self.client().connect()
+    def test_when_connected_fails_after_a_failed_attempt(self) -> None:
+        client = self.make_client().connect()
         for host in self.hosts:
             host.refuse()
-        self.reason(client.when_connected(), ConnectError)
+        self.error_of(client.when_connected(), ConnectError)
         client.connect()
         again = client.when_connected()
         self.hosts[0].accept_and_handshake()
         self.assertIs(self.successResultOf(again), client)
 
-    def test_when_connected_fires_with_the_client_once_the_handshake_is_through(self) -> None:
-        client = self.client().connect()
+    def test_when_connected_fires_with_the_client_after_the_handshake(self) -> None:
+        client = self.make_client().connect()
         waiting = client.when_connected()
         agent = self.hosts[0].accept()
         self.assertNoResult(waiting)
@@ -252,9 +252,9 @@ class ConnectedTests(ClientCase):
         self.assertIs(self.successResultOf(client.when_connected()), client)
 
 
-class GreetingTests(ClientCase):
-    def test_a_handshake_is_answered_with_the_connections_own(self) -> None:
-        client = self.client()
+class HandshakeTests(ClientCase):
+    def test_an_explicit_handshake_is_not_sent_twice(self) -> None:
+        client = self.make_client()
         waiting = client.handshake().request()
         agent = self.hosts[0].accept_and_handshake()
         self.clock.advance(0)
@@ -263,8 +263,8 @@ class GreetingTests(ClientCase):
         self.assertEqual((response.seq, response.is_success), (0, True))
         self.assertEqual(agent.read_requests(), [])
 
-    def test_auth_uses_its_key_and_brings_its_handshake_along(self) -> None:
-        client = self.client()
+    def test_auth_returns_a_handshake_and_an_auth_response(self) -> None:
+        client = self.make_client()
         waiting = client.auth(AuthKey="s3cret").request()
         agent = self.hosts[0].accept()
         asked = agent.answer_handshake()
@@ -272,13 +272,13 @@ class GreetingTests(ClientCase):
         self.assertEqual([(n, b) for n, _, b in asked][1], ("auth", {"AuthKey": "s3cret"}))
         responses = self.successResultOf(waiting)
         self.assertEqual(
-            [type(r).__name__ for r in responses], ["ResponseHandshake", "ResponseAuth"]
+            [type(response).__name__ for response in responses], ["ResponseHandshake", "ResponseAuth"]
         )
-        self.assertEqual([r.seq for r in responses], [0, 1])
+        self.assertEqual([response.seq for response in responses], [0, 1])
         self.assertNotIn("s3cret", repr(responses))
 
-    def test_its_key_goes_before_the_hosts_own_on_later_connections_too(self) -> None:
-        client = self.client(
+    def test_the_key_of_auth_overrides_the_keys_of_all_hosts(self) -> None:
+        client = self.make_client(
             [Host(endpoint=host, auth_key="old") for host in self.hosts], auto_reconnect=True
         )
         client.auth(AuthKey="new").request()
@@ -288,32 +288,32 @@ class GreetingTests(ClientCase):
             agent.lose()
 
     def test_a_key_that_was_refused_is_not_used_again(self) -> None:
-        client = self.client([Host(endpoint=self.hosts[0], auth_key="good")])
+        client = self.make_client([Host(endpoint=self.hosts[0], auth_key="good")])
         waiting = client.auth(AuthKey="wrong").request()
         agent = self.hosts[0].accept()
         agent.answer_handshake("Invalid authentication token")
         agent.finish_closing()
-        self.assertIn("refused the key", str(self.reason(waiting, AuthenticationError)))
+        self.assertIn("refused the key", str(self.error_of(waiting, AuthenticationError)))
         client.members().request()
         self.assertEqual(body_of(self.hosts[0].accept().answer_handshake()[1]), {"AuthKey": "good"})
 
-    def test_auth_on_an_open_connection_goes_before_what_is_behind_it(self) -> None:
-        client, agent = self.connected([Host(endpoint=self.hosts[0], auth_key="old")])
+    def test_commands_after_auth_wait_for_its_reply(self) -> None:
+        client, agent = self.connect_client([Host(endpoint=self.hosts[0], auth_key="old")])
         waiting = client.auth(AuthKey="s3cret").event(Name="e").members().request()
         agent.reply(agent.expect_request("auth").seq)
         self.clock.advance(0)
         event, members = agent.read_requests()
         agent.send(header(event.seq), reply(members.seq, MEMBERS))
         self.clock.advance(0)
-        self.assertEqual([r.seq for r in self.successResultOf(waiting)], [0, 2, 3, 4])
+        self.assertEqual([response.seq for response in self.successResultOf(waiting)], [0, 2, 3, 4])
 
-    def test_a_key_refused_on_an_open_connection_fails_the_request_and_nothing_behind_it_is_sent(
+    def test_commands_after_a_refused_key_are_not_sent(
         self,
     ) -> None:
-        client, agent = self.connected()
+        client, agent = self.connect_client()
         waiting = client.auth(AuthKey="s3cret").event(Name="e").members().request()
         agent.reply(agent.expect_request("auth").seq, error="Invalid authentication token")
-        error = self.reason(waiting, AuthenticationError)
+        error = self.error_of(waiting, AuthenticationError)
         self.assertEqual(
             (error.host, agent.read_requests(), agent.closed_by_client),
             (agent_label(agent), [], False),
@@ -328,47 +328,47 @@ def agent_label(agent: Agent) -> str:
 class OrderTests(ClientCase):
     """A command with its own connection keeps its place among commands that change something."""
 
-    def test_a_filter_that_may_close_sees_the_changes_in_front_of_it(self) -> None:
-        client, _ = self.connected()
+    def test_a_risky_filter_waits_for_earlier_changes(self) -> None:
+        client, _ = self.connect_client()
         waiting = client.join(Existing=["b"]).members(Name="[ab]").request()
-        lane = self.hosts[0].accept_and_handshake()
+        dedicated = self.hosts[0].accept_and_handshake()
         self.assertEqual(self.hosts[0].waiting, 0)
-        lane.reply(lane.expect_request("join").seq, {"Num": 1})
-        lane = self.hosts[0].accept_and_handshake()
-        lane.reply(lane.expect_request("members-filtered").seq, MEMBERS)
+        dedicated.reply(dedicated.expect_request("join").seq, {"Num": 1})
+        dedicated = self.hosts[0].accept_and_handshake()
+        dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
         self.assertTrue(self.successResultOf(waiting).is_success)
 
-    def test_and_none_that_are_behind_it(self) -> None:
-        client, agent = self.connected()
+    def test_later_changes_wait_for_a_risky_filter(self) -> None:
+        client, agent = self.connect_client()
         waiting = client.members(Name="[ab]").stats().force_leave(Node="b").request()
         agent.reply(agent.expect_request("stats").seq, {})
-        lane = self.hosts[0].accept_and_handshake()
+        dedicated = self.hosts[0].accept_and_handshake()
         self.assertEqual(agent.read_requests(), [])
-        lane.reply(lane.expect_request("members-filtered").seq, MEMBERS)
-        lane = self.hosts[0].accept_and_handshake()
-        lane.reply(lane.expect_request("force-leave").seq)
+        dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
+        dedicated = self.hosts[0].accept_and_handshake()
+        dedicated.reply(dedicated.expect_request("force-leave").seq)
         names = [response.request.command.name for response in self.successResultOf(waiting)]
         self.assertEqual(names, ["members-filtered", "stats", "force-leave"])
 
 
 class AuthenticationRequiredTests(ClientCase):
-    def test_it_is_no_answer_to_a_filter_on_a_connection_of_its_own(self) -> None:
+    def test_a_filter_on_a_dedicated_connection_moves_to_the_next_host(self) -> None:
         for reconnect in (False, True):
             self.hosts = [Endpoint(), Endpoint()]
-            waiting = self.client(auto_reconnect=reconnect).members(Name="n[0-9]").request()
+            waiting = self.make_client(auto_reconnect=reconnect).members(Name="n[0-9]").request()
             agent = self.hosts[0].accept_and_handshake()
-            lane = self.hosts[0].accept_and_handshake()
-            lane.reply(lane.expect_request("members-filtered").seq, error="Authentication required")
-            lane.finish_closing()
+            dedicated = self.hosts[0].accept_and_handshake()
+            dedicated.reply(dedicated.expect_request("members-filtered").seq, error="Authentication required")
+            dedicated.finish_closing()
             agent.reply(agent.read_requests()[0].seq, error="Authentication required")
             agent.finish_closing()
             self.hosts[1].accept_and_handshake()
-            lane = self.hosts[1].accept_and_handshake()
-            lane.reply(lane.expect_request("members-filtered").seq, MEMBERS)
+            dedicated = self.hosts[1].accept_and_handshake()
+            dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
             self.assertTrue(self.successResultOf(waiting).is_success)
 
-    def test_it_fails_over_to_the_next_host_with_all_that_was_sent(self) -> None:
-        waiting = self.client().event(Name="e").members().request()
+    def test_all_sent_commands_move_to_the_next_host(self) -> None:
+        waiting = self.make_client().event(Name="e").members().request()
         agent = self.hosts[0].accept_and_handshake()
         seqs = [seq for _, seq, _ in agent.read_requests()]
         agent.send(*(header(seq, "Authentication required") for seq in (seqs[0], seqs[0], seqs[1])))
@@ -378,15 +378,15 @@ class AuthenticationRequiredTests(ClientCase):
         agent.send(header(seqs[0]), reply(seqs[1], MEMBERS))
         self.assertTrue(self.successResultOf(waiting).is_success)
 
-    def test_where_every_host_wants_a_key_it_is_an_authentication_error(self) -> None:
+    def test_a_request_fails_if_all_hosts_require_a_key(self) -> None:
         for reconnect in (False, True):
             self.hosts = [Endpoint(), Endpoint()]
-            waiting = self.client(auto_reconnect=reconnect).members().request()
+            waiting = self.make_client(auto_reconnect=reconnect).members().request()
             for host in self.hosts:
                 agent = host.accept_and_handshake()
                 agent.reply(agent.expect_request("members").seq, error="Authentication required")
                 agent.finish_closing()
-            self.reason(waiting, AuthenticationError)
+            self.error_of(waiting, AuthenticationError)
             self.clock.advance(1000)
             self.assertEqual([host.attempts for host in self.hosts], [1, 1])
 
@@ -394,33 +394,33 @@ class AuthenticationRequiredTests(ClientCase):
 class FilterTests(ClientCase):
     """A members filter that may not compile."""
 
-    def test_where_the_agent_closes_it_only_that_command_has_an_error(self) -> None:
+    def test_an_invalid_filter_fails_only_its_command(self) -> None:
         for reconnect in (False, True):
             self.hosts = [Endpoint(), Endpoint()]
-            client, main = self.connected(auto_reconnect=reconnect)
+            client, shared = self.connect_client(auto_reconnect=reconnect)
             waiting = client.members(Name="(").stats().request()
-            main.reply(main.expect_request("stats").seq, {})
+            shared.reply(shared.expect_request("stats").seq, {})
             self.hosts[0].accept_and_handshake().lose()
-            main.send(*(header(asked.seq) for asked in main.read_requests()))
+            shared.send(*(header(asked.seq) for asked in shared.read_requests()))
             filtered, stats = self.successResultOf(waiting)
             self.assertIn("regular expression", filtered.error)
             self.assertTrue(stats.is_success)
-            self.assertFalse(main.closed_by_client)
+            self.assertFalse(shared.closed_by_client)
             self.assertEqual(self.hosts[0].attempts, 2)
 
-    def test_disconnect_ends_it_while_its_connection_is_made_or_opens(self) -> None:
+    def test_disconnect_fails_a_filter_that_is_still_connecting(self) -> None:
         for opens in (False, True):
             self.hosts = [Endpoint(), Endpoint()]
-            client, main = self.connected()
+            client, shared = self.connect_client()
             waiting = client.members(Name="(").request(timeout=60)
             lanes = [self.hosts[0].accept()] if opens else []
-            self.disconnect(client, main, *lanes)
-            self.reason(waiting, Disconnected)
+            self.disconnect(client, shared, *lanes)
+            self.error_of(waiting, Disconnected)
 
 
 class SecrecyTests(ClientCase):
-    def test_no_response_has_a_key_in_clear(self) -> None:
-        client, agent = self.connected()
+    def test_no_response_contains_a_key(self) -> None:
+        client, agent = self.connect_client()
         waiting = client.auth(AuthKey="s3cret").install_key(Key="s3cret").request()
         agent.reply(agent.expect_request("auth").seq)
         self.clock.advance(0)

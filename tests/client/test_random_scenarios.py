@@ -1,7 +1,7 @@
 """
 Random stories of a client: each Deferred fires once and nothing is left, whatever programs, agents and the clock do.
 
-A story is a list of steps, each the name of a method of `Story` and the number to call it with.
+A story is a list of steps, each the name of a method of `Scenario` and the number to call it with.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from txserf.errors import SerfError, StopReceiveData
 from txserf.rpc.model import KeyReply
 
 #: The body of each reply that has one, and the records that follow it.
-ANSWERS: dict[str, list[dict[str, Any]]] = {
+REPLY_BODIES: dict[str, list[dict[str, Any]]] = {
     "members": [NO_MEMBERS],
     "members-filtered": [NO_MEMBERS],
     "join": [{"Num": 1}],
@@ -45,7 +45,7 @@ ANSWERS: dict[str, list[dict[str, Any]]] = {
 }
 
 #: For each command that changes something: the argument with the name that identifies the call.
-NAMED = {"event": "Name", "query": "Name", "join": "Existing"}
+ID_ARGUMENTS = {"event": "Name", "query": "Name", "join": "Existing"}
 
 STEPS = (
     (
@@ -55,16 +55,16 @@ STEPS = (
 )
 
 
-class Mistake(Exception):
+class CallbackError(Exception):
     """Raised by callbacks."""
 
 
-class Story:
+class Scenario:
     """
     A client of one host, with callbacks that wait, fail, stop, make requests or close the client.
 
-    :ivar ends: for each Deferred that the program got, a list of the results that it fired with.
-    :ivar changed: the names in all changes that agents have received.
+    :ivar results: for each Deferred that the program got, a list of the results that it fired with.
+    :ivar received_changes: the names in all changes that agents have received.
     """
 
     def __init__(self, reconnect: bool) -> None:
@@ -72,27 +72,27 @@ class Story:
         self.client = Client(
             [self.host], auto_reconnect=reconnect, reactor=self.clock, heartbeat=None
         )
-        self.waiting: list[Deferred[Any]] = []
-        self.ends: list[list[object]] = []
-        self.changed: list[str] = []
-        self.gates: list[Deferred[None]] = []
-        self.at_work = False
-        self._gone: list[Agent] = []
+        self.deferreds: list[Deferred[Any]] = []
+        self.results: list[list[object]] = []
+        self.received_changes: list[str] = []
+        self.blockers: list[Deferred[None]] = []
+        self.in_callback = False
+        self._closed_agents: list[Agent] = []
         self._names = map(str, itertools.count())
 
-    def tell(self, story: list[tuple[str, int]]) -> None:
+    def play(self, steps: list[tuple[str, int]]) -> None:
         """Do all steps, and disconnect."""
-        for step, number in story:
+        for step, number in steps:
             getattr(self, step)(number)
         for _ in range(3):  # callbacks may connect again
             self.disconnect(0)
-        while self.gates:  # the client does not cancel the Deferreds of callbacks
-            self.open_gate(0)
+        while self.blockers:  # the client does not cancel the Deferreds of callbacks
+            self.resume_callback(0)
         self.disconnect(0)
 
     # The steps of agents and the clock
 
-    def dial(self, number: int) -> None:
+    def accept_and_handshake(self, number: int) -> None:
         if self.host.waiting:
             self.host.accept_and_handshake()
 
@@ -114,37 +114,37 @@ class Story:
 
     def reply(self, number: int) -> None:
         """Let each agent answer its new requests in one piece. The last *number* of them never get an answer."""
-        for agent in self._agents():
-            asked = self._read(agent)
+        for agent in self._open_agents():
+            asked = self._read_requests(agent)
             data: list[bytes] = []
-            for one in asked[: len(asked) - number]:
-                first = [None] if one.command in ("stream", "monitor", "query") else []
+            for request_one in asked[: len(asked) - number]:
+                first = [None] if request_one.command in ("stream", "monitor", "query") else []
                 data += [
-                    reply(one.seq, body) for body in [*first, *ANSWERS.get(one.command, [None])]
+                    reply(request_one.seq, body) for body in [*first, *REPLY_BODIES.get(request_one.command, [None])]
                 ]
             agent.send(*data)
 
     def lose(self, number: int) -> None:
-        agents = self._agents()
+        agents = self._open_agents()
         if agents:
             self._lose(agents[number % len(agents)])
 
-    def close(self, number: int) -> None:
+    def finish_closing(self, number: int) -> None:
         """End the connections that the client has closed."""
-        for agent in self._agents():
+        for agent in self._open_agents():
             if agent.closed_by_client:
                 self._lose(agent)
 
-    def wait(self, number: int) -> None:
+    def advance_clock(self, number: int) -> None:
         self.clock.advance(number * number / 4.0)
 
     # The steps of the program
 
-    def one(self, number: int) -> None:
+    def request_one(self, number: int) -> None:
         self._queue(number)
         self._request(timeout=5.0)
 
-    def several(self, number: int) -> None:
+    def request_several(self, number: int) -> None:
         for each in (number, number + 3, number + 6):
             self._queue(each % 8)
         self._request()
@@ -157,57 +157,57 @@ class Story:
 
     def watch(self, number: int) -> None:
         self._queue(number)
-        self.client.stream().add_callback(self._guarded(self._gate))
+        self.client.stream().add_callback(self._forbid_reentry(self._block))
         self._request(watch=True)
 
     def callback(self, number: int) -> None:
         """Make a request with two callbacks: one with the behaviour that *number* selects, and one that does nothing."""
         self._queue(number)
         behaviours = (
-            self._gate,
-            self._wait_for_gate,
-            self._ask,
+            self._block,
+            self._block_in_coroutine,
+            self._request_more,
             self._fail,
             self._stop,
             self._close,
         )
         self.client.add_callback(
-            self._guarded(behaviours[number % 6]), self._guarded(lambda _: None)
+            self._forbid_reentry(behaviours[number % 6]), self._forbid_reentry(lambda _: None)
         )
         self._request()
 
-    def open_gate(self, number: int) -> None:
-        if self.gates:
-            self.gates.pop(0).callback(None)
+    def resume_callback(self, number: int) -> None:
+        if self.blockers:
+            self.blockers.pop(0).callback(None)
 
-    def shut_gate(self, number: int) -> None:
-        if self.gates:
-            self.gates.pop(0).errback(Mistake())
+    def fail_callback(self, number: int) -> None:
+        if self.blockers:
+            self.blockers.pop(0).errback(CallbackError())
 
     def cancel(self, number: int) -> None:
-        if self.waiting:
-            self.waiting[number % len(self.waiting)].cancel()
+        if self.deferreds:
+            self.deferreds[number % len(self.deferreds)].cancel()
 
     def disconnect(self, number: int) -> None:
         self.client.disconnect()
-        self.close(0)
+        self.finish_closing(0)
         self.clock.advance(0)
 
     # How it works
 
-    def _agents(self) -> list[Agent]:
+    def _open_agents(self) -> list[Agent]:
         """Return the agents' ends of the connections that have not ended."""
-        return [agent for agent in self.host.agents if agent not in self._gone]
+        return [agent for agent in self.host.agents if agent not in self._closed_agents]
 
     def _lose(self, agent: Agent) -> None:
-        self._read(agent)
-        self._gone.append(agent)
+        self._read_requests(agent)
+        self._closed_agents.append(agent)
         agent.lose()
 
-    def _read(self, agent: Agent) -> list[ReceivedRequest]:
+    def _read_requests(self, agent: Agent) -> list[ReceivedRequest]:
         asked = agent.read_requests()
-        self.changed += [
-            str(body_of(one)[NAMED[one.command]]) for one in asked if one.command in NAMED
+        self.received_changes += [
+            str(body_of(request_one)[ID_ARGUMENTS[request_one.command]]) for request_one in asked if request_one.command in ID_ARGUMENTS
         ]
         return asked
 
@@ -226,35 +226,35 @@ class Story:
 
     def _request(self, **options: Any) -> None:
         waiting = self.client.request(**options)
-        self.ends.append([])
-        self.waiting.append(waiting)
-        waiting.addBoth(self.ends[-1].append)
+        self.results.append([])
+        self.deferreds.append(waiting)
+        waiting.addBoth(self.results[-1].append)
 
     # Behaviours of callbacks
 
-    def _guarded(self, function: Callable[[Response], object]) -> Callable[[Response], object]:
-        def called(response: Response) -> object:
-            assert not self.at_work, "a callback was called inside another one's call"
-            self.at_work = True
+    def _forbid_reentry(self, function: Callable[[Response], object]) -> Callable[[Response], object]:
+        def wrapper(response: Response) -> object:
+            assert not self.in_callback, "a callback was called inside another one's call"
+            self.in_callback = True
             try:
                 return function(response)
             finally:
-                self.at_work = False
+                self.in_callback = False
 
-        return called
+        return wrapper
 
-    def _gate(self, response: Response) -> Deferred[None]:
-        self.gates.append(Deferred())
-        return self.gates[-1]
+    def _block(self, response: Response) -> Deferred[None]:
+        self.blockers.append(Deferred())
+        return self.blockers[-1]
 
-    async def _wait_for_gate(self, response: Response) -> None:
-        await self._gate(response)
+    async def _block_in_coroutine(self, response: Response) -> None:
+        await self._block(response)
 
-    def _ask(self, response: Response) -> None:
-        self.several(3)
+    def _request_more(self, response: Response) -> None:
+        self.request_several(3)
 
     def _fail(self, response: Response) -> None:
-        raise Mistake
+        raise CallbackError
 
     def _stop(self, response: Response) -> None:
         raise StopReceiveData
@@ -263,27 +263,27 @@ class Story:
         self.client.disconnect()
 
 
-class StoryTests(SynchronousTestCase):
+class RandomScenarioTests(SynchronousTestCase):
     # Shorter stories hardly ever get as far as a reply.
     @given(
-        story=st.lists(
+        steps=st.lists(
             st.tuples(st.sampled_from(STEPS), st.integers(0, 7)), min_size=20, max_size=60
         ),
         reconnect=st.booleans(),
     )
     @settings(deadline=None, max_examples=300)
     def test_each_request_ends_once_and_no_change_is_sent_twice(
-        self, story: list[tuple[str, int]], reconnect: bool
+        self, steps: list[tuple[str, int]], reconnect: bool
     ) -> None:
-        happened = Story(reconnect)
-        happened.tell(story)
-        self.flushLoggedErrors(Mistake)  # raised by callbacks after their request had ended
-        for end in happened.ends:
-            self.assertEqual(len(end), 1, happened.ends)
-            if isinstance(end[0], Failure):
-                self.assertIsNotNone(end[0].check(SerfError, CancelledError, Mistake), end[0])
+        scenario = Scenario(reconnect)
+        scenario.play(steps)
+        self.flushLoggedErrors(CallbackError)  # raised by callbacks after their request had ended
+        for results in scenario.results:
+            self.assertEqual(len(results), 1, scenario.results)
+            if isinstance(results[0], Failure):
+                self.assertIsNotNone(results[0].check(SerfError, CancelledError, CallbackError), results[0])
         self.assertEqual(
-            len(happened.changed), len(set(happened.changed)), "a change was sent twice"
+            len(scenario.received_changes), len(set(scenario.received_changes)), "a change was sent twice"
         )
-        self.assertEqual(happened.host.waiting, 0, "a connection attempt is left")
-        self.assertEqual(happened.clock.getDelayedCalls(), [], "timers are left")
+        self.assertEqual(scenario.host.waiting, 0, "a connection attempt is left")
+        self.assertEqual(scenario.clock.getDelayedCalls(), [], "timers are left")

@@ -29,7 +29,7 @@ KEYS = {"Keys": {"secret==": 2}, "Messages": {"n1": "hm"}, "NumNodes": 2, "NumEr
 
 
 class LossTests(SerfCase):
-    def test_a_read_is_sent_again_after_a_loss_within_its_timeout_and_a_change_fails(self) -> None:
+    def test_after_a_loss_reads_are_retried_and_changes_fail(self) -> None:
         reads: list[Deferred[Any]] = [
             self.serf.members(),
             self.serf.stats(),
@@ -69,7 +69,7 @@ class LossTests(SerfCase):
         self.agent = self.endpoint.accept_and_handshake()
         self.assertEqual(self.agent.read_requests(), [])
 
-    def test_a_leave_that_is_not_answered_has_failed(self) -> None:
+    def test_an_unanswered_leave_fails(self) -> None:
         leave = self.serf.leave()
         self.endpoint.accept_and_handshake().lose()
         self.agent.reply(self.expect_request("stop").seq)
@@ -80,7 +80,7 @@ class LossTests(SerfCase):
         self.clock.advance(0)
         self.assertIs(type(self.failureResultOf(leave).value), Disconnected)
 
-    def test_a_reply_that_breaks_the_rules_costs_its_call_and_the_others_are_sent_again(
+    def test_an_invalid_reply_fails_its_call_and_the_others_are_retried(
         self,
     ) -> None:
         self.patch(constant, "MESSAGE_SIZE_LIMIT", 1000)
@@ -97,7 +97,7 @@ class LossTests(SerfCase):
             self.agent.reply(second.seq, {})
             self.successResultOf(stats)
 
-    def test_a_broken_record_of_a_stream_costs_no_call(self) -> None:
+    def test_an_invalid_stream_record_fails_no_call(self) -> None:
         self.serf.stream()
         members = self.serf.members()
         seq = self.agent.read_requests()[0].seq
@@ -107,7 +107,7 @@ class LossTests(SerfCase):
         self.assertNoResult(members)
         members.addErrback(lambda _: None)
 
-    def test_a_program_may_stop_the_trying_until_the_next_call(self) -> None:
+    def test_stop_trying_lasts_until_the_next_call(self) -> None:
         refuse: list[Callable[[], object]] = [lambda: None, self.endpoint.refuse]
         self.agent.lose()
         for until in refuse:  # as it dials, and in the wait between two rounds
@@ -122,10 +122,10 @@ class LossTests(SerfCase):
             self.assertEqual(self.endpoint.waiting, 1)
 
 
-class AloneTests(SerfCase):
+class DedicatedConnectionTests(SerfCase):
     """Commands that may hold up or cost a connection have one of their own."""
 
-    def test_each_slow_command_and_each_filter_that_may_not_compile_has_a_connection_of_its_own(
+    def test_slow_commands_and_risky_filters_get_dedicated_connections(
         self,
     ) -> None:
         calls: list[tuple[Deferred[Any], str, object]] = [
@@ -139,20 +139,20 @@ class AloneTests(SerfCase):
             (self.serf.members(name="n[12]"), "members-filtered", MEMBERS),
         ]
         self.assertEqual(self.agent.read_requests(), [])
-        own = [self.endpoint.accept_and_handshake() for _ in calls]
-        for (call, command, body), agent in reversed([*zip(calls, own, strict=True)]):
+        dedicated = [self.endpoint.accept_and_handshake() for _ in calls]
+        for (call, command, body), agent in reversed([*zip(calls, dedicated, strict=True)]):
             agent.reply(agent.expect_request(command).seq, body)
             self.successResultOf(call)
             self.assertTrue(agent.closed_by_client)
 
-    def test_it_is_closed_when_nobody_waits_any_more(self) -> None:
+    def test_the_connection_is_closed_after_a_timeout(self) -> None:
         call = self.serf.set_tags({"a": "b"})
-        own = self.endpoint.accept_and_handshake()
+        dedicated = self.endpoint.accept_and_handshake()
         self.clock.advance(10)
         self.failureResultOf(call, RequestTimeout)
-        self.assertTrue(own.closed_by_client)
+        self.assertTrue(dedicated.closed_by_client)
 
-    def test_it_is_made_to_the_same_agent_where_a_name_leads_to_several(self) -> None:
+    def test_the_connection_goes_to_the_same_resolved_address(self) -> None:
         reactor = Reactor()
         serf = Serf("127.0.0.1", reactor=reactor)
         serf.startService()
@@ -164,20 +164,20 @@ class AloneTests(SerfCase):
             reactor.connectors[1].host, "192.168.1.1"
         )  # the address of the fake transport
 
-    def test_a_join_that_failed_altogether_has_the_agents_words(self) -> None:
-        for body, error, kind, text in (
+    def test_a_failed_join_reports_the_reason(self) -> None:
+        for body, error, error_type, text in (
             ({"Num": 1}, "", JoinError, "only 1 of 2"),
             ({"Num": 0}, "1 error occurred", JoinError, "1 error occurred"),
             ({"Num": None}, "no", ProtocolError, "join: "),
         ):
             join = self.serf.join(iter(["n2", "n3"]), replay=True)
-            own = self.endpoint.accept_and_handshake()
-            asked = own.expect_request("join")
-            self.assertEqual(asked.body, {"Existing": ["n2", "n3"], "Replay": True})
-            own.reply(asked.seq, body, error)
-            self.assertIn(text, str(self.failureResultOf(join, kind).value))
+            dedicated = self.endpoint.accept_and_handshake()
+            request = dedicated.expect_request("join")
+            self.assertEqual(request.body, {"Existing": ["n2", "n3"], "Replay": True})
+            dedicated.reply(request.seq, body, error)
+            self.assertIn(text, str(self.failureResultOf(join, error_type).value))
 
-    def test_it_ends_with_the_connection_beside_it(self) -> None:
+    def test_the_connection_closes_with_the_shared_one(self) -> None:
         calls: list[Deferred[Any]] = [
             self.serf.set_tags({"a": "b"}),
             self.serf.set_tags({"c": "d"}),
@@ -196,17 +196,17 @@ class AloneTests(SerfCase):
             self.assertNoResult(call)
             call.addErrback(lambda _: None)
 
-    def test_a_key_command_that_fails_on_a_node_has_the_nodes_answers(self) -> None:
+    def test_a_keyring_error_contains_the_reply(self) -> None:
         for change in (self.serf.install_key, self.serf.use_key, self.serf.remove_key):
             call = change("k1")
-            own = self.endpoint.accept_and_handshake()
-            (asked,) = own.read_requests()
-            self.assertEqual(asked.body, {"Key": "k1"})
-            own.reply(asked.seq, {**KEYS, "Keys": None}, error="1/2 nodes reported failure")
+            dedicated = self.endpoint.accept_and_handshake()
+            (request,) = dedicated.read_requests()
+            self.assertEqual(request.body, {"Key": "k1"})
+            dedicated.reply(request.seq, {**KEYS, "Keys": None}, error="1/2 nodes reported failure")
             error = self.failureResultOf(call, KeyringError).value
             self.assertEqual(error.reply, KeyReply({}, {"n1": "hm"}, 2, 0, 2))
 
-    def test_a_lost_agent_fails_the_join_and_the_next_is_asked_for_the_keys(self) -> None:
+    def test_after_a_loss_join_fails_and_list_keys_is_retried(self) -> None:
         join, listing = self.serf.join(["n2"]), self.serf.list_keys()
         for agent in (
             self.endpoint.accept_and_handshake(),
@@ -216,13 +216,13 @@ class AloneTests(SerfCase):
             agent.lose()
         self.failureResultOf(join, ConnectionLost)
         self.agent = self.endpoint.accept_and_handshake()
-        own = self.endpoint.accept_and_handshake()
-        own.reply(own.expect_request("list-keys").seq, KEYS)
+        dedicated = self.endpoint.accept_and_handshake()
+        dedicated.reply(dedicated.expect_request("list-keys").seq, KEYS)
         self.assertEqual(
             self.successResultOf(listing), KeyReply({"secret==": 2}, {"n1": "hm"}, 2, 0, 2)
         )
 
-    def test_where_no_other_connection_can_be_made_it_says_so(self) -> None:
+    def test_a_refused_connection_fails_the_call(self) -> None:
         call = self.serf.set_tags({"a": "b"})
         self.endpoint.refuse()
         self.assertNoResult(call)  # the agent may just have stopped
@@ -230,24 +230,24 @@ class AloneTests(SerfCase):
         error = self.failureResultOf(call, ConnectError).value
         self.assertRegex(str(error), "^cannot open another connection to .*: connection refused$")
 
-    def test_one_that_was_not_sent_before_the_agent_stopped_goes_to_the_next(self) -> None:
+    def test_an_unsent_command_moves_to_the_next_agent(self) -> None:
         call = self.serf.set_tags({"a": "b"})
         self.endpoint.refuse()
         self.reconnect()
-        own = self.endpoint.accept_and_handshake()
-        own.reply(own.expect_request("tags").seq)
+        dedicated = self.endpoint.accept_and_handshake()
+        dedicated.reply(dedicated.expect_request("tags").seq)
         self.successResultOf(call)
 
-    def test_a_refusal_that_concerns_their_connection_alone_is_their_answer(self) -> None:
+    def test_an_authentication_error_fails_only_that_call(self) -> None:
         """Other agents may be behind the same address."""
         for key in (None, "wrong"):
             self.serf.factory.auth_key = key
             join = self.serf.join(["n2"])
-            lane = self.endpoint.accept()
-            lane.answer_handshake("" if key is None else "Invalid authentication token")
+            dedicated = self.endpoint.accept()
+            dedicated.answer_handshake("" if key is None else "Invalid authentication token")
             if key is None:
-                lane.reply(lane.expect_request("join").seq, error="Authentication required")
-            lane.finish_closing()
+                dedicated.reply(dedicated.expect_request("join").seq, error="Authentication required")
+            dedicated.finish_closing()
             self.agent.reply(self.agent.expect_request("stop").seq)
             self.failureResultOf(join, AuthenticationError)
             self.assertEqual(self.endpoint.waiting, 0)
@@ -260,10 +260,10 @@ class OverloadTests(SerfCase):
         super().setUp()
         self.patch(constant, "CALLS_LIMIT", 3)
 
-    def fill(self) -> list[Deferred[Any]]:
+    def fill_to_limit(self) -> list[Deferred[Any]]:
         return [self.serf.event("e", timeout=1.0).addErrback(lambda _: None) for _ in range(3)]
 
-    def refused(self) -> None:
+    def assert_overloaded(self) -> None:
         """Check that each kind of call is refused, and leaves no timer."""
         for call in (
             self.serf.members,
@@ -275,26 +275,26 @@ class OverloadTests(SerfCase):
             with self.assertRaisesRegex(Overloaded, "3 calls"):
                 call()
 
-    def test_calls_count_until_the_agent_answers_though_they_have_timed_out(self) -> None:
-        self.fill()
-        self.refused()
+    def test_timed_out_calls_count_until_the_agent_answers(self) -> None:
+        self.fill_to_limit()
+        self.assert_overloaded()
         self.clock.advance(1.0)
-        self.refused()
-        for answered in self.agent.read_requests()[:2]:  # the check of the connection counts, too
-            self.agent.reply(answered.seq)
+        self.assert_overloaded()
+        for request in self.agent.read_requests()[:2]:  # the check of the connection counts, too
+            self.agent.reply(request.seq)
         self.serf.event("e").addErrback(lambda _: None)
-        self.refused()
+        self.assert_overloaded()
 
     def test_calls_that_wait_for_a_connection_count_too(self) -> None:
         self.agent.lose()
-        self.fill()
-        self.refused()
+        self.fill_to_limit()
+        self.assert_overloaded()
         self.clock.advance(1.0)
-        self.fill()
+        self.fill_to_limit()
 
-    def test_calls_with_a_connection_of_their_own_count_too(self) -> None:
+    def test_calls_on_dedicated_connections_count_too(self) -> None:
         for _ in range(3):
             self.serf.join(["a"]).addErrback(lambda _: None)
-        self.refused()
+        self.assert_overloaded()
         self.endpoint.accept_and_handshake()
-        self.refused()
+        self.assert_overloaded()

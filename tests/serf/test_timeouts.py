@@ -22,7 +22,7 @@ class WaitTests(SerfCase):
         self.agent.lose()
         self.endpoint.refuse()
 
-    def waits(self) -> dict[str, Callable[..., Deferred[Any]]]:
+    def wait_functions(self) -> dict[str, Callable[..., Deferred[Any]]]:
         """Return all waits for an agent."""
         view, service = ClusterView(self.serf), Router().bind(self.serf)
         service.startService()
@@ -42,11 +42,11 @@ class WaitTests(SerfCase):
             while self.endpoint.waiting:
                 self.endpoint.refuse()
 
-    def test_each_ends_after_the_timeout_of_its_serf_or_its_own(self) -> None:
-        waits = self.waits()
-        defaults = {name: wait() for name, wait in waits.items()}
-        longer = {name: wait(timeout=20) for name, wait in waits.items()}
-        endless = {name: wait(timeout=math.inf) for name, wait in waits.items()}
+    def test_every_wait_has_a_default_timeout_that_can_be_overridden(self) -> None:
+        wait_functions = self.wait_functions()
+        defaults = {name: wait() for name, wait in wait_functions.items()}
+        longer = {name: wait(timeout=20) for name, wait in wait_functions.items()}
+        endless = {name: wait(timeout=math.inf) for name, wait in wait_functions.items()}
         for waiting, seconds in ((defaults, 10.0), (longer, 20.0)):
             self.refuse_for(9.8)
             for wait in waiting.values():
@@ -60,7 +60,7 @@ class WaitTests(SerfCase):
             self.assertNoResult(wait)
             wait.addErrback(lambda _: None)
 
-    def test_a_stream_is_read_in_vain_only_until_it_was_open_once(self) -> None:
+    def test_reading_times_out_only_if_the_stream_was_never_open(self) -> None:
         stream = self.serf.stream("user")
         event = self.read_next(stream)
         self.refuse_for(10.1)
@@ -79,9 +79,9 @@ class WaitTests(SerfCase):
         self.agent.reply(seq, user_event())
         self.successResultOf(event)
 
-    def test_members_are_waited_for_as_long_as_you_say_once_the_view_was_read(self) -> None:
+    def test_wait_for_has_no_default_timeout_once_the_view_is_ready(self) -> None:
         view = ClusterView(self.serf, resync=None)
-        first, patient = view.wait_for(1), view.wait_for(1, timeout=60)
+        first, with_long_timeout = view.wait_for(1), view.wait_for(1, timeout=60)
         self.refuse_for(10.1)
         self.failureResultOf(first, RequestTimeout)
         self.clock.advance(5)
@@ -90,16 +90,16 @@ class WaitTests(SerfCase):
         second = view.wait_for(1)
         self.agent.reply(self.expect_request("members").seq, {"Members": []})
         self.clock.advance(40)
-        self.assertNoResult(patient)
+        self.assertNoResult(with_long_timeout)
         self.clock.advance(10)
-        self.assertIn("0 of 1 members", str(self.failureResultOf(patient, RequestTimeout).value))
+        self.assertIn("0 of 1 members", str(self.failureResultOf(with_long_timeout, RequestTimeout).value))
         self.assertNoResult(second)
         second.addErrback(lambda _: None)
         view.stopService()
 
 
 class HungAgentTests(SerfCase):
-    def test_it_costs_one_timeout_and_one_check(self) -> None:
+    def test_failover_takes_one_timeout_and_one_check(self) -> None:
         other = Endpoint()
         serf = Serf([self.endpoint, other], reactor=self.clock, timeout=10.0, connect_timeout=5.0)
         call = serf.members()
@@ -116,7 +116,7 @@ class HungAgentTests(SerfCase):
 class RestartTests(SerfCase):
     """A `Serf` that is closed and started again."""
 
-    def test_its_streams_have_ended_and_those_with_callbacks_say_so(self) -> None:
+    def test_streams_stay_closed(self) -> None:
         event, stream = self.read_next(self.serf.stream()), self.serf.stream().add_callback(print)
         closed = self.serf.close()
         self.agent.finish_closing()
@@ -128,7 +128,7 @@ class RestartTests(SerfCase):
         self.failureResultOf(stream.when_active(), Disconnected)
         self.assertIs(type(stream.error), Disconnected)
 
-    def test_a_view_shows_no_members_until_its_serf_runs_again_and_then_the_new_ones(self) -> None:
+    def test_a_view_resumes_with_the_new_members(self) -> None:
         view = ClusterView(self.serf, resync=None, grace=0)
         view.startService()
         self.accept_stream()
