@@ -1,4 +1,4 @@
-"""The table of the page about mistakes, which holds the messages that the tests compare."""
+"""The error messages in the table of docs/mistakes.rst."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ import re
 from pathlib import Path
 
 PAGE = Path(__file__).parents[1] / "docs" / "mistakes.rst"
+CELL_START = re.compile(r"^   (?:\*|  ?) - |^     - ", re.MULTILINE)
 
 
 def read_messages() -> dict[str, str]:
-    """Return the message for each cause, without the marks around it."""
-    cells = [
-        " ".join(cell.split())
-        for cell in re.split(r"^   (?:\*|  ?) - |^     - ", PAGE.read_text(), flags=re.M)[1:]
-    ]
-    table = dict(zip(cells[4::3], cells[3::3], strict=True))
-    return {
-        cause: message.removeprefix("``").removesuffix("``") for cause, message in table.items()
-    }
+    """Return the message for each cause, without markup."""
+    _, *raw_cells = CELL_START.split(PAGE.read_text())
+    cells = [" ".join(cell.split()) for cell in raw_cells]
+
+    # There are three columns, and the first row contains the headings.
+    messages = [cell.removeprefix("``").removesuffix("``") for cell in cells[3::3]]
+    causes = cells[4::3]
+    return dict(zip(causes, messages, strict=True))
 
 
 MESSAGES = read_messages()

@@ -70,9 +70,7 @@ async def cancelling_a_task_cancels_its_deferred(serf: Serf, cluster: EmbeddedCl
 
 
 @scenario
-async def a_stream_delivers_events_and_gaps(
-    serf: Serf, cluster: EmbeddedCluster
-) -> None:
+async def a_stream_delivers_events_and_gaps(serf: Serf, cluster: EmbeddedCluster) -> None:
     stream = serf.stream("user", gaps=True)
     await stream.when_active()
     await serf.event("deploy", b"v1")
@@ -86,9 +84,7 @@ async def a_stream_delivers_events_and_gaps(
 
 
 @scenario
-async def a_cancelled_reader_loses_no_event(
-    serf: Serf, cluster: EmbeddedCluster
-) -> None:
+async def a_cancelled_reader_loses_no_event(serf: Serf, cluster: EmbeddedCluster) -> None:
     stream = serf.stream("user")
     await stream.when_active()
     reading = asyncio.ensure_future(anext(stream))
@@ -129,9 +125,7 @@ async def advertised_tags_are_set_and_withdrawn(serf: Serf, cluster: EmbeddedClu
 
 
 @scenario
-async def a_closed_serf_can_be_reopened(
-    serf: Serf, cluster: EmbeddedCluster
-) -> None:
+async def a_closed_serf_can_be_reopened(serf: Serf, cluster: EmbeddedCluster) -> None:
     view = ClusterView(serf)
     for _ in range(2):
         await serf.close()
@@ -191,7 +185,7 @@ async def an_async_handler_answers_after_awaiting_asyncio(
         return await asyncio.to_thread(lambda: "0.31")
 
     with pytest.raises(txserf.InvalidRequest, match=r"use serf\.handling\(router\)"):
-        router.bind(serf)  # type: ignore[arg-type]  # as somebody may write who has read about handlers
+        router.bind(serf)  # type: ignore[arg-type]  # a likely mistake
     async with serf.handling(router):
         assert (await serf.query("load", expect=1)).responses == {"n1": b"0.31"}
 
@@ -216,7 +210,7 @@ async def run_scenario(function: Scenario) -> None:
 
 
 def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> None:
-    """Run each story on a loop of its own, and print the tracebacks as JSON, by name."""
+    """Run each scenario on a loop of its own, and print the tracebacks as JSON, by name."""
     failures = {}
     for name, function in SCENARIOS.items():
         try:
@@ -228,7 +222,7 @@ def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> No
 
 @functools.cache
 def run_program(program: str) -> tuple[str, str]:
-    """Run a program in a new process, and return what it prints to standard output and to standard error."""
+    """Run a program in a new process, and return its standard output and standard error."""
     argv = [sys.executable, "-W", "error", "-c", f"import asyncio, txserf\n{program}"]
     process = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=50)
     return process.stdout, process.stderr
@@ -239,7 +233,9 @@ def run_program(program: str) -> tuple[str, str]:
 def test_on_the_event_loop(loop: str, name: str) -> None:
     if loop != "asyncio":
         pytest.importorskip(loop)
-    failures, log = run_program(f"import {loop}, tests.test_aio as module; module.run_scenarios({loop}.run)")
+    failures, log = run_program(
+        f"import {loop}, tests.test_aio as module; module.run_scenarios({loop}.run)"
+    )
     assert log == ""
     failure = json.loads(failures).get(name)
     assert failure is None, failure
@@ -258,12 +254,10 @@ async def call():
 
 @pytest.mark.parametrize("name", ["Serf", "ClusterView", "Query", "Advertisement"])
 def test_the_classes_have_the_methods_of_the_twisted_classes(name: str) -> None:
-    methods = {
-        method
-        for method, _ in inspect.getmembers(getattr(txserf, name), callable)
-        if method[0] != "_"
-    }
-    assert methods - set(dir(getattr(txserf.aio, name))) <= {*dir(Service), *dir(Deferred)}
+    members = inspect.getmembers(getattr(txserf, name), callable)
+    public_methods = {method for method, _ in members if not method.startswith("_")}
+    missing = public_methods - set(dir(getattr(txserf.aio, name)))
+    assert missing <= {*dir(Service), *dir(Deferred)}
 
 
 def test_an_open_serf_is_refused_on_another_loop() -> None:
@@ -303,7 +297,7 @@ for count in (2, 10):
     for _ in range(count):
         asyncio.run(call())
     gc.collect()
-    loops = sum(issubclass(type(each), asyncio.BaseEventLoop) for each in gc.get_objects())
+    loops = sum(issubclass(type(obj), asyncio.BaseEventLoop) for obj in gc.get_objects())
     print(len(os.listdir("/dev/fd")), threading.active_count(), loops)
 """
     printed, log = run_program(program)
@@ -325,4 +319,7 @@ def test_a_call_outside_the_event_loop_does_not_break_later_calls() -> None:
 
 
 def test_it_works_beside_another_global_reactor() -> None:
-    assert run_program(f"from twisted.internet import reactor\n{CALL}\nasyncio.run(call())") == ("", "")
+    assert run_program(f"from twisted.internet import reactor\n{CALL}\nasyncio.run(call())") == (
+        "",
+        "",
+    )

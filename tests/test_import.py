@@ -17,7 +17,8 @@ def modules_after(statement: str) -> set[str]:
     """Run *statement* in a new interpreter, and return the modules that it loaded."""
     script = f"import sys; sys.path.insert(0, sys.argv[1]); {statement}; print(*sys.modules)"
     argv = [sys.executable, "-W", "error", "-c", script, str(ROOT)]
-    return set(subprocess.run(argv, check=True, capture_output=True, text=True).stdout.split())
+    process = subprocess.run(argv, check=True, capture_output=True, text=True)
+    return set(process.stdout.split())
 
 
 class ImportTests(SynchronousTestCase):
@@ -37,9 +38,7 @@ class ImportTests(SynchronousTestCase):
         self.assertNotIn("twisted.internet.reactor", loaded)
         self.assertIn("embedded", dir(txserf))
 
-    def test_no_import_installs_a_reactor(
-        self,
-    ) -> None:
+    def test_no_import_installs_a_reactor(self) -> None:
         statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"
         others = "import txserf.cli.main, txserf.service.tap, txserf.web.api, txserf.web.service"
         self.assertNotIn("twisted.internet.reactor", modules_after(f"{statement}; {others}"))

@@ -1,4 +1,4 @@
-"""The mistakes that the documentation lists: each one is made, and gives the message that stands there."""
+"""Every mistake in docs/mistakes.rst produces the message that the page shows."""
 
 from __future__ import annotations
 
@@ -52,9 +52,8 @@ class MistakeCase(OptionsCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.patch(
-            os, "environ", {n: v for n, v in os.environ.items() if not n.startswith("SERF_")}
-        )
+        environ = {key: value for key, value in os.environ.items() if not key.startswith("SERF_")}
+        self.patch(os, "environ", environ)
         self.clock = Clock()
         self.cluster: Any = EmbeddedCluster(self.clock, nodes=1, auth_key=self.auth_key, seed=1)
 
@@ -84,7 +83,9 @@ class KeyTests(MistakeCase):
 
     def test_missing_key(self) -> None:
         message = self.error_message(self.make_client().members().request(), AuthenticationError)
-        self.assert_documented_with_host("The agent's configuration contains an ``rpc_auth``.", message)
+        self.assert_documented_with_host(
+            "The agent's configuration contains an ``rpc_auth``.", message
+        )
 
     def test_wrong_key(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "wrong"})
@@ -96,11 +97,11 @@ class KeyTests(MistakeCase):
 
 class ProgramTests(MistakeCase):
     def test_request_forgotten(self) -> None:
-        with warnings.catch_warnings(record=True) as message:
+        with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
             self.make_client().members(Status="alive")
             gc.collect()
-        (warning,) = message
+        (warning,) = caught
         name = warning.category.__name__
         self.assert_documented(
             "A `txserf.Client` sends its commands only when you call ``request()``.",
@@ -115,8 +116,12 @@ class ProgramTests(MistakeCase):
             timeout=60,
             env=os.environ | {"PYTHONPATH": str(mistakes.PAGE.parents[1])},
         )
-        self.assertEqual((process.returncode, process.stdout, process.stderr), (0, b"", b""))
-        self.assert_documented("The reactor does not run.", "Nothing. The program ends immediately.")
+        self.assertEqual(process.returncode, 0)
+        self.assertEqual(process.stdout, b"")
+        self.assertEqual(process.stderr, b"")
+        self.assert_documented(
+            "The reactor does not run.", "Nothing. The program ends immediately."
+        )
 
     def test_await_in_a_task_of_asyncio(self) -> None:
         members = self.make_serf().members()
@@ -146,7 +151,8 @@ class ProgramTests(MistakeCase):
             self.clock.rightNow += 3.0  # time.sleep(3)
 
         deploy_label = f"{__name__}.{deploy.__qualname__}"
-        log, serf = Log(self), self.make_serf()
+        log = Log(self)
+        serf = self.make_serf()
         service = router.bind(serf)
         serf.startService()
         service.startService()
@@ -161,7 +167,9 @@ class ProgramTests(MistakeCase):
         )
 
     def test_event_too_large(self) -> None:
-        message = str(self.assertRaises(InvalidRequest, self.make_serf().event, "deploy", b"x" * 2000))
+        message = str(
+            self.assertRaises(InvalidRequest, self.make_serf().event, "deploy", b"x" * 2000)
+        )
         self.assert_documented("Serf is made for short messages.", message)
 
     def test_agent_without_a_keyring(self) -> None:
@@ -169,7 +177,8 @@ class ProgramTests(MistakeCase):
         self.assert_documented("The agents do not encrypt their gossip.", message)
 
     def test_stream_that_nobody_reads(self) -> None:
-        log, serf = Log(self), self.make_serf()
+        log = Log(self)
+        serf = self.make_serf()
         stream = serf.stream("user")
         self.clock.pump([0.1] * 5)
         for _ in range(8193):
@@ -179,4 +188,6 @@ class ProgramTests(MistakeCase):
 
     def test_python_regex_syntax_in_a_filter(self) -> None:
         message = self.error_message(self.make_serf().members(name="web(?=-1)"), RpcError)
-        self.assert_documented("The filter uses Python's syntax, such as ``(?=...)`` or ``\\1``.", message)
+        self.assert_documented(
+            "The filter uses Python's syntax, such as ``(?=...)`` or ``\\1``.", message
+        )

@@ -42,11 +42,14 @@ def test_serf_is_connected_to_the_cluster(serf_cluster: EmbeddedCluster, serf: t
 
 
 def test_serf_is_closed_after_its_test() -> None:
-    """It runs after the one before, whose connection is closed by now."""
+    """This checks the clock that the previous test has used."""
     CLOCK.advance(0)
     assert CLOCK.calls == []
 
 
 def test_importing_txserf_does_not_need_pytest() -> None:
-    code = "import sys; sys.modules['pytest'] = None; import txserf.embedded, txserf; txserf.Serf, txserf.Client"
+    code = (
+        "import sys; sys.modules['pytest'] = None; "
+        "import txserf.embedded, txserf; txserf.Serf, txserf.Client"
+    )
     subprocess.run([sys.executable, "-c", code], check=True, cwd=Path(txserf.__file__).parents[1])

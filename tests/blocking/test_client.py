@@ -34,9 +34,9 @@ def test_the_time_of_a_callback_does_not_count(client: serf.Client) -> None:
         client.stream().request(timeout=1)
 
     caller = threading.current_thread()
-    assert (
-        client.connect().members().add_callback(outlast_the_timeout).request(timeout=1).is_success
-    )
+    client.connect()
+    client.members().add_callback(outlast_the_timeout)
+    assert client.request(timeout=1).is_success
 
 
 def test_a_stop_that_a_callback_has_queued_ends_the_watch(client: serf.Client) -> None:

@@ -1,4 +1,4 @@
-"""The asyncio and blocking classes have the methods and arguments of their Twisted namesakes."""
+"""The asyncio and blocking classes have the methods and arguments of the Twisted classes."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ PAIRS = [
 
 def parameters(function: Callable[..., object]) -> set[str]:
     declared = inspect.signature(function).parameters.values()
-    return {str(parameter) for parameter in declared if parameter.name not in ("reactor", "on_event")}
+    return {
+        str(parameter) for parameter in declared if parameter.name not in ("reactor", "on_event")
+    }
 
 
 @pytest.mark.parametrize(("original", "facade"), PAIRS)

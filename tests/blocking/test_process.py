@@ -54,7 +54,9 @@ def test_the_start_is_lazy_and_installs_no_reactor(run_program: ProgramRunner) -
     """)
 
 
-def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(run_program: ProgramRunner) -> None:
+def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(
+    run_program: ProgramRunner,
+) -> None:
     output = run_program("""
         with serf, view, serf.handling(txserf.Router()), serf.stream("user", gaps=True) as stream:
             serf.advertise({"role": "web"}).when_set()
@@ -72,7 +74,9 @@ def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(run_program: Pr
     assert "before fork()" in output
 
 
-def test_a_child_does_not_keep_the_connection_of_its_parent_open(run_program: ProgramRunner) -> None:
+def test_a_child_does_not_keep_the_connection_of_its_parent_open(
+    run_program: ProgramRunner,
+) -> None:
     run_program("""
         import pathlib
         def sockets():
@@ -87,7 +91,9 @@ def test_a_child_does_not_keep_the_connection_of_its_parent_open(run_program: Pr
     """)
 
 
-def test_a_child_can_connect_after_a_fork_during_name_resolution(run_program: ProgramRunner) -> None:
+def test_a_child_can_connect_after_a_fork_during_name_resolution(
+    run_program: ProgramRunner,
+) -> None:
     run_program("""
         importing = threading.Event()
         forked = threading.Event()
@@ -128,11 +134,14 @@ def test_a_handler_can_close_the_serf_while_the_program_waits_for_it(
     assert blocking_serf.me().tags == {}
 
 
-def test_a_normal_exit_withdraws_the_tags(run_program: ProgramRunner, blocking_serf: blocking.Serf) -> None:
+def test_a_normal_exit_withdraws_the_tags(
+    run_program: ProgramRunner, blocking_serf: blocking.Serf
+) -> None:
     run_program("""
         import multiprocessing
         def advertise(tag):
-            blocking.Serf(address.replace("127.0.0.1", "localhost")).advertise({tag: "1"}).when_set()
+            host = address.replace("127.0.0.1", "localhost")
+            blocking.Serf(host).advertise({tag: "1"}).when_set()
         advertise("parent")
         child = multiprocessing.get_context("fork").Process(target=advertise, args=["child"])
         child.start()
@@ -227,7 +236,9 @@ def test_it_works_inside_an_event_loop_as_in_jupyter(run_program: ProgramRunner)
     """)
 
 
-def test_it_survives_a_late_monkey_patch_and_a_fork_under_gevent(run_program: ProgramRunner) -> None:
+def test_it_survives_a_late_monkey_patch_and_a_fork_under_gevent(
+    run_program: ProgramRunner,
+) -> None:
     pytest.importorskip("gevent", reason="gevent not installed here; .ci/run installs it")
     run_program("""
         import gevent.monkey

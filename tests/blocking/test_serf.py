@@ -75,6 +75,7 @@ def test_callbacks_make_calls_in_one_thread_that_ends_with_the_stream(blocking_s
     blocking_serf.stream("query").add_callback(record).add_callback(answer)
     for _ in range(2):
         assert blocking_serf.query("name", expect=1, timeout=30).responses == {"n1": b"n1"}
+
     blocking_serf.close()
     (thread,) = threads
     assert holds_in_time(lambda: not thread.is_alive())
@@ -110,7 +111,8 @@ def test_handlers_run_concurrently_and_call_the_client(blocking_cluster: Embedde
 def test_a_router_with_several_hosts_cannot_set_tags(blocking_cluster: EmbeddedCluster) -> None:
     addresses: list[Any] = [port.getHost() for port in blocking_cluster.listen()]
     router = txserf.Router()
-    with Serf([f"127.0.0.1:{each.port}" for each in addresses]) as serf, serf.handling(router):
+    hosts = [f"127.0.0.1:{address.port}" for address in addresses]
+    with Serf(hosts) as serf, serf.handling(router):
         with pytest.raises(txserf.InvalidRequest, match="any_node"):
             router.serf.set_tags({"role": "web"})
         serf.set_tags({"role": "web"})

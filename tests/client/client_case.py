@@ -18,25 +18,24 @@ class ClientCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         # The tests must not use an address or a key from the environment they run in.
-        self.patch(
-            os, "environ", {n: v for n, v in os.environ.items() if not n.startswith("SERF_")}
-        )
+        environ = {key: value for key, value in os.environ.items() if not key.startswith("SERF_")}
+        self.patch(os, "environ", environ)
         self.clock = Clock()
         self.hosts = [Endpoint(), Endpoint()]
 
     def make_client(self, hosts: Any = None, **settings: Any) -> Client:
-        return Client(self.hosts if hosts is None else hosts, reactor=self.clock, **settings)
+        if hosts is None:
+            hosts = self.hosts
+        return Client(hosts, reactor=self.clock, **settings)
 
     def connect_client(self, hosts: Any = None, **settings: Any) -> tuple[Client, Agent]:
-        """Return a client that is connected to the first agent, and the agent's end. The next Seq is 1."""
+        """Connect a client to the first agent, and return both. The next Seq is 1."""
         client = self.make_client(hosts, **settings).connect()
         return client, self.hosts[0].accept_and_handshake()
 
-    def error_of(
-        self, waiting: Deferred[Any], kind: type[BaseException] | tuple[type[BaseException], ...]
-    ) -> Any:
-        """Return the error that *waiting* failed with."""
-        return self.failureResultOf(waiting, *(kind if isinstance(kind, tuple) else (kind,))).value
+    def error_of(self, deferred: Deferred[Any], error_type: type[BaseException]) -> Any:
+        """Return the exception that *deferred* has failed with."""
+        return self.failureResultOf(deferred, error_type).value
 
     def disconnect(self, client: Client, *agents: Agent) -> None:
         """Disconnect, and check that no timer is left."""

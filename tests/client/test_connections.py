@@ -1,4 +1,4 @@
-"""Connections of a `Client`: losses, keys, filters with one of their own, and the end."""
+"""Losses, authentication, dedicated connections and closing of a `Client`."""
 
 from __future__ import annotations
 
@@ -20,9 +20,7 @@ from txserf.errors import (
 
 
 class LossWithoutReconnectTests(ClientCase):
-    def test_a_loss_fails_pending_requests_and_switches_hosts(
-        self,
-    ) -> None:
+    def test_a_loss_fails_pending_requests_and_switches_hosts(self) -> None:
         client, agent = self.connect_client()
         stream = client.stream().watch()
         agent.reply(1)
@@ -30,7 +28,9 @@ class LossWithoutReconnectTests(ClientCase):
         agent.lose()
         for waiting in lost:
             self.assertTrue(self.error_of(waiting, ConnectionLost).host)
-        self.assertEqual((self.hosts[1].attempts, self.clock.getDelayedCalls()), (0, []))
+        self.assertEqual(self.hosts[1].attempts, 0)
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
         waiting = client.members().request()
         agent = self.hosts[1].accept_and_handshake()
         agent.reply(agent.expect_request("members").seq, MEMBERS)
@@ -44,7 +44,7 @@ class ReconnectTests(ClientCase):
         self.clock.advance(10)
 
     def fail_over(self) -> Agent:
-        """Lose the agent, and return the next one's end."""
+        """Lose the connection, and return the next agent."""
         self.agent.lose()
         return self.hosts[1].accept_and_handshake()
 
@@ -65,14 +65,18 @@ class ReconnectTests(ClientCase):
     def test_a_stream_is_reopened_with_the_same_seq(self) -> None:
         seen: list[Response] = []
         waiting = self.client.stream(Type="user").add_callback(seen.append).watch()
-        asked = self.agent.expect_request("stream")
-        self.agent.send(header(asked.seq), reply(asked.seq, user_event("a")))
+        request = self.agent.expect_request("stream")
+        self.agent.send(header(request.seq), reply(request.seq, user_event("a")))
         agent = self.fail_over()
         again = agent.expect_request("stream")
-        self.assertEqual(again, asked)
-        agent.send(header(asked.seq), reply(asked.seq, user_event("b")))
+        self.assertEqual(again, request)
+
+        agent.send(header(request.seq), reply(request.seq, user_event("b")))
         self.assertEqual(
-            [(type(response).__name__, response.body and response.body["Name"]) for response in seen],
+            [
+                (type(response).__name__, response.body and response.body["Name"])
+                for response in seen
+            ],
             [
                 ("ResponseStream", None),
                 ("ResponseStreamResult", "a"),
@@ -81,18 +85,18 @@ class ReconnectTests(ClientCase):
             ],
         )
         self.assertNoResult(waiting)
-        self.client.stop(Stop=asked.seq).request()
+
+        self.client.stop(Stop=request.seq).request()
         agent.reply(agent.expect_request("stop").seq)
         self.assertEqual(len(self.successResultOf(waiting)), 1)
 
-    def test_an_unanswered_stop_is_repeated_on_the_next_connection(
-        self,
-    ) -> None:
+    def test_an_unanswered_stop_is_repeated_on_the_next_connection(self) -> None:
         waiting = self.client.stream().watch()
         self.agent.reply(1)
         stopping = self.client.stop(Stop=1).request()
         agent = self.fail_over()
         self.assertEqual(agent.read_commands(), ["stream", "stop"])
+
         agent.send(header(1), header(2))
         self.successResultOf(stopping)
         self.successResultOf(waiting)
@@ -133,9 +137,11 @@ class DisconnectTests(ClientCase):
         client, agent = self.connect_client()
         waiting = client.members().disconnect(wait=True).request()
         self.assertFalse(agent.closed_by_client)
+
         agent.reply(1, MEMBERS)
         self.assertTrue(agent.closed_by_client)
         self.assertNoResult(waiting)
+
         agent.finish_closing()
         self.clock.advance(0)
         self.assertEqual(len(self.successResultOf(waiting)), 1)
@@ -147,6 +153,7 @@ class DisconnectTests(ClientCase):
         agent.finish_closing()
         self.clock.advance(0)
         self.assertEqual(self.successResultOf(waiting), [])
+
         again = client.members().request()
         agent = next(host for host in self.hosts if host.waiting).accept_and_handshake()
         agent.reply(agent.expect_request("members").seq, MEMBERS)
@@ -204,6 +211,7 @@ class ContextTests(ClientCase):
         agent.reply(1, MEMBERS)
         self.assertEqual(len(responses), 1)
         self.assertNoResult(waiting)
+
         agent.finish_closing()
         self.clock.advance(0)
         self.successResultOf(waiting)
@@ -260,19 +268,22 @@ class HandshakeTests(ClientCase):
         self.clock.advance(0)
         (response,) = self.successResultOf(waiting)
         self.assertEqual(repr(response)[:20], "<ResponseHandshake: ")
-        self.assertEqual((response.seq, response.is_success), (0, True))
+        self.assertEqual(response.seq, 0)
+        self.assertIs(response.is_success, True)
         self.assertEqual(agent.read_requests(), [])
 
     def test_auth_returns_a_handshake_and_an_auth_response(self) -> None:
         client = self.make_client()
         waiting = client.auth(AuthKey="s3cret").request()
         agent = self.hosts[0].accept()
-        asked = agent.answer_handshake()
+        requests = agent.answer_handshake()
         self.clock.advance(0)
-        self.assertEqual([(n, b) for n, _, b in asked][1], ("auth", {"AuthKey": "s3cret"}))
+        self.assertEqual(requests[1].command, "auth")
+        self.assertEqual(requests[1].body, {"AuthKey": "s3cret"})
         responses = self.successResultOf(waiting)
         self.assertEqual(
-            [type(response).__name__ for response in responses], ["ResponseHandshake", "ResponseAuth"]
+            [type(response).__name__ for response in responses],
+            ["ResponseHandshake", "ResponseAuth"],
         )
         self.assertEqual([response.seq for response in responses], [0, 1])
         self.assertNotIn("s3cret", repr(responses))
@@ -294,6 +305,7 @@ class HandshakeTests(ClientCase):
         agent.answer_handshake("Invalid authentication token")
         agent.finish_closing()
         self.assertIn("refused the key", str(self.error_of(waiting, AuthenticationError)))
+
         client.members().request()
         self.assertEqual(body_of(self.hosts[0].accept().answer_handshake()[1]), {"AuthKey": "good"})
 
@@ -307,17 +319,14 @@ class HandshakeTests(ClientCase):
         self.clock.advance(0)
         self.assertEqual([response.seq for response in self.successResultOf(waiting)], [0, 2, 3, 4])
 
-    def test_commands_after_a_refused_key_are_not_sent(
-        self,
-    ) -> None:
+    def test_commands_after_a_refused_key_are_not_sent(self) -> None:
         client, agent = self.connect_client()
         waiting = client.auth(AuthKey="s3cret").event(Name="e").members().request()
         agent.reply(agent.expect_request("auth").seq, error="Invalid authentication token")
         error = self.error_of(waiting, AuthenticationError)
-        self.assertEqual(
-            (error.host, agent.read_requests(), agent.closed_by_client),
-            (agent_label(agent), [], False),
-        )
+        self.assertEqual(error.host, agent_label(agent))
+        self.assertEqual(agent.read_requests(), [])
+        self.assertIs(agent.closed_by_client, False)
 
 
 def agent_label(agent: Agent) -> str:
@@ -333,6 +342,7 @@ class OrderTests(ClientCase):
         waiting = client.join(Existing=["b"]).members(Name="[ab]").request()
         dedicated = self.hosts[0].accept_and_handshake()
         self.assertEqual(self.hosts[0].waiting, 0)
+
         dedicated.reply(dedicated.expect_request("join").seq, {"Num": 1})
         dedicated = self.hosts[0].accept_and_handshake()
         dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
@@ -344,6 +354,7 @@ class OrderTests(ClientCase):
         agent.reply(agent.expect_request("stats").seq, {})
         dedicated = self.hosts[0].accept_and_handshake()
         self.assertEqual(agent.read_requests(), [])
+
         dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
         dedicated = self.hosts[0].accept_and_handshake()
         dedicated.reply(dedicated.expect_request("force-leave").seq)
@@ -358,7 +369,9 @@ class AuthenticationRequiredTests(ClientCase):
             waiting = self.make_client(auto_reconnect=reconnect).members(Name="n[0-9]").request()
             agent = self.hosts[0].accept_and_handshake()
             dedicated = self.hosts[0].accept_and_handshake()
-            dedicated.reply(dedicated.expect_request("members-filtered").seq, error="Authentication required")
+            dedicated.reply(
+                dedicated.expect_request("members-filtered").seq, error="Authentication required"
+            )
             dedicated.finish_closing()
             agent.reply(agent.read_requests()[0].seq, error="Authentication required")
             agent.finish_closing()
@@ -370,11 +383,12 @@ class AuthenticationRequiredTests(ClientCase):
     def test_all_sent_commands_move_to_the_next_host(self) -> None:
         waiting = self.make_client().event(Name="e").members().request()
         agent = self.hosts[0].accept_and_handshake()
-        seqs = [seq for _, seq, _ in agent.read_requests()]
+        seqs = [request.seq for request in agent.read_requests()]
         agent.send(*(header(seq, "Authentication required") for seq in (seqs[0], seqs[0], seqs[1])))
         agent.finish_closing()
         agent = self.hosts[1].accept_and_handshake()
         self.assertEqual(agent.read_commands(), ["event", "members"])
+
         agent.send(header(seqs[0]), reply(seqs[1], MEMBERS))
         self.assertTrue(self.successResultOf(waiting).is_success)
 
@@ -401,7 +415,7 @@ class FilterTests(ClientCase):
             waiting = client.members(Name="(").stats().request()
             shared.reply(shared.expect_request("stats").seq, {})
             self.hosts[0].accept_and_handshake().lose()
-            shared.send(*(header(asked.seq) for asked in shared.read_requests()))
+            shared.send(*(header(request.seq) for request in shared.read_requests()))
             filtered, stats = self.successResultOf(waiting)
             self.assertIn("regular expression", filtered.error)
             self.assertTrue(stats.is_success)
@@ -409,12 +423,14 @@ class FilterTests(ClientCase):
             self.assertEqual(self.hosts[0].attempts, 2)
 
     def test_disconnect_fails_a_filter_that_is_still_connecting(self) -> None:
-        for opens in (False, True):
+        for accepted in (False, True):
             self.hosts = [Endpoint(), Endpoint()]
             client, shared = self.connect_client()
             waiting = client.members(Name="(").request(timeout=60)
-            lanes = [self.hosts[0].accept()] if opens else []
-            self.disconnect(client, shared, *lanes)
+            agents = [shared]
+            if accepted:
+                agents.append(self.hosts[0].accept())
+            self.disconnect(client, *agents)
             self.error_of(waiting, Disconnected)
 
 

@@ -1,7 +1,7 @@
 """
-Random stories of a client: each Deferred fires once and nothing is left, whatever programs, agents and the clock do.
+In any order of events, every Deferred of a `Client` fires once and nothing leaks.
 
-A story is a list of steps, each the name of a method of `Scenario` and the number to call it with.
+A scenario is a list of steps. Each step names a method of `Scenario`, and a number to pass to it.
 """
 
 from __future__ import annotations
@@ -47,12 +47,28 @@ REPLY_BODIES: dict[str, list[dict[str, Any]]] = {
 #: For each command that changes something: the argument with the name that identifies the call.
 ID_ARGUMENTS = {"event": "Name", "query": "Name", "join": "Existing"}
 
-STEPS = (
-    (
-        "dial dial dial accept refuse connect_and_fail reply reply reply lose wait close "  # agents and the clock
-        "one several auth watch callback open_gate shut_gate cancel disconnect"  # the program
-    ).split()
-)
+STEPS = [
+    # Agents and the clock. Repeated steps are chosen more often.
+    *["accept_and_handshake"] * 3,
+    "accept",
+    "refuse",
+    "connect_and_fail",
+    *["reply"] * 3,
+    "lose",
+    "advance_clock",
+    "finish_closing",
+    # The program
+    "request_one",
+    "request_several",
+    "auth",
+    "watch",
+    "callback",
+    "resume_callback",
+    "fail_callback",
+    "cancel",
+    "disconnect",
+]
+STEP_STRATEGY = st.tuples(st.sampled_from(STEPS), st.integers(0, 7))
 
 
 class CallbackError(Exception):
@@ -68,7 +84,8 @@ class Scenario:
     """
 
     def __init__(self, reconnect: bool) -> None:
-        self.clock, self.host = Clock(), Endpoint()
+        self.clock = Clock()
+        self.host = Endpoint()
         self.client = Client(
             [self.host], auto_reconnect=reconnect, reactor=self.clock, heartbeat=None
         )
@@ -98,7 +115,7 @@ class Scenario:
 
     def accept(self, number: int) -> None:
         if self.host.waiting:
-            self.host.accept()  # a later `reply` answers its greeting
+            self.host.accept()  # a later `reply` answers its handshake
 
     def refuse(self, number: int) -> None:
         if self.host.waiting:
@@ -113,16 +130,16 @@ class Scenario:
             self.host.refuse()
 
     def reply(self, number: int) -> None:
-        """Let each agent answer its new requests in one piece. The last *number* of them never get an answer."""
+        """Let every agent answer its new requests in one chunk, except for the last *number*."""
         for agent in self._open_agents():
-            asked = self._read_requests(agent)
-            data: list[bytes] = []
-            for request_one in asked[: len(asked) - number]:
-                first = [None] if request_one.command in ("stream", "monitor", "query") else []
-                data += [
-                    reply(request_one.seq, body) for body in [*first, *REPLY_BODIES.get(request_one.command, [None])]
-                ]
-            agent.send(*data)
+            requests = self._read_requests(agent)
+            messages = []
+            for request in requests[: len(requests) - number]:
+                if request.command in ("stream", "monitor", "query"):
+                    messages.append(reply(request.seq))
+                for body in REPLY_BODIES.get(request.command, [None]):
+                    messages.append(reply(request.seq, body))
+            agent.send(*messages)
 
     def lose(self, number: int) -> None:
         agents = self._open_agents()
@@ -145,8 +162,8 @@ class Scenario:
         self._request(timeout=5.0)
 
     def request_several(self, number: int) -> None:
-        for each in (number, number + 3, number + 6):
-            self._queue(each % 8)
+        for offset in (0, 3, 6):
+            self._queue((number + offset) % 8)
         self._request()
 
     def auth(self, number: int) -> None:
@@ -161,9 +178,9 @@ class Scenario:
         self._request(watch=True)
 
     def callback(self, number: int) -> None:
-        """Make a request with two callbacks: one with the behaviour that *number* selects, and one that does nothing."""
+        """Make a request with the callback that *number* selects, and one that does nothing."""
         self._queue(number)
-        behaviours = (
+        callbacks = (
             self._block,
             self._block_in_coroutine,
             self._request_more,
@@ -172,7 +189,7 @@ class Scenario:
             self._close,
         )
         self.client.add_callback(
-            self._forbid_reentry(behaviours[number % 6]), self._forbid_reentry(lambda _: None)
+            self._forbid_reentry(callbacks[number % 6]), self._forbid_reentry(lambda _: None)
         )
         self._request()
 
@@ -193,7 +210,7 @@ class Scenario:
         self.finish_closing(0)
         self.clock.advance(0)
 
-    # How it works
+    # Helpers
 
     def _open_agents(self) -> list[Agent]:
         """Return the agents' ends of the connections that have not ended."""
@@ -205,11 +222,12 @@ class Scenario:
         agent.lose()
 
     def _read_requests(self, agent: Agent) -> list[ReceivedRequest]:
-        asked = agent.read_requests()
-        self.received_changes += [
-            str(body_of(request_one)[ID_ARGUMENTS[request_one.command]]) for request_one in asked if request_one.command in ID_ARGUMENTS
-        ]
-        return asked
+        requests = agent.read_requests()
+        for request in requests:
+            if request.command in ID_ARGUMENTS:
+                identifier = body_of(request)[ID_ARGUMENTS[request.command]]
+                self.received_changes.append(str(identifier))
+        return requests
 
     def _queue(self, number: int) -> None:
         queue: list[Callable[[], Client]] = [
@@ -230,9 +248,11 @@ class Scenario:
         self.deferreds.append(waiting)
         waiting.addBoth(self.results[-1].append)
 
-    # Behaviours of callbacks
+    # Callbacks
 
-    def _forbid_reentry(self, function: Callable[[Response], object]) -> Callable[[Response], object]:
+    def _forbid_reentry(
+        self, function: Callable[[Response], object]
+    ) -> Callable[[Response], object]:
         def wrapper(response: Response) -> object:
             assert not self.in_callback, "a callback was called inside another one's call"
             self.in_callback = True
@@ -264,11 +284,9 @@ class Scenario:
 
 
 class RandomScenarioTests(SynchronousTestCase):
-    # Shorter stories hardly ever get as far as a reply.
+    # Shorter scenarios hardly ever get as far as a reply.
     @given(
-        steps=st.lists(
-            st.tuples(st.sampled_from(STEPS), st.integers(0, 7)), min_size=20, max_size=60
-        ),
+        steps=st.lists(STEP_STRATEGY, min_size=20, max_size=60),
         reconnect=st.booleans(),
     )
     @settings(deadline=None, max_examples=300)
@@ -280,10 +298,11 @@ class RandomScenarioTests(SynchronousTestCase):
         self.flushLoggedErrors(CallbackError)  # raised by callbacks after their request had ended
         for results in scenario.results:
             self.assertEqual(len(results), 1, scenario.results)
-            if isinstance(results[0], Failure):
-                self.assertIsNotNone(results[0].check(SerfError, CancelledError, CallbackError), results[0])
-        self.assertEqual(
-            len(scenario.received_changes), len(set(scenario.received_changes)), "a change was sent twice"
-        )
+            (result,) = results
+            if isinstance(result, Failure):
+                self.assertIsNotNone(result.check(SerfError, CancelledError, CallbackError), result)
+
+        changes = scenario.received_changes
+        self.assertEqual(len(changes), len(set(changes)), "a change was sent twice")
         self.assertEqual(scenario.host.waiting, 0, "a connection attempt is left")
         self.assertEqual(scenario.clock.getDelayedCalls(), [], "timers are left")

@@ -26,7 +26,7 @@ class SerfCase(SynchronousTestCase):
         self.clock = Clock()
         self.endpoint = Endpoint()
         self.serf = Serf([self.endpoint], reactor=self.clock, timeout=10.0, heartbeat=None)
-        self.serf.factory.jitter = 0  # else it would wait after a loss
+        self.serf.factory.jitter = 0  # reconnect without a delay
         self.serf.startService()
         self.agent = self.endpoint.accept_and_handshake()
 
@@ -39,11 +39,10 @@ class SerfCase(SynchronousTestCase):
         self.successResultOf(closed)
         self.assertEqual(self.clock.getDelayedCalls(), [], "timers are left")
 
-    def reconnect(self, again: bool = True) -> None:
-        """Lose the connection, and if *again*, make another one."""
+    def reconnect(self) -> None:
+        """Lose the connection, and accept the next one."""
         self.agent.lose()
-        if again:
-            self.agent = self.endpoint.accept_and_handshake()
+        self.agent = self.endpoint.accept_and_handshake()
 
     def expect_request(self, command: str) -> ReceivedRequest:
         return self.agent.expect_request(command)
@@ -56,24 +55,24 @@ class SerfCase(SynchronousTestCase):
         return stream.seq
 
     def read_next(self, items: AsyncIterator[T]) -> Deferred[T]:
-        return Deferred.fromCoroutine(anext(items))  # type: ignore[arg-type]  # it is a coroutine here
+        return Deferred.fromCoroutine(anext(items))  # type: ignore[arg-type]  # a coroutine
 
-    def read_buffered(self, items: AsyncIterator[T], number: int) -> list[T]:
-        """Return the next *number* items, which have to be there already."""
-        return [self.successResultOf(self.read_next(items)) for _ in range(number)]
+    def read_buffered(self, items: AsyncIterator[T], count: int) -> list[T]:
+        """Return the next *count* items, which must have arrived already."""
+        return [self.successResultOf(self.read_next(items)) for _ in range(count)]
 
     def collect(self, items: AsyncIterator[T]) -> Deferred[list[T]]:
         """Return a Deferred of all items up to the end."""
 
-        async def all_of_it() -> list[T]:
+        async def read_all() -> list[T]:
             return [item async for item in items]
 
-        return Deferred.fromCoroutine(all_of_it())
+        return Deferred.fromCoroutine(read_all())
 
-    def await_in_coroutine(self, thing: Any) -> Deferred[Any]:
+    def await_in_coroutine(self, awaitable: Any) -> Deferred[Any]:
         """Return a Deferred of the result of any awaitable."""
 
         async def wait() -> Any:
-            return await thing
+            return await awaitable
 
         return Deferred.fromCoroutine(wait())

@@ -1,8 +1,7 @@
-"""Calls of `Serf` that are lost, late, cancelled or too many, and those with a connection of their own."""
+"""Lost connections, dedicated connections and the limit on pending calls of a `Serf`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -40,15 +39,18 @@ class LossTests(SerfCase):
         cancelled = self.serf.stats()
         cancelled.cancel()
         self.failureResultOf(cancelled, CancelledError)
+
         self.agent.read_requests()
         self.clock.advance(5)
         self.reconnect()
         for call in changes:
             self.failureResultOf(call, ConnectionLost)
         self.assertEqual(self.agent.read_commands(), ["members", "stats", "get-coordinate", "stop"])
+
         self.clock.advance(4.9)
         for call in reads:
             self.assertNoResult(call)
+
         self.clock.advance(0.1)
         for call in reads:
             self.failureResultOf(call, RequestTimeout)
@@ -74,19 +76,22 @@ class LossTests(SerfCase):
         self.endpoint.accept_and_handshake().lose()
         self.agent.reply(self.expect_request("stop").seq)
         self.failureResultOf(leave, ConnectionLost)
+
         leave = self.serf.leave()
         self.serf.close()
-        self.assertNoResult(leave)  # nobody is told inside the stack of the caller
+        self.assertNoResult(leave)  # no errback runs inside close()
+
         self.clock.advance(0)
         self.assertIs(type(self.failureResultOf(leave).value), Disconnected)
 
-    def test_an_invalid_reply_fails_its_call_and_the_others_are_retried(
-        self,
-    ) -> None:
+    def test_an_invalid_reply_fails_its_call_and_the_others_are_retried(self) -> None:
         self.patch(constant, "MESSAGE_SIZE_LIMIT", 1000)
-        self.reconnect()  # to an agent for which the limit counts
-        for body in (b"\x81\xa7Members\xc6\x00\x00\x08\x00" + bytes(1500), b"\xc1", header(2)):
-            members, stats = self.serf.members(), self.serf.stats()
+        self.reconnect()  # the limit applies only to new connections
+        too_large = b"\x81\xa7Members\xc6\x00\x00\x08\x00" + bytes(1500)
+        not_msgpack = b"\xc1"
+        for body in (too_large, not_msgpack, header(2)):
+            members = self.serf.members()
+            stats = self.serf.stats()
             first, second = self.agent.read_requests()
             self.agent.send(header(first.seq), body)
             self.assertTrue(self.agent.closed_by_client)
@@ -108,26 +113,26 @@ class LossTests(SerfCase):
         members.addErrback(lambda _: None)
 
     def test_stop_trying_lasts_until_the_next_call(self) -> None:
-        refuse: list[Callable[[], object]] = [lambda: None, self.endpoint.refuse]
         self.agent.lose()
-        for until in refuse:  # as it dials, and in the wait between two rounds
-            until()
-            call, event = self.serf.members(), self.serf.stream().when_active()
+        for during_backoff in (False, True):
+            if during_backoff:
+                self.endpoint.refuse()
+            call = self.serf.members()
+            event = self.serf.stream().when_active()
             self.serf.factory.stopTrying()
             self.failureResultOf(call, Disconnected)
             self.failureResultOf(event, Disconnected)
             self.clock.advance(100)
-            self.assertEqual((self.endpoint.waiting, self.clock.getDelayedCalls()), (0, []))
+            self.assertEqual(self.endpoint.waiting, 0)
+            self.assertEqual(self.clock.getDelayedCalls(), [])
             self.serf.members().addErrback(lambda _: None)
             self.assertEqual(self.endpoint.waiting, 1)
 
 
 class DedicatedConnectionTests(SerfCase):
-    """Commands that may hold up or cost a connection have one of their own."""
+    """Commands that may block or close a connection get a dedicated one."""
 
-    def test_slow_commands_and_risky_filters_get_dedicated_connections(
-        self,
-    ) -> None:
+    def test_slow_commands_and_risky_filters_get_dedicated_connections(self) -> None:
         calls: list[tuple[Deferred[Any], str, object]] = [
             (self.serf.join(["n2:7946"]), "join", {"Num": 1}),
             (self.serf.join(["n3:7946"]), "join", {"Num": 1}),
@@ -139,8 +144,10 @@ class DedicatedConnectionTests(SerfCase):
             (self.serf.members(name="n[12]"), "members-filtered", MEMBERS),
         ]
         self.assertEqual(self.agent.read_requests(), [])
-        dedicated = [self.endpoint.accept_and_handshake() for _ in calls]
-        for (call, command, body), agent in reversed([*zip(calls, dedicated, strict=True)]):
+
+        agents = [self.endpoint.accept_and_handshake() for _ in calls]
+        for call, command, body in reversed(calls):
+            agent = agents.pop()
             agent.reply(agent.expect_request(command).seq, body)
             self.successResultOf(call)
             self.assertTrue(agent.closed_by_client)
@@ -160,9 +167,8 @@ class DedicatedConnectionTests(SerfCase):
         serf.factory._host = serf.factory.hosts[0]
         reactor.connectors[0].accept().answer_handshake()
         serf.set_tags({"a": "b"}).addErrback(lambda _: None)
-        self.assertEqual(
-            reactor.connectors[1].host, "192.168.1.1"
-        )  # the address of the fake transport
+        # This is the peer address of the fake transport.
+        self.assertEqual(reactor.connectors[1].host, "192.168.1.1")
 
     def test_a_failed_join_reports_the_reason(self) -> None:
         for body, error, error_type, text in (
@@ -183,14 +189,18 @@ class DedicatedConnectionTests(SerfCase):
             self.serf.set_tags({"c": "d"}),
             self.serf.list_keys(),
         ]
-        working, opening = self.endpoint.accept_and_handshake(), self.endpoint.accept()
+        working = self.endpoint.accept_and_handshake()
+        opening = self.endpoint.accept()
         self.endpoint.accept_and_handshake().expect_request("list-keys")
         self.agent.lose()  # the agent hangs, which only this connection can notice
         self.clock.advance(0)
         self.assertTrue(working.transport.aborted)
+
         working.finish_closing()
         self.failureResultOf(calls[0], ConnectionLost)
-        opening.answer_handshake()  # too late: a command that was not sent goes to the next agent
+
+        # This is too late, because the unsent command has moved to the next agent.
+        opening.answer_handshake()
         self.assertEqual(opening.read_requests(), [])
         for call in calls[1:]:
             self.assertNoResult(call)
@@ -207,7 +217,8 @@ class DedicatedConnectionTests(SerfCase):
             self.assertEqual(error.reply, KeyReply({}, {"n1": "hm"}, 2, 0, 2))
 
     def test_after_a_loss_join_fails_and_list_keys_is_retried(self) -> None:
-        join, listing = self.serf.join(["n2"]), self.serf.list_keys()
+        join = self.serf.join(["n2"])
+        listing = self.serf.list_keys()
         for agent in (
             self.endpoint.accept_and_handshake(),
             self.endpoint.accept_and_handshake(),
@@ -215,6 +226,7 @@ class DedicatedConnectionTests(SerfCase):
         ):
             agent.lose()
         self.failureResultOf(join, ConnectionLost)
+
         self.agent = self.endpoint.accept_and_handshake()
         dedicated = self.endpoint.accept_and_handshake()
         dedicated.reply(dedicated.expect_request("list-keys").seq, KEYS)
@@ -244,9 +256,12 @@ class DedicatedConnectionTests(SerfCase):
             self.serf.factory.auth_key = key
             join = self.serf.join(["n2"])
             dedicated = self.endpoint.accept()
-            dedicated.answer_handshake("" if key is None else "Invalid authentication token")
             if key is None:
-                dedicated.reply(dedicated.expect_request("join").seq, error="Authentication required")
+                dedicated.answer_handshake()
+                request = dedicated.expect_request("join")
+                dedicated.reply(request.seq, error="Authentication required")
+            else:
+                dedicated.answer_handshake("Invalid authentication token")
             dedicated.finish_closing()
             self.agent.reply(self.agent.expect_request("stop").seq)
             self.failureResultOf(join, AuthenticationError)
@@ -254,14 +269,15 @@ class DedicatedConnectionTests(SerfCase):
 
 
 class OverloadTests(SerfCase):
-    """A limit on the calls under way."""
+    """The limit on the number of pending calls."""
 
     def setUp(self) -> None:
         super().setUp()
         self.patch(constant, "CALLS_LIMIT", 3)
 
-    def fill_to_limit(self) -> list[Deferred[Any]]:
-        return [self.serf.event("e", timeout=1.0).addErrback(lambda _: None) for _ in range(3)]
+    def fill_to_limit(self) -> None:
+        for _ in range(3):
+            self.serf.event("e", timeout=1.0).addErrback(lambda _: None)
 
     def assert_overloaded(self) -> None:
         """Check that each kind of call is refused, and leaves no timer."""

@@ -21,8 +21,9 @@ class LogCase(SerfCase):
 
     def accept_monitor(self) -> None:
         """Answer the request for a monitor, and the round trip after it."""
-        asked = [one for one in self.agent.read_requests() if one.command == "monitor"][-1]
-        self.seq = asked.seq
+        requests = self.agent.read_requests()
+        monitors = [request for request in requests if request.command == "monitor"]
+        self.seq = monitors[-1].seq
         self.agent.reply(self.seq)
         self.agent.reply(self.expect_request("stop").seq)
 
@@ -36,7 +37,7 @@ class LogCase(SerfCase):
         self.agent.send(*(reply(self.seq, line) for line in lines))
 
     def reopen_monitor(self) -> None:
-        """Lose the connection, and have the monitor opened again by the next one."""
+        """Lose the connection, and accept the monitor on the next one."""
         self.clock.advance(1)
         self.reconnect()
         self.accept_monitor()
@@ -54,7 +55,7 @@ class ReplayTests(LogCase):
             ("abbc", "bbcxd", "abbcxd"),
             ("aa", "aaa", "aaa"),
             ("abc", "ca", "abca"),  # a replay is in order: this is another "a"
-            ("ab", "xb", "abxb"),  # another agent's
+            ("ab", "xb", "abxb"),  # the log of another agent
         ):
             stream = self.open_monitor()
             self.send_lines(*written)
@@ -80,17 +81,22 @@ class LineTests(LogCase):
         stream = self.open_monitor()
         self.agent.reply(self.seq, {"Log": 1})
         self.send_lines("a")
-        self.assertEqual((self.read_texts(stream), stream.unreadable), (["a"], 1))
-        why = "skipped a record that cannot be read: Expected `str`, got `int` - at `$.body.Log`"
-        self.assertEqual(log.texts, [f"<LogStream: INFO>: {why}"])
+        self.assertEqual(self.read_texts(stream), ["a"])
+        self.assertEqual(stream.unreadable, 1)
+
+        message = (
+            "skipped a record that cannot be read: Expected `str`, got `int` - at `$.body.Log`"
+        )
+        self.assertEqual(log.texts, [f"<LogStream: INFO>: {message}"])
 
     def test_a_second_monitor_is_refused_until_the_first_is_stopped(self) -> None:
-        first, second = self.open_monitor(), self.serf.monitor()
+        first = self.open_monitor()
+        second = self.serf.monitor()
         waiting = second.when_active()
         self.agent.reply(self.expect_request("monitor").seq, error="Monitor already exists")
-        self.assertEqual(
-            self.failureResultOf(waiting, RpcError).value.message, "Monitor already exists"
-        )
+        error = self.failureResultOf(waiting, RpcError).value
+        self.assertEqual(error.message, "Monitor already exists")
+
         first.stop()
         self.agent.reply(self.expect_request("stop").seq)
         again = self.open_monitor()

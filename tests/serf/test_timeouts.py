@@ -1,4 +1,4 @@
-"""No wait for an agent is silent: each ends after a time, and says why there is no connection."""
+"""Every wait for an agent times out, and reports why there is no connection."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ class WaitTests(SerfCase):
         self.endpoint.refuse()
 
     def wait_functions(self) -> dict[str, Callable[..., Deferred[Any]]]:
-        """Return all waits for an agent."""
-        view, service = ClusterView(self.serf), Router().bind(self.serf)
+        """Return all functions that wait for an agent, by name."""
+        view = ClusterView(self.serf)
+        service = Router().bind(self.serf)
         service.startService()
         self.addCleanup(service.stopService)
         return {
@@ -65,6 +66,7 @@ class WaitTests(SerfCase):
         event = self.read_next(stream)
         self.refuse_for(10.1)
         self.failureResultOf(event, RequestTimeout)
+
         event = self.read_next(stream)
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_handshake()
@@ -73,6 +75,7 @@ class WaitTests(SerfCase):
         self.agent.lose()
         self.refuse_for(1000)
         self.assertNoResult(event)
+
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_handshake()
         self.accept_stream()
@@ -81,9 +84,11 @@ class WaitTests(SerfCase):
 
     def test_wait_for_has_no_default_timeout_once_the_view_is_ready(self) -> None:
         view = ClusterView(self.serf, resync=None)
-        first, with_long_timeout = view.wait_for(1), view.wait_for(1, timeout=60)
+        first = view.wait_for(1)
+        with_long_timeout = view.wait_for(1, timeout=60)
         self.refuse_for(10.1)
         self.failureResultOf(first, RequestTimeout)
+
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_handshake()
         self.accept_stream()
@@ -91,8 +96,11 @@ class WaitTests(SerfCase):
         self.agent.reply(self.expect_request("members").seq, {"Members": []})
         self.clock.advance(40)
         self.assertNoResult(with_long_timeout)
+
         self.clock.advance(10)
-        self.assertIn("0 of 1 members", str(self.failureResultOf(with_long_timeout, RequestTimeout).value))
+        self.assertIn(
+            "0 of 1 members", str(self.failureResultOf(with_long_timeout, RequestTimeout).value)
+        )
         self.assertNoResult(second)
         second.addErrback(lambda _: None)
         view.stopService()
@@ -117,11 +125,13 @@ class RestartTests(SerfCase):
     """A `Serf` that is closed and started again."""
 
     def test_streams_stay_closed(self) -> None:
-        event, stream = self.read_next(self.serf.stream()), self.serf.stream().add_callback(print)
+        event = self.read_next(self.serf.stream())
+        stream = self.serf.stream().add_callback(print)
         closed = self.serf.close()
         self.agent.finish_closing()
         self.clock.advance(0)
         self.successResultOf(closed)
+
         self.serf.startService()
         self.assertEqual(self.endpoint.accept_and_handshake().read_requests(), [])
         self.failureResultOf(event, StopAsyncIteration)
@@ -136,11 +146,13 @@ class RestartTests(SerfCase):
             self.expect_request("members").seq, {"Members": [{**MEMBER, "Name": "old"}]}
         )
         self.assertEqual([member.name for member in view.select()], ["old"])
+
         closed = self.serf.close()
         self.agent.finish_closing()
         self.clock.advance(0)
         self.successResultOf(closed)
         self.assertRaises(Disconnected, view.select)
+
         self.serf.startService()
         self.agent = self.endpoint.accept_and_handshake()
         self.accept_stream()
