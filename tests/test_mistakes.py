@@ -66,7 +66,7 @@ class MistakeCase(OptionsCase):
     def make_client(self) -> Client:
         return Client(self.cluster.endpoints(), reactor=self.clock)
 
-    def error_message(self, result: Any, error_type: type[BaseException]) -> str:
+    def failure_message(self, result: Any, error_type: type[BaseException]) -> str:
         """Return the text of the error that a Deferred fails with."""
         self.clock.pump([0.1] * 50)
         return str(self.failureResultOf(result, error_type).value)
@@ -82,14 +82,14 @@ class KeyTests(MistakeCase):
         self.assert_documented(mistake, message.replace("n1 (embedded)", "127.0.0.1:7373"))
 
     def test_missing_key(self) -> None:
-        message = self.error_message(self.make_client().members().request(), AuthenticationError)
+        message = self.failure_message(self.make_client().members().request(), AuthenticationError)
         self.assert_documented_with_host(
             "The agent's configuration contains an ``rpc_auth``.", message
         )
 
     def test_wrong_key(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "wrong"})
-        message = self.error_message(
+        message = self.failure_message(
             self.make_client().auth(AuthKey="wrong").members().request(), AuthenticationError
         )
         self.assert_documented_with_host("The key is not the agent's ``rpc_auth``.", message)
@@ -173,7 +173,7 @@ class ProgramTests(MistakeCase):
         self.assert_documented("Serf is made for short messages.", message)
 
     def test_agent_without_a_keyring(self) -> None:
-        message = self.error_message(self.make_serf().list_keys(), KeyringError)
+        message = self.failure_message(self.make_serf().list_keys(), KeyringError)
         self.assert_documented("The agents do not encrypt their gossip.", message)
 
     def test_stream_that_nobody_reads(self) -> None:
@@ -187,7 +187,7 @@ class ProgramTests(MistakeCase):
         self.assert_documented("Your program opened a stream, but does not read it.", message)
 
     def test_python_regex_syntax_in_a_filter(self) -> None:
-        message = self.error_message(self.make_serf().members(name="web(?=-1)"), RpcError)
+        message = self.failure_message(self.make_serf().members(name="web(?=-1)"), RpcError)
         self.assert_documented(
             "The filter uses Python's syntax, such as ``(?=...)`` or ``\\1``.", message
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import cast
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
@@ -42,7 +43,7 @@ class Endpoint:
         thread = reactor_thread()
         if not thread.is_current:
             return fail(InvalidHostURL("only the classes of txserf.blocking can use this host"))
-        return self._create(thread.reactor).connect(protocolFactory)
+        return self._create(cast(IReactor, thread.reactor)).connect(protocolFactory)
 
 
 def check_hosts(hosts: Iterable[Host]) -> None:

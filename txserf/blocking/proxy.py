@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from twisted.internet.defer import Deferred
 
@@ -50,7 +50,7 @@ class Proxy(Generic[Target]):
         """Return the Twisted object. Call this only on the reactor."""
         thread = reactor_thread()
         if thread not in self._targets:
-            self._targets[thread] = self._create(thread.reactor)
+            self._targets[thread] = self._create(cast(IReactor, thread.reactor))
         return self._targets[thread]
 
     @overload
