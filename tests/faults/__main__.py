@@ -1,4 +1,4 @@
-"""Repeat the random tests of this folder with other numbers: ``python -m tests.faults --minutes 10``."""
+"""Repeat the random tests of this folder with other seeds."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ import time
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        "python -m tests.faults", description=(__doc__ or "").partition(":")[0]
-    )
-    parser.add_argument("--minutes", type=float, default=10.0, help="how long (default: 10)")
-    parser.add_argument(
-        "--seed", type=int, default=random.randrange(10**6), help="of the first round"
-    )
+    parser = argparse.ArgumentParser("python -m tests.faults", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=10.0, help="how long to run (default: 10)")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="the first seed")
     options = parser.parse_args()
-    end, seed, code = time.monotonic() + 60 * options.minutes, options.seed, 0
-    while not code and time.monotonic() < end:
+
+    command = [sys.executable, "-m", "pytest", "-q", "--timeout=0", os.path.dirname(__file__)]
+    deadline = time.monotonic() + 60 * options.minutes
+    seed = options.seed
+    while time.monotonic() < deadline:
         print(f"seed {seed}", flush=True)
-        environment = {**os.environ, "FAULTS_SEED": str(seed)}
-        command = [sys.executable, "-m", "pytest", "-q", "--timeout=0", os.path.dirname(__file__)]
-        code, seed = subprocess.run(command, env=environment).returncode, seed + 1
-    return code
+        exit_code = subprocess.call(command, env={**os.environ, "FAULTS_SEED": str(seed)})
+        if exit_code != 0:
+            return exit_code
+        seed += 1
+    return 0
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
 """
-``txserf run --state`` beside three real agents that are killed, frozen and cut off: each event is handled once.
+A chaos test of ``txserf run --state``, with real agents that are killed, paused and isolated.
 
-Numbered events are sent through all agents. A handler writes the numbers to a file. In the meantime, the service is killed
-and started again, too. No number may be in the file twice, and none that has reached the service may be missing.
+Numbered events are sent through all agents, and a handler writes the numbers to a file. The service
+is killed and restarted, too. Every number that reached it must be in the file exactly once.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import attrs
 from twisted.internet.defer import Deferred, gatherResults
-from twisted.internet.endpoints import TCP4ClientEndpoint
+from twisted.internet.interfaces import IProtocolFactory
 from twisted.internet.protocol import DatagramProtocol, ProcessProtocol, connectionDone
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.protocols.portforward import ProxyFactory
@@ -25,21 +26,24 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.agents import Agent, free_ports
-from tests.faults.environments import wait_until
+from tests.faults.environments import rpc_endpoint, wait_until
 from tests.faults.faults import Direction
 from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.faults.scenarios import Report
+from tests.in_reactor import reactor
 from txserf.rpc import codec
 
 ROOT = Path(__file__).parents[2]
 
-#: Events a second, and the share of the gossip that is always lost.
-RATE, LOST = 20, 0.2
+EVENTS_PER_SECOND = 20
 
-#: Seconds before the end of a connection in which a number may be lost on its way to the handler.
-LAST = 0.5
+#: The share of gossip packets that is always lost.
+PACKET_LOSS = 0.2
 
-#: It writes each number in one call, so that no kill leaves a half of it.
+#: An event may be lost if it arrives within this many seconds of the end of its connection.
+GRACE_PERIOD = 0.5
+
+#: The handler writes each number in one call, so that a kill cannot leave half of it.
 APPLICATION = """
 import os, txserf
 router = txserf.Router()
@@ -51,241 +55,283 @@ def handle(event):
 """
 
 
-class Gossip(DatagramProtocol):
+Address = tuple[str, int]
+
+
+class LossyUDPProxy(DatagramProtocol):
     """
-    The address by which others know an agent. It loses some of the packets.
+    Forwards gossip packets to an agent, and drops some of them.
 
-    :param listen: makes a datagram protocol listen on a free port, and returns the port's number.
-    :param back: takes the answers, if this is the address by which the agent knows one of the others.
+    :param listen: lets a datagram protocol listen on a free port.
     """
 
-    def __init__(
-        self, listen: Callable[[Any], int], back: Callable[[bytes], object] | None = None
-    ) -> None:
-        self.lost = LOST
-        self.agent: tuple[str, int] | None = None
-        self._listen, self._back = listen, back
-        self._others: dict[Any, Gossip] = {}
+    transport: Any
 
-    def datagramReceived(self, data: bytes, address: Any) -> None:
-        if self._back is not None:
-            self._back(data)
-        elif random.random() >= self.lost:
-            if address not in self._others:
-                self._others[address] = Gossip(
-                    self._listen, lambda answer: self.send(answer, address)
-                )
-                self._listen(self._others[address])
-            self._others[address].send(data, self.agent)
+    def __init__(self, agent: Agent, listen: Callable[[DatagramProtocol], object]) -> None:
+        self.loss_rate = PACKET_LOSS
+        self._agent = agent
+        self._listen = listen
+        self._forwarders: dict[Address, _Forwarder] = {}
 
-    def send(self, data: bytes, address: Any) -> None:
-        assert self.transport is not None
-        self.transport.write(data, address)
+    def datagramReceived(self, data: bytes, sender: Address) -> None:
+        if random.random() < self.loss_rate:
+            return
+        if sender not in self._forwarders:
+            self._forwarders[sender] = _Forwarder(self, sender)
+            self._listen(self._forwarders[sender])
+        self._forwarders[sender].transport.write(data, _gossip_address(self._agent))
 
 
-class Service(ProcessProtocol):
-    """A running ``txserf run``, which the agents' addresses are passed to."""
+class _Forwarder(DatagramProtocol):
+    """The socket from which the agent gets the packets of one sender. It passes replies back."""
 
-    def __init__(self, reactor: Any, folder: Path, hosts: str) -> None:
-        self.gone: Deferred[None] = Deferred()
-        command = [
-            sys.executable,
-            "-m",
-            "txserf",
-            "run",
-            "--agent",
-            hosts,
-            "--state=state",
-            "--app=handlers:router",
-        ]
+    transport: Any
+
+    def __init__(self, proxy: LossyUDPProxy, sender: Address) -> None:
+        self._proxy = proxy
+        self._sender = sender
+
+    def datagramReceived(self, data: bytes, address: Address) -> None:
+        self._proxy.transport.write(data, self._sender)
+
+
+def _gossip_address(agent: Agent) -> Address:
+    host, port = agent.bind.split(":")
+    return host, int(port)
+
+
+@attrs.frozen
+class ProxiedAgent:
+    """An agent whose gossip and RPC pass through proxies."""
+
+    agent: Agent
+    gossip_proxy: LossyUDPProxy
+    injector: FaultInjector
+    rpc_address: str
+
+
+class ServiceProcess(ProcessProtocol):
+    """A running ``txserf run``."""
+
+    def __init__(self, folder: Path, hosts: str) -> None:
+        self.exited: Deferred[None] = Deferred()
+        options = [f"--agent={hosts}", "--state=state", "--app=handlers:router"]
+        command = [sys.executable, "-m", "txserf", "run", *options]
+        environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         with (folder / "log").open("ab") as log:
-            files = {0: "w", 1: log.fileno(), 2: log.fileno()}
-            environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+            descriptors = {0: "w", 1: log.fileno(), 2: log.fileno()}
             self.process = reactor.spawnProcess(
-                self, command[0], command, environment, str(folder), childFDs=files
+                self, command[0], command, environment, str(folder), childFDs=descriptors
             )
 
     def processEnded(self, reason: Failure = connectionDone) -> None:
-        self.gone.callback(None)
+        self.exited.callback(None)
 
 
-class Run:
+class ChaosRun:
     """
-    All of it.
+    Three agents, the service, and the faults that hit them.
 
     :ivar counts: how often each thing has happened.
     """
 
-    def __init__(self, reactor: Any, folder: Path) -> None:
+    def __init__(self, folder: Path) -> None:
         self.counts: Counter[str] = Counter()
-        self._reactor, self._folder = reactor, folder
+        self._folder = folder
         self._ports: list[Any] = []
-        self._delivered: dict[int, float] = {}  # when each number reached the service
-        self._ends: list[float] = []  # when we have ended the service or its connection
-        self._agents: dict[Agent, tuple[Gossip, FaultInjector]] = {}
-        hosts = []
+        self._delivery_times: dict[int, float] = {}
+        self._disconnect_times: list[float] = []
+        self._recovered = False
+        self._nodes: list[ProxiedAgent] = []
+        self._senders: list[txserf.Serf] = []
         for name in ("n1", "n2", "n3"):
-            gossip, injector = Gossip(self._listen), FaultInjector(reactor, no_faults, self)
-            port = self._listen(gossip, free_ports(1)[0])  # for UDP now, and soon for TCP
-            agent = Agent(name, folder, advertise=f"127.0.0.1:{port}", replay_on_join=True)
-            agent.start(join=[*self._agents])
-            self._agents[agent] = gossip, injector
-            (host, rpc), (_, bind) = (address.split(":") for address in (agent.rpc, agent.bind))
-            gossip.agent = host, int(bind)
-            self._listen(ProxyFactory(host, int(bind)), port)
-            hosts.append(
-                f"{host}:{self._listen(FaultProxy(injector, TCP4ClientEndpoint(reactor, host, int(rpc))))}"
-            )
-        self._hosts = ",".join(hosts)
-        self._senders = [
-            txserf.Serf(agent.rpc, timeout=1.0, connect_timeout=1.0) for agent in self._agents
-        ]
+            self._add_agent(name)
 
-    def _listen(self, protocol: Any, port: int = 0) -> int:
-        udp = isinstance(protocol, DatagramProtocol)
-        listen = self._reactor.listenUDP if udp else self._reactor.listenTCP
-        self._ports.append(listen(port, protocol, interface="127.0.0.1"))
-        number: int = self._ports[-1].getHost().port
-        return number
+    def _add_agent(self, name: str) -> None:
+        (gossip_port,) = free_ports(1)
+        agent = Agent(name, self._folder, advertise=f"127.0.0.1:{gossip_port}", replay_on_join=True)
+        gossip_proxy = LossyUDPProxy(agent, self._listen_udp)
+        self._listen_udp(gossip_proxy, gossip_port)
+        self._start_agent(agent)
+        self._listen_tcp(ProxyFactory(*_gossip_address(agent)), gossip_port)
 
-    def reader(self, direction: Direction) -> Callable[[bytes], object]:
-        """Note the numbers that an agent sends to the service."""
-        objects = codec.Unpacker()
+        injector = FaultInjector(reactor, no_faults, self)
+        rpc_address = self._listen_tcp(FaultProxy(injector, rpc_endpoint(agent)))
+        self._nodes.append(ProxiedAgent(agent, gossip_proxy, injector, rpc_address))
+        self._senders.append(txserf.Serf(agent.rpc, timeout=1.0, connect_timeout=1.0))
 
-        def read(data: bytes) -> None:
-            for each in objects.feed(data):
-                if direction is Direction.DOWN and each.get("Event") == "user":
-                    number = int(each["Payload"])
-                    self.counts[
-                        "delivered again" if number in self._delivered else "delivered"
-                    ] += 1
-                    self._delivered.setdefault(number, self._reactor.seconds())
+    def _start_agent(self, agent: Agent) -> None:
+        peers = [node.agent for node in self._nodes if node.agent is not agent]
+        agent.start(join=peers)
 
-        return read
+    def _listen_udp(self, protocol: DatagramProtocol, number: int = 0) -> None:
+        self._ports.append(reactor.listenUDP(number, protocol, interface="127.0.0.1"))
 
-    async def go(self, seconds: float) -> None:
-        """Let everything go wrong for this time. Then wait until the service handles events again."""
+    def _listen_tcp(self, factory: IProtocolFactory, number: int = 0) -> str:
+        port = reactor.listenTCP(number, factory, interface="127.0.0.1")
+        self._ports.append(port)
+        return f"127.0.0.1:{port.getHost().port}"
+
+    async def run(self, seconds: float) -> None:
+        """Inject faults for this time. Then wait until the service handles events again."""
         (self._folder / "handlers.py").write_text(APPLICATION)
         (self._folder / "handled").touch()
-        self._start()
+        self._start_service()
         for sender in self._senders:
             sender.startService()
-        sending = LoopingCall(self._send)
-        sending.start(1 / RATE)
-        end = self._reactor.seconds() + seconds
-        troubles = [
-            self._break(end),
-            self._restart(end),
-            *(self._delay(agent, end) for agent in self._agents),
-        ]
-        await gatherResults(map(Deferred.fromCoroutine, troubles))
-        healed = self.counts["sent"]
-        self._recovered = await wait_until(
-            self._reactor, lambda: max(self._delivered, default=0) > healed, 60.0
-        )
+        sending = LoopingCall(self._send_event)
+        sending.start(1 / EVENTS_PER_SECOND)
+
+        deadline = reactor.seconds() + seconds
+        faults = [self._keep_disconnecting(deadline), self._keep_restarting_service(deadline)]
+        for node in self._nodes:
+            faults.append(self._keep_isolating(node, deadline))
+        await gatherResults(map(Deferred.fromCoroutine, faults))
+        self._recovered = await self._wait_for_delivery()
+
         sending.stop()
-        await deferLater(self._reactor, LAST)
-        await self._stop("TERM")
+        await deferLater(reactor, GRACE_PERIOD)
+        await self._stop_service("TERM")
         for sender in self._senders:
             await sender.close()
 
-    def _send(self) -> None:
-        self.counts["sent"] += 1
-        sent = random.choice(self._senders).event(
-            "number", str(self.counts["sent"]), coalesce=False
-        )
-        sent.addErrback(lambda failure: failure.trap(txserf.SerfError) and None)
-
-    def _start(self) -> None:
-        self._service = Service(self._reactor, self._folder, self._hosts)
-
-    async def _stop(self, signal: str) -> None:
-        self._ends.append(self._reactor.seconds())
-        self._service.process.signalProcess(signal)
-        await self._service.gone
-
-    async def _delivers(self) -> bool:
-        """Wait until an event that is sent from now on reaches the service. Return False if none does within a minute."""
-        sent = self.counts["sent"]
-        return await wait_until(self._reactor, lambda: max(self._delivered, default=0) > sent, 60.0)
-
-    async def _restart(self, end: float) -> None:
-        """Kill the service or let it end, and start it again. On a slow machine, the start takes a while."""
-        while await self._delivers() and await self._waits(20.0, end):
-            self.counts["restarted"] += 1
-            await self._stop(random.choice(["KILL", "TERM"]))
-            self._start()
-
-    async def _break(self, end: float) -> None:
-        """Kill the agent that the service uses, or cut the connection."""
-        while await self._waits(4.0, end):
-            for agent, (_, injector) in self._agents.items():
-                if injector.relays and random.random() < 0.7:
-                    self.counts["killed"] += 1
-                    agent.kill()
-                    await deferLater(self._reactor, random.uniform(0, 2))
-                    agent.start(join=[other for other in self._agents if other is not agent])
-                elif injector.relays:
-                    self.counts["cut"] += 1
-                    self._ends.append(self._reactor.seconds())
-                    for relay in list(injector.relays):
-                        relay.end(reset=False)
-
-    async def _delay(self, agent: Agent, end: float) -> None:
-        """Freeze an agent, or cut it off from the others, so that it learns about events late."""
-        gossip, _ = self._agents[agent]
-        while await self._waits(15.0, end):
-            if agent.running and random.random() < 0.3:
-                self.counts["frozen"] += 1
-                agent.pause()
-            else:
-                self.counts["cut off"] += 1
-                gossip.lost = 1.0
-            await deferLater(self._reactor, random.uniform(0, 8))
-            gossip.lost = LOST
-            if agent.running:
-                agent.resume()
-
-    async def _waits(self, longest: float, end: float) -> bool:
-        """Wait for a random time, and return whether there is still time for a fault."""
-        await deferLater(
-            self._reactor, random.uniform(0, min(longest, max(0.0, end - self._reactor.seconds())))
-        )
-        return bool(self._reactor.seconds() < end - 0.1)
-
     def violations(self) -> Iterator[str]:
         """Compare what has reached the service with what it has handled."""
-        handled = Counter(map(int, (self._folder / "handled").read_text().split()))
+        lines = (self._folder / "handled").read_text().split()
+        handled = Counter(int(line) for line in lines)
         self.counts["handled"] = len(handled)
-        yield from (
-            f"{number} was handled {times} times" for number, times in handled.items() if times > 1
-        )
-        for number, at in self._delivered.items():
-            if number not in handled and not any(abs(at - end) < LAST for end in self._ends):
-                yield f"{number} has reached the service and was not handled"
+
+        for number, times in handled.items():
+            if times > 1:
+                yield f"{number} was handled {times} times"
+        for number, time in self._delivery_times.items():
+            if number not in handled and not self._near_disconnect(time):
+                yield f"{number} reached the service, but was not handled"
         if not self._recovered:
-            yield "no event has reached the service after the last fault"
+            yield "no event reached the service after the last fault"
+
+    def _near_disconnect(self, time: float) -> bool:
+        return any(abs(time - other) < GRACE_PERIOD for other in self._disconnect_times)
 
     async def close(self) -> None:
-        if not self._service.gone.called:
-            await self._stop("KILL")
-        for agent in self._agents:
-            agent.kill()
+        if not self._service.exited.called:
+            await self._stop_service("KILL")
+        for node in self._nodes:
+            node.agent.kill()
         for port in self._ports:
             await port.stopListening()
 
+    # -- events
 
-async def numbered_run(reactor: Any, seconds: float) -> Report:
-    """Make a run of this length. It is different each time, because it depends on the speed of the machine."""
-    with tempfile.TemporaryDirectory(prefix="txserf-numbers-") as name:
-        run = Run(reactor, Path(name))
+    def _send_event(self) -> None:
+        self.counts["sent"] += 1
+        sender = random.choice(self._senders)
+        sent = sender.event("number", str(self.counts["sent"]), coalesce=False)
+        # The sender's agent may be down.
+        sent.addErrback(lambda failure: failure.trap(txserf.SerfError))
+
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
+        """Return the function that records which numbers an agent sends to the service."""
+        unpacker = codec.Unpacker()
+
+        def read(data: bytes) -> None:
+            for record in unpacker.feed(data):
+                if direction is Direction.DOWN and record.get("Event") == "user":
+                    self._record_delivery(int(record["Payload"]))
+
+        return read
+
+    def _record_delivery(self, number: int) -> None:
+        if number in self._delivery_times:
+            self.counts["delivered again"] += 1
+        else:
+            self.counts["delivered"] += 1
+            self._delivery_times[number] = reactor.seconds()
+
+    async def _wait_for_delivery(self) -> bool:
+        """Return whether an event that is sent from now on reaches the service within a minute."""
+        last_sent = self.counts["sent"]
+
+        def delivered() -> bool:
+            return max(self._delivery_times, default=0) > last_sent
+
+        return await wait_until(reactor, delivered, 60.0)
+
+    # -- the service
+
+    def _start_service(self) -> None:
+        hosts = ",".join(node.rpc_address for node in self._nodes)
+        self._service = ServiceProcess(self._folder, hosts)
+
+    async def _stop_service(self, signal: str) -> None:
+        self._disconnect_times.append(reactor.seconds())
+        self._service.process.signalProcess(signal)
+        await self._service.exited
+
+    # -- faults
+
+    async def _keep_restarting_service(self, deadline: float) -> None:
+        # Wait for a delivery first, because the start takes a while on a slow machine.
+        while await self._wait_for_delivery():
+            if not await _wait_for_next_fault(20.0, deadline):
+                return
+            self.counts["restarted"] += 1
+            await self._stop_service(random.choice(["KILL", "TERM"]))
+            self._start_service()
+
+    async def _keep_disconnecting(self, deadline: float) -> None:
+        """Kill the agent that the service uses, or cut the connection."""
+        while await _wait_for_next_fault(4.0, deadline):
+            for node in self._nodes:
+                if not node.injector.relays:
+                    continue
+                if random.random() < 0.7:
+                    self.counts["killed"] += 1
+                    node.agent.kill()
+                    await deferLater(reactor, random.uniform(0, 2))
+                    self._start_agent(node.agent)
+                else:
+                    self.counts["cut"] += 1
+                    self._disconnect_times.append(reactor.seconds())
+                    for relay in list(node.injector.relays):
+                        relay.end(reset=False)
+
+    async def _keep_isolating(self, node: ProxiedAgent, deadline: float) -> None:
+        """Pause an agent or drop its gossip, so that it learns about events late."""
+        while await _wait_for_next_fault(15.0, deadline):
+            if node.agent.running and random.random() < 0.3:
+                self.counts["paused"] += 1
+                node.agent.pause()
+            else:
+                self.counts["isolated"] += 1
+                node.gossip_proxy.loss_rate = 1.0
+
+            await deferLater(reactor, random.uniform(0, 8))
+            node.gossip_proxy.loss_rate = PACKET_LOSS
+            if node.agent.running:
+                node.agent.resume()
+
+
+async def _wait_for_next_fault(max_delay: float, deadline: float) -> bool:
+    """Wait for a random time, and return whether there is still time for a fault."""
+    time_left = max(0.0, deadline - reactor.seconds())
+    await deferLater(reactor, random.uniform(0, min(max_delay, time_left)))
+    return bool(reactor.seconds() < deadline - 0.1)
+
+
+async def run_chaos_test(seconds: float) -> Report:
+    """Run the test for this time. Every run differs, because it depends on the machine's speed."""
+    with tempfile.TemporaryDirectory(prefix="txserf-chaos-") as name:
+        folder = Path(name)
+        chaos = ChaosRun(folder)
         try:
-            await run.go(seconds)
-            violations = tuple(run.violations())
+            await chaos.run(seconds)
+            violations = tuple(chaos.violations())
         finally:
-            await run.close()
+            await chaos.close()
         if violations:
-            print((Path(name) / "log").read_text()[-20000:])
-    figures = ", ".join(f"{number} {what}" for what, number in run.counts.items())
-    print(figures, flush=True)
-    return Report(figures, run.counts["handled"], violations)
+            print((folder / "log").read_text()[-20000:])
+
+    summary = ", ".join(f"{count} {label}" for label, count in chaos.counts.items())
+    print(summary, flush=True)
+    return Report(summary, chaos.counts["handled"], violations)

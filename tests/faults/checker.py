@@ -1,10 +1,9 @@
-"""The witness of one run: what was promised and did not happen, or happened twice."""
+"""Checks that Deferreds fire once and in time, and that errors and logs reveal no keys."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from collections.abc import AsyncIterable, Awaitable, Callable
+from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -17,145 +16,157 @@ import txserf
 
 T = TypeVar("T")
 
-#: Seconds that a Deferred may fire late: a deadline is rounded up, and a machine may be busy.
+#: Seconds that a Deferred may fire late, because deadlines are rounded up and machines are busy.
 SLACK = 1.0
 
 
-class Mistake(Exception):
-    """The mistake that a callback of a program raises."""
+class DeliberateError(Exception):
+    """The error that a callback of a workload raises on purpose."""
 
 
 @attrs.define
-class Watched:
+class Operation:
     """
-    A Deferred under watch.
+    A Deferred that a `Checker` watches.
 
-    :ivar due: when it must have fired; None for never.
-    :ivar fired: the number of times that it did.
-    :ivar outcome: ``success``, or the class of its error.
+    :ivar deadline: the time by which it must have fired, or None.
+    :ivar fired: how often it has fired.
+    :ivar outcome: ``success``, or the class name of its error.
     """
 
-    what: str
-    due: float | None
+    name: str
+    deadline: float | None
     fired: int = 0
     cancelled: bool = False
     outcome: str = ""
 
 
 @implementer(ILogObserver)
-class Witness:
+class Checker:
     """
-    Watches over Deferreds and over the log, from its making to `leave`.
+    Watches Deferreds and the log until it is stopped.
 
-    :param clock: the time.
-    :param secrets: what nothing may show.
-    :ivar violations: in words.
-    :ivar agent_failed: how the agent itself failed, so that nothing can be said of the run.
-    :ivar outcomes: by what was called, and what came of it.
+    :param secrets: the texts that no error and no log event may contain.
+    :ivar violations: a description of everything that went wrong.
+    :ivar agent_failure: how the agent itself failed. The run then proves nothing.
     """
 
     def __init__(self, clock: IReactorTime, secrets: tuple[str, ...] = ()) -> None:
+        self.violations: list[str] = []
+        self.operations: list[Operation] = []
+        self.agent_failure = ""
         self._clock = clock
         self._secrets = secrets
-        self.violations: list[str] = []
-        self.watched: list[Watched] = []
-        self.outcomes: Counter[tuple[str, str]] = Counter()
-        self.agent_failed = ""
         globalLogPublisher.addObserver(self)
 
-    def leave(self) -> None:
+    def stop(self) -> None:
         globalLogPublisher.removeObserver(self)
 
-    def accuse(self, what: str) -> None:
-        self.violations.append(what)
-
-    def _look_for_keys(self, shown: str, where: str) -> None:
-        if any(secret in shown for secret in self._secrets):
-            self.accuse(f"a key in {where}")
+    def add_violation(self, description: str) -> None:
+        self.violations.append(description)
 
     def __call__(self, event: LogEvent) -> None:
-        """Look at an event of the log."""
+        """Check an event of the log."""
+        text = formatEvent(event)
         failure: Failure | None = event.get("log_failure")
-        if failure is not None and failure.check(Mistake) is None:
-            self.accuse(f"logged: {formatEvent(event)}\n{failure.getTraceback()}")
-        self._look_for_keys(
-            f"{formatEvent(event)} {event!r}", f"the log: {event.get('log_format')}"
-        )
+        if failure is not None and not failure.check(DeliberateError):
+            self.add_violation(f"logged: {text}\n{failure.getTraceback()}")
+        self._check_secrets(f"{text} {event!r}", f"the log: {event.get('log_format')}")
+
+    def call(self, name: str, function: Callable[[], object]) -> None:
+        """Call a function, which may only raise the errors of txserf."""
+        try:
+            function()
+        except Exception as error:
+            if not isinstance(error, txserf.SerfError):
+                self.add_violation(f"{name} raised an unexpected error: {Failure().getTraceback()}")
 
     def watch(
         self,
-        what: str,
-        result: Deferred[T],
-        within: float | None,
-        then: Callable[[T], object] | None = None,
-    ) -> Watched:
+        name: str,
+        deferred: Deferred[T],
+        timeout: float | None,
+        on_success: Callable[[T], object] | None = None,
+    ) -> Operation:
         """
-        See that *result* fires once.
+        Check that a Deferred fires once.
 
-        :param within: seconds; None: it may take until everything is closed.
-        :param then: called with what it fires with.
+        :param timeout: seconds that it may take. None: until everything is closed.
+        :param on_success: called with its result.
         """
-        due = None if within is None else self._clock.seconds() + within + SLACK
-        watched = Watched(what, due)
-        self.watched.append(watched)
+        deadline = None
+        if timeout is not None:
+            deadline = self._clock.seconds() + timeout + SLACK
+        operation = Operation(name, deadline)
+        self.operations.append(operation)
 
-        def fired(value: Any) -> None:
-            watched.fired += 1
-            if watched.fired > 1:
-                self.accuse(f"{what} fired {watched.fired} times")
-            if due is not None and self._clock.seconds() > due:
-                self.accuse(f"{what} fired {self._clock.seconds() - due:.2f} s too late")
-            watched.outcome = self._judge(watched, value)
-            self.outcomes[what, watched.outcome] += 1
-            if then is not None and not isinstance(value, Failure):
-                then(value)
+        def fired(result: T | Failure) -> None:
+            operation.fired += 1
+            self._check_timing(operation)
+            if isinstance(result, Failure):
+                operation.outcome = type(result.value).__name__
+                self._check_failure(operation, result)
+                return
+            operation.outcome = "success"
+            if on_success is not None:
+                on_success(result)
 
-        result.addBoth(fired)
-        return watched
+        deferred.addBoth(fired)
+        return operation
 
-    def _judge(self, watched: Watched, value: object) -> str:
-        if not isinstance(value, Failure):
-            return "success"
-        allowed = value.check(txserf.SerfError, Mistake)
-        if allowed is None and not (watched.cancelled and value.check(CancelledError)):
-            self.accuse(f"{watched.what} failed with what is not ours: {value.getTraceback()}")
-        shown = f"{value.value} {value.value!r} {value.getTraceback()}"
-        self._look_for_keys(shown, f"the error of {watched.what}")
-        return type(value.value).__name__
+    def watch_awaitable(self, name: str, awaitable: Awaitable[object], timeout: float) -> Operation:
+        async def wait() -> None:
+            await awaitable
 
-    def call(self, what: str, function: Callable[[], object]) -> None:
-        """Call *function*; it may raise our errors only."""
-        try:
-            function()
-        except txserf.SerfError as error:
-            self.outcomes[what, f"raised {type(error).__name__}"] += 1
-        except Exception:
-            self.accuse(f"{what} raised what is not ours: {Failure().getTraceback()}")
+        return self.watch(name, Deferred.fromCoroutine(wait()), timeout)
 
-    def consume(self, what: str, items: Any, each: Callable[[Any], object]) -> Watched:
-        """Iterate *items* to their end, which may take until everything is closed."""
+    def watch_iteration(self, name: str, items: AsyncIterable[object]) -> Operation:
+        """Iterate to the end, which may take until everything is closed."""
 
         async def iterate() -> None:
-            async for item in items:
-                each(item)
+            async for _ in items:
+                pass
 
-        return self.watch(what, Deferred.fromCoroutine(iterate()), None)
+        return self.watch(name, Deferred.fromCoroutine(iterate()), None)
 
-    def awaited(self, what: str, thing: Awaitable[Any], within: float | None) -> Watched:
-        """Await *thing*."""
+    def all_fired(self) -> bool:
+        return all(operation.fired for operation in self.operations)
 
-        async def wait() -> Any:
-            return await thing
+    def timed_operations_fired(self) -> bool:
+        return all(operation.fired for operation in self._timed_operations())
 
-        return self.watch(what, Deferred.fromCoroutine(wait()), within)
+    def check_all_fired(self) -> None:
+        self._check_fired(self.operations)
 
-    @property
-    def under_way(self) -> list[Watched]:
-        """Those that are due at some time, and have not fired."""
-        return [each for each in self.watched if not each.fired and each.due is not None]
+    def check_timed_operations_fired(self) -> None:
+        self._check_fired(self._timed_operations())
 
-    def check_fired(self, *, all_of_them: bool) -> None:
-        """Accuse each Deferred that has not fired; with *all_of_them* also those that could take for ever."""
-        for each in self.watched if all_of_them else self.under_way:
-            if not each.fired:
-                self.accuse(f"{each.what} never fired")
+    def _timed_operations(self) -> list[Operation]:
+        return [operation for operation in self.operations if operation.deadline is not None]
+
+    def _check_fired(self, operations: list[Operation]) -> None:
+        for operation in operations:
+            if not operation.fired:
+                self.add_violation(f"{operation.name} never fired")
+
+    def _check_timing(self, operation: Operation) -> None:
+        if operation.fired > 1:
+            self.add_violation(f"{operation.name} fired {operation.fired} times")
+        now = self._clock.seconds()
+        if operation.deadline is not None and now > operation.deadline:
+            self.add_violation(f"{operation.name} fired {now - operation.deadline:.2f} s too late")
+
+    def _check_failure(self, operation: Operation, failure: Failure) -> None:
+        expected: list[type[Exception]] = [txserf.SerfError, DeliberateError]
+        if operation.cancelled:
+            expected.append(CancelledError)
+
+        traceback = failure.getTraceback()
+        if not failure.check(*expected):
+            self.add_violation(f"{operation.name} failed with an unexpected error: {traceback}")
+        text = f"{failure.value} {failure.value!r} {traceback}"
+        self._check_secrets(text, f"the error of {operation.name}")
+
+    def _check_secrets(self, text: str, source: str) -> None:
+        if any(secret in text for secret in self._secrets):
+            self.add_violation(f"a key in {source}")

@@ -1,120 +1,120 @@
-"""Where programs run: beside an embedded cluster under a `Clock`, or beside a real agent."""
+"""Where workloads run: on an embedded cluster under a `Clock`, or on a real agent."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
-from twisted.internet.interfaces import IStreamClientEndpoint
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.internet.task import Clock, deferLater
 from twisted.python.failure import Failure
 
 import txserf
 from tests.agents import Agent
-from tests.faults.proxy import FaultInjector, FaultProxy, Plan
-from tests.faults.recorders import Ledger
+from tests.faults.proxy import FaultInjector, FaultPlan, FaultProxy
+from tests.faults.recorders import TrafficLog
+from tests.in_reactor import reactor
 from txserf.embedded import EmbeddedCluster
 
-T = TypeVar("T")
+#: The name of the query that embedded agents answer.
+ANSWERED_QUERY = "ask"
 
 
-class World:
-    """
-    An agent, and hosts that lead to it through faults.
-
-    :ivar clock: the time of all of it, also what clients get as their reactor.
-    :ivar agent: the way to the agent without faults.
-    :ivar auth_key: the key of the agent's RPC, None for none.
-    :ivar hosts: two ways to the one agent, so that a program sees the events of one only.
-    :ivar joinable: a gossip address that nobody has.
-    """
-
-    hosts: list[txserf.Host]
-    joinable = "127.0.0.1:1"
-
-    def __init__(
-        self, clock: Any, plan: Plan, agent: IStreamClientEndpoint, auth_key: str | None
-    ) -> None:
-        self.clock, self.agent, self.auth_key = clock, agent, auth_key
-        self.ledger = Ledger()
-        self.injector = FaultInjector(clock, plan, self.ledger)
-        self.proxy = FaultProxy(self.injector, agent)
-
-    def wait(self, seconds: float) -> Deferred[None]:
-        """Let time pass."""
-        return deferLater(self.clock, seconds)
-
-    async def until(self, condition: Callable[[], bool], limit: float) -> bool:
-        """Wait until *condition* holds; False if it does not within *limit* seconds."""
-        return await wait_until(self.clock, condition, limit)
-
-
-async def wait_until(clock: Any, condition: Callable[[], bool], limit: float) -> bool:
-    """Wait until *condition* holds; False if it does not within *limit* seconds of *clock*."""
+async def wait_until(clock: IReactorTime, condition: Callable[[], bool], timeout: float) -> bool:
+    """Poll a condition. Return whether it became true within *timeout* seconds."""
     waited = 0.0
     while not condition():
-        if waited > limit:
+        if waited > timeout:
             return False
-        look = 0.01 + waited / 50  # less often, the longer it takes
-        await deferLater(clock, look)
-        waited += look
+        interval = 0.01 + waited / 50
+        await deferLater(clock, interval)
+        waited += interval
     return True
 
 
-class MemoryWorld(World):
-    """An embedded cluster of two, under a `Clock`; all that is random in it comes from *seed*."""
+class Environment:
+    """
+    An agent behind a `FaultProxy`.
 
-    def __init__(self, plan: Plan, seed: int, auth_key: str | None = None) -> None:
+    :ivar clock: the reactor for clients.
+    :ivar agent: the endpoint that reaches the agent without faults.
+    :ivar auth_key: the key of the agent's RPC, or None.
+    :ivar hosts: two hosts for the same agent, so that a failover does not change the events.
+    :ivar unused_address: a gossip address at which no agent listens.
+    """
+
+    hosts: list[txserf.Host]
+    unused_address = "127.0.0.1:1"
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        plan: FaultPlan,
+        agent: IStreamClientEndpoint,
+        auth_key: str | None,
+    ) -> None:
+        self.clock = clock
+        self.agent = agent
+        self.auth_key = auth_key
+        self.traffic = TrafficLog()
+        self.injector = FaultInjector(clock, plan, self.traffic)
+        self.proxy = FaultProxy(self.injector, agent)
+
+    def sleep(self, seconds: float) -> Deferred[None]:
+        return deferLater(self.clock, seconds)
+
+    async def wait_until(self, condition: Callable[[], bool], timeout: float) -> bool:
+        return await wait_until(self.clock, condition, timeout)
+
+
+class MemoryEnvironment(Environment):
+    """Two embedded agents under a `Clock`."""
+
+    clock: Clock
+
+    def __init__(self, plan: FaultPlan, seed: int, auth_key: str | None = None) -> None:
         clock = Clock()
         self.cluster = EmbeddedCluster(clock, nodes=2, seed=seed, auth_key=auth_key)
-        super().__init__(clock, plan, self.cluster.agents["n1"].endpoint(), auth_key)
         for agent in self.cluster.agents.values():
-            agent.handle_query("ask", lambda query: b"here")
-        ways = [self.proxy.endpoint(name) for name in ("first way", "second way")]
-        self.hosts = [txserf.Host(endpoint=direction, auth_key=auth_key) for direction in ways]
+            agent.handle_query(ANSWERED_QUERY, lambda query: b"here")
+        super().__init__(clock, plan, self.cluster.agents["n1"].endpoint(), auth_key)
+
+        endpoints = [self.proxy.endpoint("first host"), self.proxy.endpoint("second host")]
+        self.hosts = [txserf.Host(endpoint=endpoint, auth_key=auth_key) for endpoint in endpoints]
+
+    def run_until_complete(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Advance the clock from timer to timer, until the coroutine returns or raises."""
+        results: list[Failure | None] = []
+        Deferred.fromCoroutine(coroutine).addBoth(results.append)
+        while not results:
+            times = [call.getTime() for call in self.clock.getDelayedCalls()]
+            assert times, "the coroutine waits for something that will never happen"
+            self.clock.advance(max(0.0, min(times) - self.clock.seconds()))
+        if isinstance(results[0], Failure):
+            results[0].raiseException()
 
 
-def run_in_memory(world: MemoryWorld, play: Coroutine[Any, Any, T]) -> T:
-    """
-    Run a coroutine in the time of a `Clock`: whatever is due next happens now.
+class RealEnvironment(Environment):
+    """A real agent, behind a proxy with two TCP ports."""
 
-    :raises AssertionError: if nothing is due, and it is not at its end.
-    """
-    clock = world.clock
-    outcome: list[Any] = []
-    Deferred.fromCoroutine(play).addBoth(outcome.append)
-    while not outcome:
-        calls = clock.getDelayedCalls()
-        assert calls, "nothing will ever happen any more"
-        clock.advance(max(0.0, min(call.getTime() for call in calls) - clock.seconds()))
-    if isinstance(outcome[0], Failure):
-        outcome[0].raiseException()
-    result: T = outcome[0]
-    return result
-
-
-class RealWorld(World):
-    """A real agent, behind two TCP ports of a proxy, in the global reactor."""
-
-    def __init__(self, plan: Plan, reactor: Any, agent: Agent) -> None:
-        host, _, port = agent.rpc.rpartition(":")
-        super().__init__(
-            reactor, plan, TCP4ClientEndpoint(reactor, host, int(port)), agent.rpc_auth
-        )
-        self._ports = [reactor.listenTCP(0, self.proxy, interface="127.0.0.1") for _ in range(2)]
-        self.hosts = [
-            txserf.Host("127.0.0.1", port.getHost().port, self.auth_key) for port in self._ports
-        ]
+    def __init__(self, plan: FaultPlan, agent: Agent) -> None:
+        super().__init__(reactor, plan, rpc_endpoint(agent), agent.rpc_auth)
+        self.hosts = []
+        self._ports = []
+        for _ in range(2):
+            port = reactor.listenTCP(0, self.proxy, interface="127.0.0.1")
+            self._ports.append(port)
+            self.hosts.append(txserf.Host("127.0.0.1", port.getHost().port, self.auth_key))
 
     async def close(self) -> None:
         for port in self._ports:
             await port.stopListening()
-        # The connections of clients have ended with the clients; an agent may take a moment longer.
-        await self.until(lambda: not self.injector.relays, 5.0)
+        # The clients have closed their connections, but the agent may take a moment longer.
+        await self.wait_until(lambda: not self.injector.relays, 5.0)
 
 
-def in_reactor(reactor: Any) -> set[Any]:
-    """Return what the reactor holds: timers, and what it reads and writes."""
-    return {*reactor.getDelayedCalls(), *reactor.getReaders(), *reactor.getWriters()}
+def rpc_endpoint(agent: Agent) -> IStreamClientEndpoint:
+    host, _, port = agent.rpc.rpartition(":")
+    return TCP4ClientEndpoint(reactor, host, int(port))

@@ -1,4 +1,4 @@
-"""Faults: how one direction of one connection goes wrong, and the course that bytes take through it."""
+"""The faults of a connection, and the `Pipe` that applies them to one direction."""
 
 from __future__ import annotations
 
@@ -6,48 +6,48 @@ import enum
 import random
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import attrs
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 
 class Direction(enum.Enum):
-    """A direction."""
-
     UP = "up"  # from the client to the agent
     DOWN = "down"
 
     @property
-    def other(self) -> Direction:
-        return Direction.DOWN if self is Direction.UP else Direction.UP
+    def opposite(self) -> Direction:
+        if self is Direction.UP:
+            return Direction.DOWN
+        return Direction.UP
 
 
-class Kind(enum.Enum):
+class FaultKind(enum.Enum):
     """A way in which a connection goes wrong."""
 
-    CUT = "cut"  # both ends see an orderly end
-    RESET = "reset"  # both ends see a reset
-    HALF_CLOSE = "half-close"  # the receiver sees an orderly end, and the other way works on
-    SILENCE = "silence"  # nothing passes any more
-    THROTTLE = "throttle"  # a few bytes at a time
-    DELAY = "delay"  # all comes late
+    CUT = "cut"  # Both ends see an orderly close.
+    RESET = "reset"  # Both ends see a reset.
+    HALF_CLOSE = "half-close"  # The receiver sees a close, but the other direction still works.
+    SILENCE = "silence"  # All further bytes are dropped.
+    THROTTLE = "throttle"  # Only a few bytes pass at a time.
+    DELAY = "delay"  # All bytes arrive late.
 
 
-#: Seconds between two pieces of a connection that is throttled.
+#: Seconds between two chunks of a throttled connection.
 TICK = 0.01
 
 
 @attrs.frozen
 class Fault:
     """
-    One fault.
+    A fault in one direction of a connection.
 
-    :ivar after: the number of bytes that pass this way before.
+    :ivar after: the number of bytes that pass before the fault.
     :ivar amount: ``THROTTLE``: bytes in each `TICK`. ``DELAY``: milliseconds.
     """
 
-    kind: Kind
+    kind: FaultKind
     direction: Direction
     after: int
     amount: int = 1
@@ -56,129 +56,145 @@ class Fault:
         return f"{self.kind.value} {self.direction.value} after {self.after} ({self.amount})"
 
 
-def random_fault(rng: random.Random, kind: Kind, most: int) -> Fault:
-    """Make a fault that comes within the first *most* bytes of its way."""
-    return Fault(kind, rng.choice(list(Direction)), rng.randrange(most), rng.randrange(1, 300))
+def random_fault(rng: random.Random, kind: FaultKind, max_offset: int) -> Fault:
+    """Return a fault that happens within the first *max_offset* bytes."""
+    direction = rng.choice(list(Direction))
+    return Fault(kind, direction, after=rng.randrange(max_offset), amount=rng.randrange(1, 300))
 
 
-class End(Protocol):
-    """One end of a connection, as a transport has it."""
+class Receiver(Protocol):
+    """The methods of a transport that a `Pipe` uses."""
 
     def write(self, data: bytes) -> object: ...
 
     def loseConnection(self) -> object: ...
 
-    def loseWriteConnection(self) -> object: ...
 
-    def abortConnection(self) -> object: ...
+class _Chunk(NamedTuple):
+    """Bytes that are delivered later. Empty *data* closes the connection."""
+
+    time: float
+    data: bytes
 
 
 class Pipe:
     """
     One direction of one connection.
 
-    :param clock: the time of what is slow.
-    :param faults: those of this direction.
-    :param receiver: where the bytes go.
-    :param end: called when a fault ends the connection; with True for a reset.
+    :param faults: the faults of this direction.
+    :param disconnect: called when a fault ends the connection, with True for a reset.
     """
 
     def __init__(
-        self, clock: IReactorTime, faults: list[Fault], receiver: End, end: Callable[[bool], None]
+        self,
+        clock: IReactorTime,
+        faults: list[Fault],
+        receiver: Receiver,
+        disconnect: Callable[[bool], None],
     ) -> None:
         self._clock = clock
         self._faults = deque(sorted(faults, key=lambda fault: fault.after))
         self._receiver = receiver
-        self._end = end
-        self._passed = 0
-        self._slowness: Fault | None = None
-        self._mute = self._over = False
-        self._late: deque[tuple[float, bytes]] = deque()  # an empty one is the end
+        self._disconnect = disconnect
+        self._offset = 0
+        self._slowdown: Fault | None = None
+        self._silent = False
+        self._stopped = False
+        self._delayed: deque[_Chunk] = deque()
         self._timer: IDelayedCall | None = None
 
     @property
     def slow(self) -> bool:
-        """Whether a fault has made it slow."""
-        return self._slowness is not None
+        """Whether the pipe is throttled or delayed."""
+        return self._slowdown is not None
 
     def start(self) -> None:
-        """Let the faults happen that are due before the first byte."""
-        self._strike_due()
+        """Inject the faults that happen before the first byte."""
+        self._inject_reached_faults()
 
-    def take(self, data: bytes) -> None:
-        """Pass bytes on, in the way that the faults let them."""
-        while data and not self._over:
-            room = self._faults[0].after - self._passed if self._faults else len(data)
-            piece, data = data[:room], data[room:]
-            self._passed += len(piece)
-            self._send(piece)
-            self._strike_due()
+    def write(self, data: bytes) -> None:
+        """Forward bytes, and inject each fault at its offset."""
+        while data and not self._stopped:
+            size = len(data)
+            if self._faults:
+                size = min(size, self._faults[0].after - self._offset)
+            self._offset += size
+            self._send(data[:size])
+            data = data[size:]
+            self._inject_reached_faults()
 
     def finish(self) -> None:
-        """Pass on that the sender has ended, behind what is still under way."""
-        if self._over:
+        """Close the receiver after all delayed bytes, because the sender has closed."""
+        if self._stopped:
             self._receiver.loseConnection()
         else:
-            self._hand_over_or_wait(b"")
+            self._deliver_or_delay(b"")
 
     def stop(self) -> None:
-        """Pass nothing any more, and leave no timer."""
-        self._over = True
-        self._late.clear()
+        """Stop forwarding, and cancel the timer."""
+        self._stopped = True
+        self._delayed.clear()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _strike_due(self) -> None:
-        while self._faults and self._faults[0].after <= self._passed and not self._over:
-            self.strike(self._faults.popleft())
+    def _inject_reached_faults(self) -> None:
+        while self._faults and self._faults[0].after <= self._offset and not self._stopped:
+            self.inject(self._faults.popleft())
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         """Let a fault happen now."""
         match fault.kind:
-            case Kind.CUT | Kind.RESET:
+            case FaultKind.CUT | FaultKind.RESET:
                 self.stop()
-                self._end(fault.kind is Kind.RESET)
-            case Kind.HALF_CLOSE:
+                self._disconnect(fault.kind is FaultKind.RESET)
+            case FaultKind.HALF_CLOSE:
                 self.stop()
-                # A connection in memory ends as a whole.
-                getattr(self._receiver, "loseWriteConnection", self._receiver.loseConnection)()
-            case Kind.SILENCE:
-                self._mute = True
-            case Kind.THROTTLE | Kind.DELAY:
-                self._slowness = fault
+                if hasattr(self._receiver, "loseWriteConnection"):
+                    self._receiver.loseWriteConnection()
+                else:
+                    # A connection in memory can only be closed as a whole.
+                    self._receiver.loseConnection()
+            case FaultKind.SILENCE:
+                self._silent = True
+            case FaultKind.THROTTLE | FaultKind.DELAY:
+                self._slowdown = fault
 
     def _send(self, data: bytes) -> None:
-        if data and not self._mute:
-            self._hand_over_or_wait(data)
+        if data and not self._silent:
+            self._deliver_or_delay(data)
 
-    def _hand_over_or_wait(self, data: bytes) -> None:
-        """Hand bytes over now, or late if a fault has made it slow. No bytes are the end."""
-        now, fault = self._clock.seconds(), self._slowness
-        if fault is None:
-            self._hand_over(data)
-        elif fault.kind is Kind.DELAY:
-            self._late.append((now + fault.amount / 1000, data))
+    def _deliver_or_delay(self, data: bytes) -> None:
+        if self._slowdown is None:
+            self._deliver(data)
+        elif self._slowdown.kind is FaultKind.DELAY:
+            delay = self._slowdown.amount / 1000
+            self._delayed.append(_Chunk(self._clock.seconds() + delay, data))
         else:
-            due = max(now, self._late[-1][0] if self._late else now)
-            for start in range(0, len(data) or 1, fault.amount):
-                due += TICK
-                self._late.append((due, data[start : start + fault.amount]))
-        self._wake()
+            self._throttle(data, chunk_size=self._slowdown.amount)
+        self._start_timer()
 
-    def _wake(self) -> None:
-        if self._late and self._timer is None:
-            due = max(0.0, self._late[0][0] - self._clock.seconds())
-            self._timer = self._clock.callLater(due, self._hand_over_late)
+    def _throttle(self, data: bytes, chunk_size: int) -> None:
+        time = self._clock.seconds()
+        if self._delayed:
+            time = max(time, self._delayed[-1].time)
+        for start in range(0, max(len(data), 1), chunk_size):
+            time += TICK
+            self._delayed.append(_Chunk(time, data[start : start + chunk_size]))
 
-    def _hand_over_late(self) -> None:
+    def _start_timer(self) -> None:
+        if self._delayed and self._timer is None:
+            delay = max(0.0, self._delayed[0].time - self._clock.seconds())
+            self._timer = self._clock.callLater(delay, self._deliver_delayed)
+
+    def _deliver_delayed(self) -> None:
         self._timer = None
         now = self._clock.seconds()
-        while self._late and self._late[0][0] <= now + 1e-9:
-            self._hand_over(self._late.popleft()[1])
-        self._wake()
+        while self._delayed and self._delayed[0].time <= now + 1e-9:
+            self._deliver(self._delayed.popleft().data)
+        self._start_timer()
 
-    def _hand_over(self, data: bytes) -> None:
+    def _deliver(self, data: bytes) -> None:
         if data:
             self._receiver.write(data)
         else:

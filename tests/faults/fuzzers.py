@@ -1,41 +1,48 @@
-"""Fuzzed peers: an agent that says anything to a program, and a stranger that sends anything to an embedded agent."""
+"""Two fuzzers: a hostile agent against txserf, and a hostile client against an embedded agent."""
 
 from __future__ import annotations
 
 import random
+import tracemalloc
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+import attrs
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
 import txserf
 from tests.fakes import DONE, MEMBER, MEMBERS, answer, user_event
-from tests.faults.checker import Witness
-from tests.faults.environments import MemoryWorld
-from tests.faults.fuzz_data import (
-    AGENT_LIMIT,
-    STRANGER_LIMIT,
-    any_value,
-    bounded,
-    broken_bytes,
-    changed,
-)
-from tests.faults.proxy import in_memory, no_faults
-from tests.faults.recorders import packed, unpacker
-from tests.faults.scenarios import AUTH_KEY, SECRETS, Report, random_steps, report
-from tests.faults.workloads import BACK, CONNECT, PROGRAMS
+from tests.faults.checker import Checker
+from tests.faults.environments import MemoryEnvironment
+from tests.faults.fuzz_data import invalid_bytes, mutate, random_value
+from tests.faults.proxy import memory_endpoint, no_faults
+from tests.faults.recorders import new_unpacker, pack_all
+from tests.faults.scenarios import AUTH_KEY, SECRETS, Report, random_steps, run_in_memory
+from tests.faults.workloads import CONNECT_TIMEOUT, RECONNECT_TIMEOUT, WORKLOADS
 
-# -- an agent that says anything
+# The peak memory of a run, in bytes. A run without a hostile peer takes 0.4 MiB.
+_CLIENT_MEMORY_LIMIT = 16 * 2**20
+_EMBEDDED_AGENT_MEMORY_LIMIT = 4 * 2**20
 
-_RING = {"Messages": {}, "Keys": {"a2V5": 1}, "NumNodes": 1, "NumErr": 0, "NumResp": 1}
+# -- a hostile agent
+
+_KEY_REPLY = {"Messages": {}, "Keys": {"a2V5": 1}, "NumNodes": 1, "NumErr": 0, "NumResp": 1}
 _COORDINATE = {"Adjustment": 0.0, "Error": 1.5, "Height": 1e-5, "Vec": [0.0] * 8}
 
 #: What a well-behaved agent replies, for the commands whose replies have a body.
 _REPLIES: dict[str, Any] = {
-    "members": MEMBERS, "members-filtered": MEMBERS, "join": {"Num": 1}, "stats": {"agent": {"name": "n1"}},
-    "get-coordinate": {"Coord": _COORDINATE, "Ok": True}, "list-keys": _RING, "install-key": _RING,
-    "use-key": _RING, "remove-key": _RING,
-}  # fmt: skip
+    "members": MEMBERS,
+    "members-filtered": MEMBERS,
+    "join": {"Num": 1},
+    "stats": {"agent": {"name": "n1"}},
+    "get-coordinate": {"Coord": _COORDINATE, "Ok": True},
+    "list-keys": _KEY_REPLY,
+    "install-key": _KEY_REPLY,
+    "use-key": _KEY_REPLY,
+    "remove-key": _KEY_REPLY,
+}
 _RECORDS: dict[str, list[Any]] = {
     "stream": [
         user_event(),
@@ -46,93 +53,103 @@ _RECORDS: dict[str, list[Any]] = {
     "query": [answer("n1", None, "ack"), answer("n1", b"x"), DONE],
 }
 
+_CORRUPTIONS = ["mutate"] * 4 + ["delete", "insert", "refuse", "truncate", "invalid bytes", "omit"]
+
 
 class _HostileAgent(Protocol):
-    """An agent's end of a connection. It answers in order at first, and at any moment something else."""
+    """An agent that replies correctly to the first requests, and then sends garbage."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._objects = unpacker()
+        self._unpacker = new_unpacker()
         self._streams: list[tuple[int, str]] = []
-        self._polite = rng.randrange(12)  # requests that are answered as they should be
+        self._valid_replies_left = rng.randrange(12)
 
     def dataReceived(self, data: bytes) -> None:
         assert self.transport is not None
-        self._objects.feed(data)
-        for value in self._objects:
+        self._unpacker.feed(data)
+        for value in self._unpacker:
             if isinstance(value, dict) and "Command" in value:
-                said = self._answer(value["Command"], value["Seq"])
-                self.transport.write(said)
-                if not said and self._rng.random() < 0.3:
+                reply = self._reply_to(value["Command"], value["Seq"])
+                self.transport.write(reply)
+                if not reply and self._rng.random() < 0.3:
                     self.transport.loseConnection()
 
-    def _answer(self, command: str, seq: int) -> bytes:
+    def _reply_to(self, command: str, seq: int) -> bytes:
         rng = self._rng
-        self._polite -= 1
+        self._valid_replies_left -= 1
         objects: list[Any] = [{"Error": "", "Seq": seq}]
         if command in _REPLIES:
             objects.append(_REPLIES[command])
         if command in _RECORDS:
             self._streams.append((seq, command))
-        for opened, kind in self._streams:
+        for stream_seq, kind in self._streams:
             for _ in range(rng.randrange(4)):
-                objects += [{"Error": "", "Seq": opened}, rng.choice(_RECORDS[kind])]
-        if self._polite > 0:
-            return packed(*objects)
-        return self._broken(seq, objects, greeting=command in ("handshake", "auth"))
+                objects += [{"Error": "", "Seq": stream_seq}, rng.choice(_RECORDS[kind])]
+        if self._valid_replies_left > 0:
+            return pack_all(*objects)
+        return self._corrupt(seq, objects, greeting=command in ("handshake", "auth"))
 
-    def _broken(self, seq: int, objects: list[Any], *, greeting: bool) -> bytes:
+    def _corrupt(self, seq: int, objects: list[Any], *, greeting: bool) -> bytes:
         rng = self._rng
-        how = 8 if greeting and rng.random() < 0.3 else rng.randrange(10)
-        if how <= 3:
-            place = rng.randrange(len(objects))
-            objects[place] = changed(rng, objects[place])
-        elif how == 4:
-            del objects[rng.randrange(len(objects))]
-        elif how == 5:
-            objects.insert(rng.randrange(len(objects) + 1), any_value(rng))
-        elif how == 6:
-            refusal = rng.choice(("no", "Authentication required", "Handshake required"))
-            objects = [{"Error": refusal, "Seq": seq}]
-        elif how == 7:
-            return packed(*objects)[: rng.randrange(len(packed(*objects)))]
-        elif how == 8:
-            return packed(*objects[: rng.randrange(len(objects))]) + broken_bytes(
-                rng, deep=greeting
-            )
+        if greeting and rng.random() < 0.3:
+            corruption = "invalid bytes"
         else:
-            return b""
-        return packed(*objects)
+            corruption = rng.choice(_CORRUPTIONS)
+
+        match corruption:
+            case "mutate":
+                _mutate_one(rng, objects)
+            case "delete":
+                del objects[rng.randrange(len(objects))]
+            case "insert":
+                objects.insert(rng.randrange(len(objects) + 1), random_value(rng))
+            case "refuse":
+                error = rng.choice(("no", "Authentication required", "Handshake required"))
+                objects = [{"Error": error, "Seq": seq}]
+            case "truncate":
+                data = pack_all(*objects)
+                return data[: rng.randrange(len(data))]
+            case "invalid bytes":
+                valid_objects = objects[: rng.randrange(len(objects))]
+                return pack_all(*valid_objects) + invalid_bytes(rng, deep=greeting)
+            case "omit":
+                return b""
+        return pack_all(*objects)
 
 
-def hostile_agent(seed: str) -> Report:
-    """Run a program against an agent that says anything: its calls end, with our errors only."""
+def _mutate_one(rng: random.Random, objects: list[Any]) -> None:
+    index = rng.randrange(len(objects))
+    objects[index] = mutate(rng, objects[index])
+
+
+def fuzz_client(seed: str) -> Report:
+    """Run a workload against a hostile agent. All calls must end, and only with txserf's errors."""
     rng = random.Random(seed)
-    world = MemoryWorld(no_faults, 1, AUTH_KEY)
-    endpoint = in_memory(world.clock, lambda: _HostileAgent(rng), "a hostile agent")
-    world.hosts = [txserf.Host(endpoint=endpoint, auth_key=AUTH_KEY)]
-    face = rng.choice(list(PROGRAMS))
-    witness = Witness(world.clock, SECRETS)
-    program = PROGRAMS[face](world, witness, rng, "e", True)
-    steps = [step for step in random_steps(rng, face, rng.randrange(3, 20)) if step != "collect"]
+    env = MemoryEnvironment(no_faults, 1, AUTH_KEY)
+    endpoint = memory_endpoint(env.clock, lambda: _HostileAgent(rng), "a hostile agent")
+    env.hosts = [txserf.Host(endpoint=endpoint, auth_key=AUTH_KEY)]
+    api = rng.choice(list(WORKLOADS))
+    checker = Checker(env.clock, SECRETS)
+    workload = WORKLOADS[api](env, checker, rng, "e", force_timeouts=True)
+    steps = random_steps(rng, api, rng.randrange(3, 20))
+    steps = [step for step in steps if step != "collect"]
 
-    async def whole() -> None:
-        program.begin()
-        await program.take(steps)
-        await world.until(lambda: not witness.under_way, program.query_limit)
-        witness.check_fired(all_of_them=False)
-        witness.watch("the end", program.end(), CONNECT + 2.0)
-        await world.until(lambda: all(each.fired for each in witness.watched), BACK)
-        witness.check_fired(all_of_them=True)
+    async def scenario() -> None:
+        workload.start()
+        await workload.run_steps(steps)
+        checker.watch("close", workload.close(), CONNECT_TIMEOUT + 2.0)
+        await env.wait_until(checker.all_fired, RECONNECT_TIMEOUT)
+        checker.check_all_fired()
 
-    return report(f"{face}, an agent of seed {seed}", witness, world, whole())
-
-
-# -- a stranger at an embedded agent
+    return run_in_memory(f"{api}, hostile agent, seed {seed}", checker, env, scenario())
 
 
-class _Stranger(Protocol):
-    """Sends bytes, and reads nothing of what comes."""
+# -- a hostile client
+
+
+class _HostileClient(Protocol):
+    """A client that ignores all replies."""
 
     lost = False
 
@@ -140,75 +157,116 @@ class _Stranger(Protocol):
         self.lost = True
 
 
+_QUERY = {
+    "Name": "x",
+    "FilterTags": {},
+    "FilterNodes": ["n1"],
+    "RequestAck": True,
+    "Timeout": 10**7,
+}
 _REQUESTS: list[tuple[str, Any]] = [
-    ("auth", {"AuthKey": AUTH_KEY}), ("stream", {"Type": "*"}), ("monitor", {"LogLevel": "DEBUG"}),
-    ("members", None), ("members-filtered", {"Name": "n.*", "Tags": {"role": "(a|b)*"}, "Status": ""}),
-    ("query", {"Name": "x", "FilterTags": {}, "FilterNodes": ["n1"], "RequestAck": True, "Timeout": 10**7}),
-    ("event", {"Name": "e", "Payload": b"x", "Coalesce": True}), ("tags", {"Tags": {"a": "1"}, "DeleteTags": ["b"]}),
-    ("join", {"Existing": ["127.0.0.1:7947"], "Replay": True}), ("respond", {"ID": 1, "Payload": b""}),
-    ("force-leave", {"Node": "n9", "Prune": True}), ("stop", {"Stop": 2}), ("list-keys", None), ("stats", None),
-    ("install-key", {"Key": "AAAAAAAAAAAAAAAAAAAAAA=="}), ("get-coordinate", {"Node": "n1"}),
-]  # fmt: skip
+    ("auth", {"AuthKey": AUTH_KEY}),
+    ("stream", {"Type": "*"}),
+    ("monitor", {"LogLevel": "DEBUG"}),
+    ("members", None),
+    ("members-filtered", {"Name": "n.*", "Tags": {"role": "(a|b)*"}, "Status": ""}),
+    ("query", _QUERY),
+    ("event", {"Name": "e", "Payload": b"x", "Coalesce": True}),
+    ("tags", {"Tags": {"a": "1"}, "DeleteTags": ["b"]}),
+    ("join", {"Existing": ["127.0.0.1:7947"], "Replay": True}),
+    ("respond", {"ID": 1, "Payload": b""}),
+    ("force-leave", {"Node": "n9", "Prune": True}),
+    ("stop", {"Stop": 2}),
+    ("list-keys", None),
+    ("stats", None),
+    ("install-key", {"Key": "AAAAAAAAAAAAAAAAAAAAAA=="}),
+    ("get-coordinate", {"Node": "n1"}),
+]
 
 
-def _strange_bytes(rng: random.Random) -> bytearray:
-    """Make requests of which some are broken."""
-
-    def request(number: int) -> bytes:
-        command, body = rng.choice(_REQUESTS)
-        objects = [{"Command": command, "Seq": number}, *([] if body is None else [body])]
-        if rng.random() < 0.5:
-            place = rng.randrange(len(objects))
-            objects[place] = changed(rng, objects[place])
-        return packed(*objects)
-
-    greeting = [
-        packed({"Command": "handshake", "Seq": 1}, {"Version": 1}),
-        packed({"Command": "auth", "Seq": 1}, {"AuthKey": AUTH_KEY}),
-    ]
-    pieces = greeting[: rng.randrange(3)] + [
-        request(number) for number in range(2, rng.randrange(3, 12))
-    ]
+def _random_request(rng: random.Random, seq: int) -> bytes:
+    command, body = rng.choice(_REQUESTS)
+    objects = [{"Command": command, "Seq": seq}]
+    if body is not None:
+        objects.append(body)
     if rng.random() < 0.5:
-        pieces.insert(rng.randrange(len(pieces) + 1), broken_bytes(rng, deep=True))
+        _mutate_one(rng, objects)
+    return pack_all(*objects)
+
+
+def _random_requests(rng: random.Random) -> bytearray:
+    """Return several requests, some of which are invalid."""
+    greeting = [
+        pack_all({"Command": "handshake", "Seq": 1}, {"Version": 1}),
+        pack_all({"Command": "auth", "Seq": 1}, {"AuthKey": AUTH_KEY}),
+    ]
+    pieces = greeting[: rng.randrange(3)]
+    for seq in range(2, rng.randrange(3, 12)):
+        pieces.append(_random_request(rng, seq))
+    if rng.random() < 0.5:
+        pieces.insert(rng.randrange(len(pieces) + 1), invalid_bytes(rng, deep=True))
+
     data = bytearray(b"".join(pieces))
     for _ in range(rng.choice((0, 0, 1, 3))):
         data[rng.randrange(len(data))] = rng.randrange(256)
     return data
 
 
-def stranger(seed: str) -> Report:
-    """Send anything to an embedded agent: it logs no failure, and answers the next client."""
+def fuzz_embedded_agent(seed: str) -> Report:
+    """Send garbage to an embedded agent. It must log no failure, and answer the next client."""
     rng = random.Random(seed)
-    world = MemoryWorld(no_faults, 1, rng.choice((None, AUTH_KEY)))
-    witness = Witness(world.clock)
-    serf = txserf.Serf(
-        [txserf.Host(endpoint=world.agent, auth_key=world.auth_key)], reactor=world.clock
-    )
-    data = _strange_bytes(rng)
+    env = MemoryEnvironment(no_faults, 1, rng.choice((None, AUTH_KEY)))
+    checker = Checker(env.clock)
+    host = txserf.Host(endpoint=env.agent, auth_key=env.auth_key)
+    serf = txserf.Serf([host], reactor=env.clock)
+    data = _random_requests(rng)
 
-    async def whole() -> None:
-        one = await world.agent.connect(Factory.forProtocol(_Stranger))
-        assert isinstance(one, _Stranger) and one.transport is not None
-        while data and not one.lost:
-            cut = rng.randrange(1, len(data) + 1)
-            one.transport.write(bytes(data[:cut]))
-            del data[:cut]
-            await world.wait(rng.choice((0.0, 0.01, 1.0)))
-        asked = witness.watch("members", serf.members(timeout=5.0), 5.0)
-        await world.until(lambda: not witness.under_way, 10.0)
-        if asked.outcome != "success":
-            witness.accuse(f"the next client was told {asked.outcome}")
-        one.transport.loseConnection()
-        witness.watch("the end", serf.close(), 1.0)
-        await world.until(lambda: one.lost and not witness.under_way, 10.0)
-        witness.check_fired(all_of_them=True)
+    async def scenario() -> None:
+        client = await env.agent.connect(Factory.forProtocol(_HostileClient))
+        assert isinstance(client, _HostileClient)
+        assert client.transport is not None
+        while data and not client.lost:
+            size = rng.randrange(1, len(data) + 1)
+            client.transport.write(bytes(data[:size]))
+            del data[:size]
+            await env.sleep(rng.choice((0.0, 0.01, 1.0)))
 
-    return report(f"a stranger of seed {seed}", witness, world, whole())
+        members = checker.watch("members", serf.members(timeout=5.0), 5.0)
+        await env.wait_until(checker.all_fired, 10.0)
+        if members.outcome != "success":
+            checker.add_violation(f"the next client got {members.outcome}")
+
+        client.transport.loseConnection()
+        checker.watch("close", serf.close(), 1.0)
+        await env.wait_until(lambda: client.lost and checker.all_fired(), 10.0)
+        checker.check_all_fired()
+
+    return run_in_memory(f"hostile client, seed {seed}", checker, env, scenario())
 
 
-#: Each takes a seed and returns a `Report`. The same seed does the same again.
+# -- memory
+
+
+def _run_with_memory_limit(fuzzer: Callable[[str], Report], limit: int, seed: str) -> Report:
+    # Only one run in ten is measured, because tracing makes it five times slower.
+    if random.Random(f"memory of {seed}").random() > 0.1:
+        return fuzzer(seed)
+
+    tracemalloc.start()
+    try:
+        report = fuzzer(seed)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    if peak <= limit:
+        return report
+    violation = f"the run took {peak / 2**20:.0f} MiB"
+    return attrs.evolve(report, violations=(*report.violations, violation))
+
+
+#: Each fuzzer takes a seed and returns a `Report`. The same seed repeats the run.
 FUZZERS = {
-    "a hostile agent": bounded(hostile_agent, AGENT_LIMIT),
-    "a stranger at an embedded agent": bounded(stranger, STRANGER_LIMIT),
+    "client": partial(_run_with_memory_limit, fuzz_client, _CLIENT_MEMORY_LIMIT),
+    "agent": partial(_run_with_memory_limit, fuzz_embedded_agent, _EMBEDDED_AGENT_MEMORY_LIMIT),
 }

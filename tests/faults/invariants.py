@@ -1,134 +1,141 @@
-"""The promises to a program, and how they are checked while it is played; the page on reliability has them in words."""
+"""Runs a workload, and checks the promises that ``docs/reliability.rst`` makes."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
-from tests.faults.checker import Witness
-from tests.faults.environments import World
-from tests.faults.recorders import Listener
-from tests.faults.workloads import BACK, CONNECT, GAP, Program
+from tests.faults.environments import ANSWERED_QUERY
+from tests.faults.recorders import EventRecorder
+from tests.faults.workloads import CONNECT_TIMEOUT, GAP, RECONNECT_TIMEOUT, Workload
 
-#: Seconds until an agent sends an event to a stream that nothing goes wrong with.
-ECHO = 10.0
+#: Seconds until an agent must have sent an event to a stream without faults.
+ECHO_TIMEOUT = 10.0
 
 
-def check_delivered(program: Program, listener: Listener, first: str) -> list[str]:
+async def run_and_check(workload: Workload, steps: Sequence[str]) -> None:
+    """Run a workload to its end, and add every broken promise to its checker."""
+    env = workload.env
+    checker = workload.checker
+    # This event is sent as soon as the main stream is active.
+    marker = f"{workload.prefix}-first"
+
+    recorder = await EventRecorder.connect(env.agent, env.auth_key)
+    try:
+        workload.start()
+        checker.watch("start", workload.when_active(), None, lambda _: recorder.send_event(marker))
+        await workload.run_steps(steps)
+        env.injector.heal()
+        await _check_recovery(workload, recorder, marker)
+    except BaseException:
+        # A cancelled or failed run must not leave connections to the next one.
+        recorder.close()
+        await workload.close()
+        raise
+
+    checker.watch("close", workload.close(), CONNECT_TIMEOUT + 2.0)
+    await env.wait_until(checker.all_fired, 2 * RECONNECT_TIMEOUT)
+    checker.check_all_fired()
+
+    # When the recorder receives its own event, it has also received all earlier ones.
+    await _echo(workload, recorder, f"{marker}-end")
+    if not recorder.lost:
+        recorder.close()
+        await env.wait_until(lambda: recorder.lost, 2.0)
+
+    _check_changes(workload, recorder)
+    checker.violations += delivery_violations(workload.delivered, recorder.names, marker)
+
+
+async def _echo(workload: Workload, recorder: EventRecorder, event: str) -> bool:
     """
-    Say where a stream did not deliver what the agent had.
+    Send an event through the recorder, and return whether the agent sends it back.
 
-    From the event *first* on each event is delivered once and in order, unless a gap is told in its place.
+    Serf 0.9.4 can panic or stop sending events if streams are closed while events arrive.
     """
-    order = {name: place for place, name in enumerate(listener.names)}
-    if len(order) < len(listener.names) or first not in order:
-        return []  # the agent ran something twice, which is told elsewhere, or the stream was never open
-    wrong = []
-    expected: int | None = order[first]  # None after a gap
-    last = -1
-    for name in program.delivered:
+    if not recorder.lost:
+        recorder.send_event(event)
+    await workload.env.wait_until(lambda: event in recorder.names or recorder.lost, ECHO_TIMEOUT)
+
+    if recorder.lost:
+        workload.checker.agent_failure = "it closed a connection that had no faults"
+    elif event not in recorder.names:
+        workload.checker.agent_failure = "it no longer sends events"
+    return not workload.checker.agent_failure
+
+
+async def _check_recovery(workload: Workload, recorder: EventRecorder, marker: str) -> None:
+    # Open connections can still have faults ahead of them, so try more than once.
+    for attempt in range(3):
+        delivered = await _stream_delivers(workload, recorder, f"{marker}-last-{attempt}")
+        if delivered or workload.checker.agent_failure:
+            return
+    workload.checker.add_violation("the stream did not recover, or delivers nothing")
+
+
+async def _stream_delivers(workload: Workload, recorder: EventRecorder, event: str) -> bool:
+    recovery = workload.checker.watch("recovery", workload.when_active(), RECONNECT_TIMEOUT)
+    await workload.env.wait_until(lambda: recovery.fired > 0, RECONNECT_TIMEOUT + 2.0)
+    if recovery.outcome != "success":
+        return False
+
+    gaps_before = workload.delivered.count(GAP)
+
+    def got_event_or_gap() -> bool:
+        return event in workload.delivered or workload.delivered.count(GAP) > gaps_before
+
+    if await _echo(workload, recorder, event):
+        await workload.env.wait_until(got_event_or_gap, RECONNECT_TIMEOUT)
+    return event in workload.delivered
+
+
+def _check_changes(workload: Workload, recorder: EventRecorder) -> None:
+    """Check that no change was sent twice, and that every confirmed event reached the agent."""
+    checker = workload.checker
+    for command, argument in workload.env.traffic.sent_twice:
+        if argument != repr(ANSWERED_QUERY):
+            checker.add_violation(f"{command} {argument} was sent twice")
+
+    counts = Counter(recorder.names)
+    for name in workload.attempted:
+        if counts[name] > 1:
+            checker.add_violation(f"the agent had the event {name} {counts[name]} times")
+    for name in workload.confirmed:
+        if counts[name] == 0:
+            checker.add_violation(f"the event {name} succeeded, but the agent never had it")
+
+
+def delivery_violations(delivered: list[str], recorded: list[str], marker: str) -> list[str]:
+    """
+    Compare the events that a stream delivered with those that the agent had.
+
+    From the event *marker* on, each must be delivered once and in order, unless a gap replaces it.
+    """
+    positions = {name: position for position, name in enumerate(recorded)}
+    if len(positions) < len(recorded):
+        return []  # `_check_changes` reports events that the agent had twice.
+    if marker not in positions:
+        return []  # The stream was never active.
+
+    violations = []
+    expected: int | None = positions[marker]
+    latest = -1
+    for name in delivered:
         if name == GAP:
             expected = None
             continue
-        place = order.get(name)
-        if place is None:
-            wrong.append(f"delivered {name}, which the agent's other stream never had")
+        if name not in positions:
+            violations.append(f"delivered {name}, which the agent's other stream never had")
             continue
-        if place <= last:
-            wrong.append(f"delivered {name} twice or out of order")
-        last = max(last, place)
-        if place < order[first]:
-            continue  # from before the stream was sure to be open
-        if expected is not None and place > expected:
-            missed = listener.names[expected:place]
-            wrong.append(f"missed {missed} without a gap before {name}")
-        expected = place + 1
-    return wrong
 
+        position = positions[name]
+        if position <= latest:
+            violations.append(f"delivered {name} twice or out of order")
+        latest = max(latest, position)
 
-async def play(
-    world: World, witness: Witness, program: Program, steps: Sequence[str], first: str
-) -> None:
-    """
-    Run a program to its end, and accuse whatever it was not told as it should be.
-
-    :param steps: as `Program.take` has them.
-    :param first: the name of the event that marks when the stream was open.
-    """
-    listener = await Listener.at(world.agent, world.auth_key)
-    try:
-        program.begin()
-        witness.watch("the opening", program.active(), None, lambda _: listener.event(first))
-        await program.take(steps)
-        await world.until(lambda: not witness.under_way, program.query_limit)
-        witness.check_fired(all_of_them=False)
-        world.injector.heal()
-        await comes_back(world, witness, program, listener, first)
-    except BaseException:  # a run that is cancelled or wrong leaves nothing to the next one either
-        listener.close()
-        await program.end()
-        raise
-    witness.watch("the end", program.end(), CONNECT + 2.0)
-    await world.until(lambda: all(each.fired for each in witness.watched), 2 * BACK)
-    witness.check_fired(all_of_them=True)
-    # After an event of its own, the listener has had all that came before.
-    await _echoed(world, witness, listener, f"{first}-end")
-    if not listener.lost:
-        listener.close()
-        await world.until(lambda: listener.lost, 2.0)
-    for command, what in world.ledger.sent_twice:
-        if what != "'ask'":
-            witness.accuse(f"{command} {what} was sent twice")
-    witness.violations += check_delivered(program, listener, first)
-    _check_events(witness, program, listener)
-
-
-async def _echoed(world: World, witness: Witness, listener: Listener, event: str) -> bool:
-    """
-    Send an event by the listener, and see that the agent sends it to the listener's stream.
-
-    An agent of Serf 0.9.4 may end by a panic, or have no events any more, if streams end while events come.
-    """
-    if not listener.lost:
-        listener.event(event)
-    await world.until(lambda: event in listener.names or listener.lost, ECHO)
-    if listener.lost:  # no fault can strike it, so the agent is gone
-        witness.agent_failed = "its own stream is lost"
-    elif event not in listener.names:
-        witness.agent_failed = "it has no events any more"
-    return not witness.agent_failed
-
-
-async def comes_back(
-    world: World, witness: Witness, program: Program, listener: Listener, first: str
-) -> None:
-    """See that the stream is open again, and delivers."""
-    for number in range(3):  # one more fault may strike while this is seen
-        if (
-            await _delivers(world, witness, program, listener, f"{first}-last-{number}")
-            or witness.agent_failed
-        ):
-            return
-    witness.accuse("the stream did not come back, or delivers nothing")
-
-
-async def _delivers(
-    world: World, witness: Witness, program: Program, listener: Listener, event: str
-) -> bool:
-    back = witness.watch("the way back", program.active(), program.back)
-    await world.until(lambda: back.fired > 0, program.back + 2.0)
-    gaps = program.delivered.count(GAP)
-    if back.outcome == "success" and await _echoed(world, witness, listener, event):
-        await world.until(
-            lambda: event in program.delivered or program.delivered.count(GAP) > gaps, program.back
-        )
-    return event in program.delivered
-
-
-def _check_events(witness: Witness, program: Program, listener: Listener) -> None:
-    own = [name for name in listener.names if name in set(program.tried)]
-    for name in set(own):
-        if own.count(name) > 1:
-            witness.accuse(f"the agent has run the event {name} {own.count(name)} times")
-    for name in program.sure:
-        if name not in own:
-            witness.accuse(f"the event {name} succeeded, and the agent never had it")
+        if position < positions[marker]:
+            continue
+        if expected is not None and position > expected:
+            violations.append(f"missed {recorded[expected:position]} without a gap before {name}")
+        expected = position + 1
+    return violations

@@ -1,7 +1,8 @@
-"""`FaultProxy`, which stands between clients and an agent, over TCP or in memory, and lets faults happen."""
+"""A proxy between clients and an agent that injects faults, over TCP or in memory."""
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Any
 from typing import Protocol as Interface
@@ -12,161 +13,157 @@ from twisted.internet.interfaces import IAddress, IReactorTime, IStreamClientEnd
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.faults.faults import Direction, Fault, Kind, Pipe
+from tests.faults.faults import Direction, Fault, FaultKind, Pipe
 from txserf.embedded.memory import MemoryEndpoint
 
-#: Chooses the faults of a connection by its number, from 0 on.
-Plan = Callable[[int], Sequence[Fault]]
+#: Returns the faults of a connection by its number. The first connection has the number 0.
+FaultPlan = Callable[[int], Sequence[Fault]]
 
 
 def no_faults(number: int) -> Sequence[Fault]:
-    """Have no connection go wrong."""
     return ()
 
 
-class Reader(Interface):
-    """Reads what passes."""
+class TrafficRecorder(Interface):
+    """An observer of the bytes that reach the proxy."""
 
     def reader(self, direction: Direction) -> Callable[[bytes], object]:
-        """Return what reads one direction of a new connection."""
+        """Return the function that reads one direction of a new connection."""
 
 
 class FaultInjector:
     """
-    The faults of the connections to come, over all hosts.
+    Decides which connections get which faults, over all hosts.
 
-    :param plan: chooses them.
-    :ivar made: the number of connections so far.
-    :ivar relays: those that are open.
+    :ivar relays: the open connections.
     """
 
-    def __init__(self, clock: IReactorTime, plan: Plan, ledger: Reader) -> None:
+    def __init__(self, clock: IReactorTime, plan: FaultPlan, recorder: TrafficRecorder) -> None:
         self.clock = clock
         self.plan = plan
-        self.ledger = ledger
-        self.made = 0
+        self.recorder = recorder
         self.relays: list[Relay] = []
+        self._connection_numbers = itertools.count()
 
-    def next(self) -> Sequence[Fault]:
+    def next_faults(self) -> Sequence[Fault]:
         """Return the faults of a new connection."""
-        self.made += 1
-        return self.plan(self.made - 1)
+        return self.plan(next(self._connection_numbers))
 
     def freeze(self) -> None:
-        """Let nothing pass any more on the open connections, as if the agent had stopped in the middle of its work."""
+        """Silence all open connections, as if the agent had hung."""
         for relay in self.relays:
-            for course in relay._courses.values():
-                course.strike(Fault(Kind.SILENCE, Direction.UP, 0))
+            relay.silence()
 
     def heal(self) -> None:
-        """Let the connections to come have no faults. End those that are slow."""
+        """Inject no faults into new connections, and reset the slow ones."""
         self.plan = no_faults
         for relay in list(self.relays):
             if relay.slow:
                 relay.end(reset=True)
 
 
-class _Side(Protocol):
-    """One of the two connections of a `Relay`; *direction* is the direction of the bytes that come by it."""
+class _RelayProtocol(Protocol):
+    """One of the two connections of a `Relay`. It receives the bytes of one direction."""
 
     def __init__(self, relay: Relay, direction: Direction) -> None:
-        self._relay, self._way = relay, direction
+        self._relay = relay
+        self._direction = direction
 
     def connectionMade(self) -> None:
-        self._relay.opened(self._way, self.transport)
+        self._relay.connection_made(self._direction, self.transport)
 
     def dataReceived(self, data: bytes) -> None:
-        self._relay.received(self._way, data)
+        self._relay.data_received(self._direction, data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._relay.ended(self._way)
+        self._relay.connection_lost(self._direction)
 
 
 class Relay:
-    """One connection, from a client to an agent. The client is not read before the agent has accepted."""
+    """A connection from a client to an agent. It reads nothing until the agent has accepted."""
 
     def __init__(self, injector: FaultInjector, agent: IStreamClientEndpoint) -> None:
-        self._plans, self._agent = injector, agent
-        self._ends: dict[
-            Direction, Any
-        ] = {}  # the open transports, by the direction of what they send
-        self._courses: dict[Direction, Pipe] = {}
-        self._readers = {direction: injector.ledger.reader(direction) for direction in Direction}
+        self._injector = injector
+        self._agent = agent
+        # The open transports, by the direction of the bytes that they receive.
+        self._transports: dict[Direction, Any] = {}
+        self._pipes: dict[Direction, Pipe] = {}
+        self._readers = {direction: injector.recorder.reader(direction) for direction in Direction}
 
     @property
     def slow(self) -> bool:
-        return any(course.slow for course in self._courses.values())
+        return any(pipe.slow for pipe in self._pipes.values())
 
-    def opened(self, direction: Direction, transport: Any) -> None:
-        """Take one of the connections: first that of the client, then that to the agent."""
-        if not self._ends:
-            self._plans.relays.append(self)
-        self._ends[direction] = transport
+    def connection_made(self, direction: Direction, transport: Any) -> None:
+        """Register a transport: first the client's, then the agent's."""
+        if not self._transports:
+            self._injector.relays.append(self)
+        self._transports[direction] = transport
         if direction is Direction.UP:
             transport.pauseProducing()
-            factory = Factory.forProtocol(lambda: _Side(self, Direction.DOWN))
-            factory.noisy = False  # what is logged would keep the factory, and all that hangs on it
+            factory = Factory.forProtocol(lambda: _RelayProtocol(self, Direction.DOWN))
+            factory.noisy = False  # Log events would keep the factory and this relay in memory.
             self._agent.connect(factory).addErrback(self._refused)
-        elif Direction.UP in self._ends:
-            self._join()
-        else:  # the client was quicker to go
+        elif Direction.UP in self._transports:
+            self._start_pipes()
+        else:
+            # The client has already disconnected.
             transport.abortConnection()
 
     def _refused(self, failure: Failure) -> None:
         failure.trap(error.ConnectError)
-        if Direction.UP in self._ends:
-            self._ends[Direction.UP].abortConnection()
+        if Direction.UP in self._transports:
+            self._transports[Direction.UP].abortConnection()
 
-    def _join(self) -> None:
-        faults = self._plans.next()
+    def _start_pipes(self) -> None:
+        faults = self._injector.next_faults()
         for direction in Direction:
-            own = [fault for fault in faults if fault.direction is direction]
-            self._courses[direction] = Pipe(
-                self._plans.clock, own, self._ends[direction.other], self.end
-            )
-        self._ends[Direction.UP].resumeProducing()
-        for course in list(self._courses.values()):
-            course.start()
+            pipe_faults = [fault for fault in faults if fault.direction is direction]
+            receiver = self._transports[direction.opposite]
+            self._pipes[direction] = Pipe(self._injector.clock, pipe_faults, receiver, self.end)
+        self._transports[Direction.UP].resumeProducing()
+        for pipe in list(self._pipes.values()):
+            pipe.start()
 
-    def received(self, direction: Direction, data: bytes) -> None:
+    def data_received(self, direction: Direction, data: bytes) -> None:
         self._readers[direction](data)
-        self._courses[direction].take(data)
+        self._pipes[direction].write(data)
 
-    def ended(self, direction: Direction) -> None:
-        """The end that sends this way is gone: pass that on, behind what is still under way."""
-        del self._ends[direction]
-        if self._courses:
-            self._courses[direction.other].stop()
-            self._courses[direction].finish()
-        if not self._ends:
-            for course in self._courses.values():
-                course.stop()
-            self._plans.relays.remove(self)
+    def connection_lost(self, direction: Direction) -> None:
+        """Close the other transport too, after the bytes that are still delayed."""
+        del self._transports[direction]
+        if self._pipes:
+            self._pipes[direction.opposite].stop()
+            self._pipes[direction].finish()
+        if not self._transports:
+            for pipe in self._pipes.values():
+                pipe.stop()
+            self._injector.relays.remove(self)
 
-    def strike(self, fault: Fault) -> None:
-        """Let a fault happen now."""
-        self._courses[fault.direction].strike(fault)
+    def silence(self) -> None:
+        for direction, pipe in self._pipes.items():
+            pipe.inject(Fault(FaultKind.SILENCE, direction, after=0))
 
     def end(self, reset: bool) -> None:
-        """End the connection, at both ends."""
-        for course in self._courses.values():
-            course.stop()
-        for end in list(self._ends.values()):
+        """Close both transports."""
+        for pipe in self._pipes.values():
+            pipe.stop()
+        for transport in list(self._transports.values()):
             if reset:
-                end.abortConnection()
+                transport.abortConnection()
             else:
-                end.loseConnection()
+                transport.loseConnection()
 
 
-def in_memory(
+def memory_endpoint(
     clock: IReactorTime, accept: Callable[[], Protocol], name: str
 ) -> IStreamClientEndpoint:
-    """Return an endpoint that connects in memory to what *accept* makes. Logs and errors call it by *name*."""
+    """Return an endpoint that connects in memory to the protocols that *accept* returns."""
     return MemoryEndpoint(lambda: clock, IPv4Address("TCP", "127.0.0.1", 7373), accept, name)
 
 
 class FaultProxy(Factory):
-    """Passes connections on to an agent. Listen with it on a port, or use `endpoint`."""
+    """Forwards connections to an agent. Let it listen on a port, or use `endpoint`."""
 
     noisy = False
 
@@ -175,8 +172,8 @@ class FaultProxy(Factory):
         self.agent = agent
 
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        return _Side(Relay(self.injector, self.agent), Direction.UP)
+        return _RelayProtocol(Relay(self.injector, self.agent), Direction.UP)
 
     def endpoint(self, name: str) -> IStreamClientEndpoint:
-        """Return an endpoint that reaches this proxy in memory; logs and errors call it by *name*."""
-        return in_memory(self.injector.clock, lambda: self.buildProtocol(None), name)
+        """Return an endpoint that reaches this proxy in memory. Its *name* appears in logs."""
+        return memory_endpoint(self.injector.clock, lambda: self.buildProtocol(None), name)

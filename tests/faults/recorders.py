@@ -1,4 +1,4 @@
-"""Counts the changes that clients ask for, and the events that an agent has. Nothing of txserf is used here."""
+"""Records the requests of clients and the events of an agent, without using any code of txserf."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from twisted.python.failure import Failure
 
 from tests.faults.faults import Direction
 
-#: The argument, by a command that changes something, that a program gives another value each time.
-NAMED = {
+#: For each command that changes something: the argument whose value a workload never repeats.
+UNIQUE_ARGUMENTS = {
     "event": "Name",
     "query": "Name",
     "join": "Existing",
@@ -28,87 +28,100 @@ NAMED = {
 }
 
 
-def unpacker() -> Any:
-    # Its buffer begins with `read_size`, which is a megabyte unless it is given: more than what the fuzzers measure.
+def new_unpacker() -> Any:
+    # The default `read_size` allocates a megabyte, which would distort the fuzzers' measurements.
     return msgpack.Unpacker(
         raw=False, unicode_errors="surrogateescape", strict_map_key=False, read_size=4096
     )
 
 
-def packed(*objects: object) -> bytes:
-    return b"".join(
-        msgpack.packb(each, use_bin_type=True, unicode_errors="surrogateescape") for each in objects
-    )
+def pack_all(*objects: object) -> bytes:
+    packer = msgpack.Packer(unicode_errors="surrogateescape")
+    return b"".join(packer.pack(value) for value in objects)
 
 
-class Ledger:
+class TrafficLog:
     """
-    What clients have sent, over all connections.
+    What has passed the proxy, over all connections.
 
-    :ivar changes: the commands that change something, by name and by what they were given.
+    :ivar changes: how often each change was sent, by command and unique argument.
+    :ivar byte_counts: for each connection, how many bytes have passed in each direction.
     """
 
     def __init__(self) -> None:
         self.changes: Counter[tuple[str, str]] = Counter()
+        self.byte_counts: list[Counter[Direction]] = []
 
     def reader(self, direction: Direction) -> Callable[[bytes], object]:
-        """Return what reads one direction of a connection."""
-        objects, command = unpacker(), ""
+        """Return the function that reads one direction of a connection. `UP` must come first."""
+        if direction is Direction.UP:
+            self.byte_counts.append(Counter())
+        byte_count = self.byte_counts[-1]
+        unpacker = new_unpacker()
+        command = ""
 
         def read(data: bytes) -> None:
             nonlocal command
-            objects.feed(data)
-            for value in objects:
-                if isinstance(value, dict) and "Command" in value and "Seq" in value:
-                    command = value["Command"]
-                elif command in NAMED:
-                    self.changes[command, repr(value[NAMED[command]])] += 1
+            byte_count[direction] += len(data)
+            if direction is Direction.DOWN:
+                return
 
-        return read if direction is Direction.UP else len
+            unpacker.feed(data)
+            for value in unpacker:
+                is_header = isinstance(value, dict) and "Command" in value and "Seq" in value
+                if is_header:
+                    command = value["Command"]
+                elif command in UNIQUE_ARGUMENTS:
+                    argument = value[UNIQUE_ARGUMENTS[command]]
+                    self.changes[command, repr(argument)] += 1
+
+        return read
 
     @property
     def sent_twice(self) -> list[tuple[str, str]]:
         return [change for change, times in self.changes.items() if times > 1]
 
 
-class Listener(Protocol):
+class EventRecorder(Protocol):
     """
-    Follows the user events of an agent on a connection without faults.
+    Records the user events of an agent, on a connection without faults.
 
-    :ivar names: those of the events, in order.
-    :ivar ready: fires once no event is missed.
-    :ivar gone: fires when the connection is gone.
-    :ivar lost: whether the connection is gone.
+    :ivar names: the names of the events, in order.
+    :ivar ready: fires when the stream is active.
+    :ivar lost: whether the connection is lost.
     """
 
-    _HANDSHAKE, _AUTH, _STREAM, _CONFIRM = range(4)
+    # The Seqs of the first requests.
+    _HANDSHAKE = 0
+    _AUTH = 1
+    _STREAM = 2
+    _CONFIRM = 3
 
     def __init__(self, auth_key: str | None) -> None:
         self._auth_key = auth_key
         self.names: list[str] = []
         self.ready: Deferred[None] = Deferred()
-        self.gone: Deferred[None] = Deferred()
         self.lost = False
-        self._objects = unpacker()
+        self._unpacker = new_unpacker()
         self._seq = self._CONFIRM
 
     @classmethod
-    async def at(cls, agent: IStreamClientEndpoint, auth_key: str | None) -> Listener:
-        """Connect one, and wait until it misses nothing."""
-        listener = await agent.connect(Factory.forProtocol(lambda: cls(auth_key)))
-        assert isinstance(listener, cls)
-        await listener.ready
-        return listener
+    async def connect(cls, agent: IStreamClientEndpoint, auth_key: str | None) -> EventRecorder:
+        """Return a connected recorder, as soon as its stream is active."""
+        recorder = await agent.connect(Factory.forProtocol(lambda: cls(auth_key)))
+        assert isinstance(recorder, cls)
+        await recorder.ready
+        return recorder
 
     def connectionMade(self) -> None:
         self._write({"Command": "handshake", "Seq": self._HANDSHAKE}, {"Version": 1})
         if self._auth_key is not None:
             self._write({"Command": "auth", "Seq": self._AUTH}, {"AuthKey": self._auth_key})
         self._write({"Command": "stream", "Seq": self._STREAM}, {"Type": "user"})
-        # An agent replies to `stream` a moment before it registers the stream; behind this nothing is missed.
+        # An agent replies to `stream` before it registers the stream, so wait for another reply.
         self._write({"Command": "stop", "Seq": self._CONFIRM}, {"Stop": 2**63})
 
-    def event(self, name: str) -> None:
+    def send_event(self, name: str) -> None:
         """Send a user event that is not coalesced."""
         self._seq += 1
         self._write(
@@ -116,14 +129,13 @@ class Listener(Protocol):
             {"Name": name, "Payload": b"", "Coalesce": False},
         )
 
-    def close(self) -> Deferred[None]:
+    def close(self) -> None:
         transport: Any = self.transport
         transport.abortConnection()
-        return self.gone
 
     def dataReceived(self, data: bytes) -> None:
-        self._objects.feed(data)
-        for value in self._objects:
+        self._unpacker.feed(data)
+        for value in self._unpacker:
             if "Event" in value:
                 self.names.append(value["Name"])
             elif value.get("Seq") == self._CONFIRM:
@@ -131,8 +143,7 @@ class Listener(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.lost = True
-        self.gone.callback(None)
 
     def _write(self, *objects: object) -> None:
         assert self.transport is not None
-        self.transport.write(packed(*objects))
+        self.transport.write(pack_all(*objects))

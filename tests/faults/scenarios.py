@@ -1,10 +1,10 @@
-"""Runs: a program beside an agent, and faults. The same seed makes the same run again."""
+"""Combines workloads, faults and agents into test runs. The same seed repeats a run."""
 
 from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Coroutine, Iterator
 from typing import Any
 
 import attrs
@@ -12,205 +12,178 @@ from twisted.internet import error
 from twisted.python.failure import Failure
 
 from tests.agents import Agent
-from tests.faults.checker import Witness
-from tests.faults.environments import MemoryWorld, RealWorld, World, run_in_memory
-from tests.faults.faults import Direction, Fault, Kind, random_fault
-from tests.faults.invariants import play
-from tests.faults.proxy import Plan, no_faults
-from tests.faults.recorders import Ledger
-from tests.faults.workloads import KEY_MARK, PROGRAMS
+from tests.faults.checker import Checker
+from tests.faults.environments import MemoryEnvironment, RealEnvironment
+from tests.faults.faults import Direction, Fault, FaultKind, random_fault
+from tests.faults.invariants import run_and_check
+from tests.faults.proxy import no_faults
+from tests.faults.workloads import KEY_PREFIX, WORKLOADS
 
 #: The key of each agent's RPC.
 AUTH_KEY = "s3cret of a test"
 
-#: What no log line and no error may show.
-SECRETS = (AUTH_KEY, KEY_MARK)
+#: The texts that no log line and no error may contain.
+SECRETS = (AUTH_KEY, KEY_PREFIX)
 
-#: The kinds of fault behind which a query may take any time. None is a mix of kinds.
-CARELESS = (Kind.THROTTLE, None)
+#: With these kinds of fault, a query can take any time. None is a mix of all kinds.
+SLOW_KINDS = (FaultKind.THROTTLE, None)
 
 
 @attrs.frozen
 class Report:
     """
-    What came of one run.
+    The result of one run.
 
-    :ivar what: how to make it again.
-    :ivar operations: the number of Deferreds that were watched.
-    :ivar agent_failed: how the agent itself failed, so that the run says nothing.
+    :ivar description: what you need to repeat the run.
+    :ivar operations: the number of operations that were checked.
+    :ivar agent_failure: how the agent itself failed. The run then proves nothing.
     """
 
-    what: str
+    description: str
     operations: int
     violations: tuple[str, ...]
-    agent_failed: str = ""
+    agent_failure: str = ""
 
     def __str__(self) -> str:
-        return "\n  ".join([self.what, *self.violations])
+        return "\n  ".join([self.description, *self.violations])
 
 
-# -- what is chosen at random
+@attrs.frozen
+class FixedPlan:
+    """A `FaultPlan` with at most one fault for each connection, by the connection's number."""
+
+    faults: dict[int, Fault]
+
+    def __call__(self, number: int) -> list[Fault]:
+        if number in self.faults:
+            return [self.faults[number]]
+        return []
+
+    def __str__(self) -> str:
+        return "; ".join(f"connection {number}: {fault}" for number, fault in self.faults.items())
 
 
-def random_steps(rng: random.Random, face: str, number: int) -> list[str]:
+@functools.cache
+def operation_names(api: str) -> tuple[str, ...]:
+    env = MemoryEnvironment(no_faults, seed=1)
+    checker = Checker(env.clock)
+    checker.stop()
+    workload = WORKLOADS[api](env, checker, random.Random(1), "x", force_timeouts=False)
+    return tuple(workload.operations)
+
+
+def run_in_memory(
+    description: str, checker: Checker, env: MemoryEnvironment, scenario: Coroutine[Any, Any, None]
+) -> Report:
+    """Run a scenario to its end, and check that it leaves no timers."""
+
+    async def run_and_close() -> None:
+        await scenario
+        await env.cluster.close()
+
+    try:
+        env.run_until_complete(run_and_close())
+        for call in env.clock.getDelayedCalls():
+            checker.add_violation(f"left in the reactor: {call}")
+    except Exception:
+        checker.add_violation(f"the run itself failed: {Failure().getTraceback()}")
+    finally:
+        checker.stop()
+    return Report(description, len(checker.operations), tuple(checker.violations))
+
+
+# -- a fault at every byte
+
+
+def run_all_operations(api: str, env: MemoryEnvironment) -> Report:
+    """Run each operation of an API once, in order, without cancelling any."""
+    checker = Checker(env.clock, SECRETS)
+    workload = WORKLOADS[api](env, checker, random.Random(1), "e", force_timeouts=False)
+    steps = [name for name in operation_names(api) if name != "cancel"]
+    description = f"{api}, {env.injector.plan}"
+    return run_in_memory(description, checker, env, run_and_check(workload, steps))
+
+
+def run_with_plan(api: str, plan: FixedPlan) -> Report:
+    return run_all_operations(api, MemoryEnvironment(plan, seed=1, auth_key=AUTH_KEY))
+
+
+def plans_for_every_byte(api: str, kind: FaultKind) -> Iterator[FixedPlan]:
+    """Yield a plan for each byte at which `run_all_operations` can be interrupted."""
+    env = MemoryEnvironment(no_faults, seed=1, auth_key=AUTH_KEY)
+    report = run_all_operations(api, env)
+    assert not report.violations, report
+
+    for number, byte_count in enumerate(env.traffic.byte_counts):
+        for direction in Direction:
+            for offset in range(byte_count[direction] + 1):
+                yield FixedPlan({number: Fault(kind, direction, offset)})
+
+
+# -- random operations and faults
+
+
+def random_steps(rng: random.Random, api: str, count: int) -> list[str]:
     """Choose operations, and pauses between them."""
-    names = [*operations(face), "event", "event", "event", "freeze"]
+    names = [*operation_names(api), "event", "event", "event", "freeze"]
     steps = []
-    for _ in range(number):
+    for _ in range(count):
         if rng.random() < 0.4:
-            steps.append(f"wait {rng.choice((0, 1, 5, 30, 200, 600))}")
+            milliseconds = rng.choice((0, 1, 5, 30, 200, 600))
+            steps.append(f"wait {milliseconds}")
         steps.append(rng.choice(names))
     return steps
 
 
-@functools.cache
-def operations(face: str) -> tuple[str, ...]:
-    """Return the names of a program's operations."""
-    world = MemoryWorld(no_faults, 1)
-    witness = Witness(world.clock)
-    witness.leave()
-    return tuple(PROGRAMS[face](world, witness, random.Random(1), "x", False).operations)
-
-
-def random_plan(rng: random.Random, kind: Kind | None) -> dict[int, list[Fault]]:
-    """Choose a fault for some of the first connections; of one kind, or of all."""
-    plan: dict[int, list[Fault]] = {}
+def random_plan(rng: random.Random, kind: FaultKind | None) -> FixedPlan:
+    """Choose faults for some of the first connections. Without a *kind*, mix all kinds."""
+    faults = {}
     for number in range(rng.randrange(1, 7)):
         if rng.random() < 0.8:
-            chosen = kind or rng.choice(list(Kind))
-            plan[number] = [random_fault(rng, chosen, rng.choice((60, 400, 3000)))]
-    return plan
+            chosen_kind = kind or rng.choice(list(FaultKind))
+            max_offset = rng.choice((60, 400, 3000))
+            faults[number] = random_fault(rng, chosen_kind, max_offset)
+    return FixedPlan(faults)
 
 
-def planned(faults: dict[int, list[Fault]]) -> Plan:
-    return lambda number: faults.get(number, ())
+def run_random_in_memory(api: str, kind: FaultKind | None, seed: str) -> Report:
+    rng = random.Random(seed)
+    plan = random_plan(rng, kind)
+    steps = random_steps(rng, api, rng.randrange(5, 30))
+
+    env = MemoryEnvironment(plan, rng.randrange(2**31), AUTH_KEY)
+    checker = Checker(env.clock, SECRETS)
+    workload_rng = random.Random(rng.randrange(2**31))
+    workload = WORKLOADS[api](env, checker, workload_rng, "e", force_timeouts=kind in SLOW_KINDS)
+
+    description = f"{api}, seed {seed}: {plan}"
+    return run_in_memory(description, checker, env, run_and_check(workload, steps))
 
 
-def described(face: str, seed: str, faults: dict[int, list[Fault]]) -> str:
-    return (
-        f"{face}, seed {seed}: {'; '.join(f'{number}: {own[0]}' for number, own in faults.items())}"
-    )
-
-
-async def played(
-    world: World,
-    witness: Witness,
-    face: str,
-    kind: Kind | None,
-    steps: Sequence[str],
-    seed: int,
-    name: str,
-) -> None:
-    """Run a program to its end, and let the witness judge it."""
-    program = PROGRAMS[face](world, witness, random.Random(seed), name, kind in CARELESS)
-    await play(world, witness, program, steps, first=f"{name}-first")
-
-
-# -- in memory
-
-
-def report(
-    what: str, witness: Witness, world: MemoryWorld, play: Coroutine[Any, Any, None]
+async def run_random_on_real_agent(
+    agent: Agent, api: str, kind: FaultKind | None, seed: str
 ) -> Report:
-    """Run *play* to its end beside an embedded agent, and report what was seen."""
+    rng = random.Random(seed)
+    plan = random_plan(rng, kind)
+    steps = random_steps(rng, api, rng.randrange(5, 20))
 
-    async def whole() -> None:
-        await play
-        await world.cluster.close()
+    env = RealEnvironment(plan, agent)
+    checker = Checker(env.clock, SECRETS)
+    workload_rng = random.Random(rng.randrange(2**31))
+    prefix = f"r{rng.randrange(16**8):08x}"  # Several runs share the agent.
+    workload = WORKLOADS[api](env, checker, workload_rng, prefix, force_timeouts=kind in SLOW_KINDS)
 
     try:
-        run_in_memory(world, whole())
-        for call in world.clock.getDelayedCalls():
-            witness.accuse(f"left in the reactor: {call}")
-    except Exception:
-        witness.accuse(f"the run itself failed: {Failure().getTraceback()}")
+        await run_and_check(workload, steps)
+    except error.ConnectError as reason:
+        checker.agent_failure = f"it is unreachable: {reason}"
     finally:
-        witness.leave()
-    return Report(what, len(witness.watched), tuple(witness.violations))
+        await env.close()
+        checker.stop()
+    if env.injector.relays:
+        checker.add_violation(f"connections are left: {env.injector.relays}")
 
-
-def random_memory_run(face: str, kind: Kind | None, seed: str) -> Report:
-    """Run a random program with random faults."""
-    rng = random.Random(seed)
-    faults = random_plan(rng, kind)
-    steps = random_steps(rng, face, rng.randrange(5, 30))
-    world = MemoryWorld(planned(faults), rng.randrange(2**31), AUTH_KEY)
-    witness = Witness(world.clock, SECRETS)
-    whole = played(world, witness, face, kind, steps, rng.randrange(2**31), "e")
-    return report(described(face, seed, faults), witness, world, whole)
-
-
-# -- the cut at every byte
-
-
-class _Meter(Ledger):
-    """
-    Also counts the bytes that pass.
-
-    :ivar passed: for each connection, the number of bytes each way.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.passed: list[dict[Direction, int]] = []
-
-    def reader(self, direction: Direction) -> Callable[[bytes], object]:
-        if direction is Direction.UP:  # the first of two
-            self.passed.append(dict.fromkeys(Direction, 0))
-        passed = self.passed[-1]
-
-        def read(data: bytes) -> None:
-            passed[direction] += len(data)
-
-        return read
-
-
-def cut_run(face: str, number: int, fault: Fault | None, ledger: Ledger | None = None) -> Report:
-    """Run a session with all operations except cancelling, in order, with one fault on one of its connections."""
-    world = MemoryWorld(planned({} if fault is None else {number: [fault]}), 1, AUTH_KEY)
-    if ledger is not None:
-        world.ledger = world.injector.ledger = ledger
-    witness = Witness(world.clock, SECRETS)
-    session = [name for name in operations(face) if name != "cancel"]
-    whole = played(world, witness, face, Kind.CUT, session, 1, "e")
-    return report(f"{face}, connection {number}: {fault}", witness, world, whole)
-
-
-def places(face: str, kinds: Sequence[Kind]) -> Iterator[tuple[int, Fault]]:
-    """Give each place where the session can be cut: a connection's number, and a fault."""
-    meter = _Meter()
-    told = cut_run(face, 0, None, meter)
-    assert not told.violations, told
-    for number, passed in enumerate(meter.passed):
-        for direction, length in passed.items():
-            for after in range(length + 1):
-                for kind in kinds:
-                    yield number, Fault(kind, direction, after)
-
-
-# -- on a real agent
-
-
-async def random_real_run(
-    reactor: Any, agent: Agent, face: str, kind: Kind | None, seed: str
-) -> Report:
-    """Run a random program with random faults beside a real agent."""
-    rng = random.Random(seed)
-    faults = random_plan(rng, kind)
-    steps = random_steps(rng, face, rng.randrange(5, 20))
-    world = RealWorld(planned(faults), reactor, agent)
-    witness = Witness(world.clock, SECRETS)
-    try:
-        await played(
-            world, witness, face, kind, steps, rng.randrange(2**31), f"r{rng.randrange(16**8):08x}"
-        )
-    except error.ConnectError as refused:
-        witness.agent_failed = f"it can't be reached: {refused}"
-    finally:
-        await world.close()
-        witness.leave()
-    if world.injector.relays:
-        witness.accuse(f"connections are left: {world.injector.relays}")
-    violations = () if witness.agent_failed else tuple(witness.violations)
-    what = described(f"{face} on a real agent", seed, faults)
-    return Report(what, len(witness.watched), violations, witness.agent_failed)
+    description = f"{api} on a real agent, seed {seed}: {plan}"
+    if checker.agent_failure:
+        return Report(description, len(checker.operations), (), checker.agent_failure)
+    return Report(description, len(checker.operations), tuple(checker.violations))

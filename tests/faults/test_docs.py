@@ -1,4 +1,4 @@
-"""The page on reliability names tests that there are."""
+"""The tests that ``docs/reliability.rst`` refers to."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def test_each_test_that_the_page_names_exists() -> None:
+def test_all_referenced_tests_exist() -> None:
     page = (ROOT / "docs" / "reliability.rst").read_text()
-    named = re.findall(r"``(tests/[\w/]+\.py): (test_\w+)``", page)
-    assert len(named) > 5
-    missing = [
-        f"{path}: {test}" for path, test in named if f"def {test}(" not in (ROOT / path).read_text()
-    ]
+    references = re.findall(r"``(tests/[\w/]+\.py): (test_\w+)``", page)
+    assert len(references) > 5
+
+    missing = []
+    for path, name in references:
+        if f"def {name}(" not in (ROOT / path).read_text():
+            missing.append(f"{path}: {name}")
     assert missing == []

@@ -1,7 +1,7 @@
 """
-Runs with random faults, and fuzzers: nothing that is promised is broken.
+txserf keeps its promises under injected faults and against fuzzers.
 
-The runs are the same each time. ``python -m tests.faults`` makes others.
+These tests always use the same seed. ``python -m tests.faults`` repeats them with other seeds.
 """
 
 from __future__ import annotations
@@ -16,58 +16,65 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import Clock, deferLater
 
 from tests.agents import Agent, cluster
-from tests.faults.chaos import numbered_run
-from tests.faults.checker import Witness
-from tests.faults.environments import in_reactor as left_in
+from tests.faults.chaos import run_chaos_test
+from tests.faults.checker import Checker
 from tests.faults.environments import wait_until
-from tests.faults.faults import Kind
+from tests.faults.faults import FaultKind
 from tests.faults.fuzzers import FUZZERS
 from tests.faults.scenarios import (
     AUTH_KEY,
     Report,
-    cut_run,
-    places,
-    random_memory_run,
-    random_real_run,
+    plans_for_every_byte,
+    run_random_in_memory,
+    run_random_on_real_agent,
+    run_with_plan,
 )
-from tests.faults.workloads import PROGRAMS
+from tests.faults.workloads import WORKLOADS
 from tests.in_reactor import in_reactor, reactor
 
-#: How many times as many runs as usual.
-TIMES = int(os.environ.get("FAULTS", "1"))
+#: Multiplies the number of runs.
+SCALE = int(os.environ.get("FAULTS", "1"))
 SEED = os.environ.get("FAULTS_SEED", "sample")
 
-#: The session is broken at one of so many places. A silence takes more time than the others.
-STEPS = {Kind.CUT: 61, Kind.RESET: 61, Kind.HALF_CLOSE: 61, Kind.SILENCE: 199}
+#: The distance in bytes between two tested positions. Runs with a silence take longer than others.
+STRIDES = {FaultKind.CUT: 61, FaultKind.RESET: 61, FaultKind.HALF_CLOSE: 61, FaultKind.SILENCE: 199}
 
-KINDS = [pytest.param(kind, id=kind.value if kind else "all kinds") for kind in (*Kind, None)]
+#: None is a mix of all kinds.
+KINDS = [*FaultKind, None]
 
 
-def check(reports: Iterable[Report]) -> None:
-    """Make the runs, and fail with all that was wrong, also with Deferreds that failed and that nobody heard."""
-    witness = Witness(Clock())
-    wrong = [str(report) for report in reports if report.violations]
+def assert_no_violations(reports: Iterable[Report]) -> None:
+    """Fail if a report has violations, or if producing the reports left an unhandled error."""
+    checker = Checker(Clock())
+    violations = [str(report) for report in reports if report.violations]
     gc.collect()
-    witness.leave()
-    assert [*wrong, *witness.violations] == []
+    checker.stop()
+    assert [*violations, *checker.violations] == []
 
 
-@pytest.mark.parametrize("kind", STEPS, ids=lambda kind: kind.value)
-@pytest.mark.parametrize("face", PROGRAMS)
-def test_a_session_that_breaks_at_any_byte(face: str, kind: Kind) -> None:
-    chosen = itertools.islice(places(face, [kind]), 0, None, max(1, STEPS[kind] // TIMES))
-    check(cut_run(face, number, fault) for number, fault in chosen)
+def reactor_resources() -> set[object]:
+    return {*reactor.getDelayedCalls(), *reactor.getReaders(), *reactor.getWriters()}
+
+
+@pytest.mark.parametrize("kind", STRIDES)
+@pytest.mark.parametrize("api", WORKLOADS)
+def test_a_connection_may_break_at_any_byte(api: str, kind: FaultKind) -> None:
+    stride = max(1, STRIDES[kind] // SCALE)
+    plans = itertools.islice(plans_for_every_byte(api, kind), 0, None, stride)
+    assert_no_violations(run_with_plan(api, plan) for plan in plans)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("face", PROGRAMS)
-def test_a_random_program_with_random_faults(face: str, kind: Kind | None) -> None:
-    check(random_memory_run(face, kind, f"{SEED}/{kind}/{number}") for number in range(25 * TIMES))
+@pytest.mark.parametrize("api", WORKLOADS)
+def test_random_operations_survive_random_faults(api: str, kind: FaultKind | None) -> None:
+    seeds = [f"{SEED}/{kind}/{number}" for number in range(25 * SCALE)]
+    assert_no_violations(run_random_in_memory(api, kind, seed) for seed in seeds)
 
 
-@pytest.mark.parametrize("name", FUZZERS)
-def test_anything(name: str) -> None:
-    check(FUZZERS[name](f"{SEED}/{number}") for number in range(100 * TIMES))
+@pytest.mark.parametrize("target", FUZZERS)
+def test_garbage_from_the_peer_does_no_harm(target: str) -> None:
+    fuzz = FUZZERS[target]
+    assert_no_violations(fuzz(f"{SEED}/{number}") for number in range(100 * SCALE))
 
 
 @pytest.fixture(scope="module")
@@ -78,33 +85,32 @@ def agent_with_key() -> Iterator[Agent]:
 
 
 @pytest.mark.real
-@pytest.mark.parametrize("face", PROGRAMS)
-@pytest.mark.parametrize("turn", range(TIMES))
+@pytest.mark.parametrize("api", WORKLOADS)
+@pytest.mark.parametrize("repetition", range(SCALE))
 @in_reactor
-async def test_a_random_program_on_a_real_agent(
-    face: str, turn: int, agent_with_key: Agent
+async def test_random_operations_survive_faults_on_a_real_agent(
+    api: str, repetition: int, agent_with_key: Agent
 ) -> None:
-    await deferLater(
-        reactor, 0
-    )  # it may have begun with this test, and has a few readers of its own
-    before = left_in(reactor)
-    runs = [
-        Deferred.fromCoroutine(
-            random_real_run(reactor, agent_with_key, face, kind, f"{SEED}/{turn}/{number}")
-        )
-        for number, kind in enumerate([None, None, *Kind])
-    ]
+    # The reactor may have just started, and adds a few readers of its own.
+    await deferLater(reactor, 0)
+    before = reactor_resources()
+
+    runs = []
+    for number, kind in enumerate([None, None, *FaultKind]):
+        run = run_random_on_real_agent(agent_with_key, api, kind, f"{SEED}/{repetition}/{number}")
+        runs.append(Deferred.fromCoroutine(run))
     reports = await gatherResults(runs, consumeErrors=True)
-    if any(report.agent_failed for report in reports):
+    if any(report.agent_failure for report in reports):
         agent_with_key.restart()
-    check(reports)
-    # A socket that was closed a moment ago is gone in one of the next turns.
-    assert await wait_until(reactor, lambda: left_in(reactor) <= before, 1.0)
+    assert_no_violations(reports)
+
+    # The reactor needs a few more turns to remove the sockets that were just closed.
+    assert await wait_until(reactor, lambda: reactor_resources() <= before, 1.0)
 
 
 @pytest.mark.real
 @in_reactor
 async def test_the_service_handles_each_event_once() -> None:
-    report = await numbered_run(reactor, 3.0 * TIMES)
+    report = await run_chaos_test(3.0 * SCALE)
     assert report.operations > 0
     assert report.violations == ()

@@ -1,23 +1,22 @@
-"""The faults are those that they say, and the witness sees what it is there for."""
+"""The tools of this folder: faults really happen, and violations are really found."""
 
 from __future__ import annotations
 
-from unittest import mock
-
+import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
-from tests.faults.checker import SLACK, Witness
-from tests.faults.faults import Direction, Fault, Kind, Pipe
-from tests.faults.invariants import check_delivered
-from tests.faults.recorders import Ledger, Listener, packed
+from tests.faults.checker import SLACK, Checker
+from tests.faults.faults import Direction, Fault, FaultKind, Pipe
+from tests.faults.invariants import delivery_violations
+from tests.faults.recorders import TrafficLog, pack_all
 from tests.faults.workloads import GAP
 
 
 class Receiver:
-    """Keeps what comes."""
+    """A transport that records its data, and how it was closed."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -32,96 +31,91 @@ class Receiver:
     def loseWriteConnection(self) -> None:
         self.ends.append("half")
 
-    def abortConnection(self) -> None:
-        self.ends.append("reset")
+
+@pytest.mark.parametrize(
+    ("kind", "expected_ends", "expected_resets"),
+    [
+        (FaultKind.CUT, [], [False]),
+        (FaultKind.RESET, [], [True]),
+        (FaultKind.HALF_CLOSE, ["half"], []),
+        (FaultKind.SILENCE, [], []),
+    ],
+)
+def test_a_fault_happens_at_its_offset(
+    kind: FaultKind, expected_ends: list[str], expected_resets: list[bool]
+) -> None:
+    receiver = Receiver()
+    resets: list[bool] = []
+    pipe = Pipe(Clock(), [Fault(kind, Direction.UP, after=4)], receiver, resets.append)
+    pipe.start()
+    pipe.write(b"012")
+    pipe.write(b"3456789")
+
+    assert receiver.data == b"0123"
+    assert receiver.ends == expected_ends
+    assert resets == expected_resets
 
 
-class CourseTests(SynchronousTestCase):
-    def setUp(self) -> None:
-        self.clock, self.receiver = Clock(), Receiver()
-        self.ended: list[bool] = []
-
-    def course(self, *faults: Fault) -> Pipe:
-        course = Pipe(self.clock, list(faults), self.receiver, self.ended.append)
-        course.start()
-        return course
-
-    def test_a_fault_after_the_fourth_byte(self) -> None:
-        """Ten bytes come in two pieces. These are received, with these ends."""
-        for kind, amount, received, ends, ended in (
-            (Kind.CUT, 1, b"0123", [], [False]),
-            (Kind.RESET, 1, b"0123", [], [True]),
-            (Kind.HALF_CLOSE, 1, b"0123", ["half"], []),
-            (Kind.SILENCE, 1, b"0123", [], []),
-        ):
-            self.setUp()
-            course = self.course(Fault(kind, Direction.UP, 4, amount))
-            course.take(b"012")
-            course.take(b"3456789")
-            self.assertEqual(
-                (self.receiver.data, self.receiver.ends, self.ended), (received, ends, ended), kind
-            )
-
-
-class WitnessTests(SynchronousTestCase):
+class CheckerTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
-        self.witness = Witness(self.clock, ("S3CRET",))
-        self.addCleanup(self.witness.leave)
+        self.checker = Checker(self.clock, ("S3CRET",))
+        self.addCleanup(self.checker.stop)
 
-    def assertAccused(self, part: str) -> None:
-        self.assertIn(part, "\n".join(self.witness.violations))
+    def assertViolation(self, part: str) -> None:
+        self.assertIn(part, "\n".join(self.checker.violations))
 
-    def test_a_deferred_that_never_fires_or_fires_late_is_accused(self) -> None:
+    def test_a_missing_or_late_result_is_a_violation(self) -> None:
         result: Deferred[None] = Deferred()
-        self.witness.watch("it", result, 1.0)
-        self.witness.check_fired(all_of_them=False)
-        self.assertAccused("it never fired")
+        self.checker.watch("it", result, 1.0)
+        self.checker.check_timed_operations_fired()
+        self.assertViolation("it never fired")
         self.clock.advance(1.1 + SLACK)
         result.callback(None)
-        self.assertAccused("too late")
+        self.assertViolation("too late")
 
-    def test_only_our_errors_without_a_key_are_allowed(self) -> None:
-        for error, accused in (
+    def test_only_serf_errors_without_a_key_are_allowed(self) -> None:
+        for error, violation in (
             (txserf.ConnectionLost("gone"), ""),
-            (KeyError("x"), "not ours"),
+            (KeyError("x"), "unexpected error"),
             (txserf.SerfError("S3CRET"), "a key in the error of it"),
         ):
             failed: Deferred[None] = Deferred()
-            self.witness.watch("it", failed, 1.0)
+            self.checker.watch("it", failed, 1.0)
             failed.errback(error)
-            self.assertEqual(bool(self.witness.violations), bool(accused))
-            self.assertAccused(accused)
+            self.assertEqual(bool(self.checker.violations), bool(violation))
+            self.assertViolation(violation)
 
 
-class LedgerTests(SynchronousTestCase):
-    def test_a_change_that_is_sent_twice_is_found_on_any_connections(self) -> None:
-        ledger = Ledger()
-        event = packed({"Command": "event", "Seq": 1}, {"Name": "x", "Payload": b""})
-        first, second = ledger.reader(Direction.UP), ledger.reader(Direction.UP)
+class TrafficLogTests(SynchronousTestCase):
+    def test_a_repeated_change_is_found_across_connections(self) -> None:
+        traffic = TrafficLog()
+        event = pack_all({"Command": "event", "Seq": 1}, {"Name": "x", "Payload": b""})
+        first = traffic.reader(Direction.UP)
+        second = traffic.reader(Direction.UP)
         first(event[:20])
-        first(event[20:] + packed({"Command": "members", "Seq": 2}) * 2)
-        self.assertEqual(ledger.sent_twice, [])
+        first(event[20:] + pack_all({"Command": "members", "Seq": 2}) * 2)
+        self.assertEqual(traffic.sent_twice, [])
         second(event)
-        self.assertEqual(ledger.sent_twice, [("event", "'x'")])
+        self.assertEqual(traffic.sent_twice, [("event", "'x'")])
 
 
-class PromisesTests(SynchronousTestCase):
+class InvariantTests(SynchronousTestCase):
     def test_each_event_is_delivered_once_and_in_order_except_in_gaps(self) -> None:
-        """The agent had the events a to f, and the stream was open from b on."""
-        program, listener = mock.Mock(), Listener(None)
-        listener.names = list("abcdef")
-        for delivered, wrong in (
+        """The agent had the events a to f, and the stream was active from b on. _ is a gap."""
+        recorded = list("abcdef")
+        for delivered, violation in (
             ("abcdef", ""),
             ("bcd", ""),
-            ("b ef", ""),
-            (" f", ""),
+            ("b_ef", ""),
+            ("_f", ""),
             ("bd", "missed ['c'] without a gap before d"),
             ("c", "missed ['b'] without a gap before c"),
             ("bcc", "delivered c twice"),
-            ("bd c", "delivered c twice"),
+            ("bd_c", "delivered c twice"),
             ("bx", "never had"),
         ):
-            program.delivered = [GAP if name == " " else name for name in delivered]
-            found = "\n".join(check_delivered(program, listener, "b"))
-            self.assertEqual((wrong in found, bool(found)), (True, bool(wrong)), delivered)
+            names = [letter.replace("_", GAP) for letter in delivered]
+            found = "\n".join(delivery_violations(names, recorded, marker="b"))
+            self.assertIn(violation, found, delivered)
+            self.assertEqual(bool(found), bool(violation), delivered)

@@ -1,336 +1,380 @@
-"""Programs: what is done with a `Serf` and with a `Client` while connections go wrong."""
+"""The operations that the tests run on a `Serf` or a `Client` while its connections fail."""
 
 from __future__ import annotations
 
 import base64
-import functools
 import itertools
 import math
 import random
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
 
 import txserf
-from tests.faults.checker import Mistake, Watched, Witness
-from tests.faults.environments import World
+from tests.faults.checker import Checker, DeliberateError, Operation
+from tests.faults.environments import ANSWERED_QUERY, Environment
 from txserf import Gap, QueryEvent
 
-#: Seconds that a call may take, and that a connection has for its greeting; and between two heartbeats.
-CALL, CONNECT, HEARTBEAT = 3.0, 0.5, 0.4
+CALL_TIMEOUT = 3.0
+CONNECT_TIMEOUT = 0.5
+HEARTBEAT = 0.4
 
-#: Seconds until a program has to be connected again, with its stream active: a heartbeat and its answer, then a round of
-#: greetings. If the answer to the second request of a `Serf` stream was lost, it is asked for again after twice `CALL`.
-BACK = 10.0
+#: Seconds until a stream must be active again. This covers a heartbeat, a handshake with each host,
+#: and twice `CALL_TIMEOUT`, after which a `Serf` repeats the confirmation of a stream.
+RECONNECT_TIMEOUT = 10.0
 
-#: Seconds that an agent collects answers at most if a query names no timeout.
-COLLECT = 2.0
+#: Seconds until a query without a timeout must have ended. The agent needs up to two of them.
+QUERY_LIMIT = CALL_TIMEOUT + 2.0 + RECONNECT_TIMEOUT
 
-#: What all keys of key commands begin with.
-KEY_MARK = base64.b64encode(b"KEY-OF-A-TEST").decode()[:16]
+_RAW_KEY_PREFIX = b"KEY-OF-A-TEST"
 
-#: Where a stream says that it may have missed something.
+#: The beginning of all keys in key commands.
+KEY_PREFIX = base64.b64encode(_RAW_KEY_PREFIX).decode()[:16]
+
+#: Marks the position at which a stream reported a gap.
 GAP = "<gap>"
 
 
-class Program:
+class Workload(ABC):
     """
-    What a program does with one face of txserf.
+    The operations of one API of txserf, and a main stream that stays open during them.
 
-    :param name: what all its events begin with.
-    :param careful: give each query a timeout, because its end may be lost, or take any time.
-    :ivar operations: by name.
-    :ivar back: seconds that it may take to be connected again.
-    :ivar delivered: the names of the events that its stream delivered, and `GAP`.
-    :ivar tried: the names of the events that it sent; *sure*: of those that were sent for sure.
-    :ivar followed: the end of its stream.
+    :param prefix: the beginning of the names of its events.
+    :param force_timeouts: give every query a timeout, because its end may be lost or very late.
+    :ivar operations: the functions that start an operation, by name.
+    :ivar delivered: the names of the events from the main stream, and `GAP`.
+    :ivar attempted: the names of the events that it tried to send.
+    :ivar confirmed: the names of the events that it sent successfully.
     """
-
-    operations: dict[str, Callable[[], object]]
-    followed: Watched
 
     def __init__(
-        self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool
+        self,
+        env: Environment,
+        checker: Checker,
+        rng: random.Random,
+        prefix: str,
+        force_timeouts: bool,
     ) -> None:
-        self.world, self.witness, self.rng, self.careful = world, witness, rng, careful
-        self.back: float = BACK
+        self.env = env
+        self.checker = checker
+        self.prefix = prefix
+        self.operations: dict[str, Callable[[], object]] = {}
         self.delivered: list[str] = []
-        self.sure: list[str] = []
-        self.tried: list[str] = []
-        self._name = name
-        self._numbers = itertools.count()
-        self._pending: list[tuple[Deferred[Any], Watched]] = []
+        self.attempted: list[str] = []
+        self.confirmed: list[str] = []
+        self._rng = rng
+        self._force_timeouts = force_timeouts
+        self._counter = itertools.count()
+        self._cancellable: list[tuple[Deferred[Any], Operation]] = []
+        self._set_up()
 
-    def begin(self) -> None:
-        """Connect, and open the stream that is followed all along."""
-        raise NotImplementedError
+    @abstractmethod
+    def _set_up(self) -> None:
+        """Create the clients, and fill `operations`."""
 
-    def active(self) -> Deferred[Any]:
-        """Wait until no event is missed by the stream."""
-        raise NotImplementedError
+    @abstractmethod
+    def start(self) -> None:
+        """Connect, and open the main stream."""
 
-    def end(self) -> Deferred[Any]:
-        """Close it."""
-        raise NotImplementedError
+    @abstractmethod
+    def when_active(self) -> Deferred[Any]:
+        """Wait until the main stream receives all events."""
 
-    async def take(self, steps: Sequence[str]) -> None:
-        """Begin operations, and watch over them. ``wait N`` is a pause in milliseconds, and ``freeze`` stops the agent."""
+    @abstractmethod
+    def close(self) -> Deferred[Any]:
+        """Close all connections."""
+
+    async def run_steps(self, steps: Sequence[str]) -> None:
+        """
+        Start operations, and check that those with a deadline end.
+
+        :param steps: names of operations, ``wait MILLISECONDS``, or ``freeze`` to hang the agent.
+        """
         for step in steps:
             if step.startswith("wait "):
-                await self.world.wait(int(step[5:]) / 1000)
+                milliseconds = int(step.removeprefix("wait "))
+                await self.env.sleep(milliseconds / 1000)
             elif step == "freeze":
-                self.world.injector.freeze()
+                self.env.injector.freeze()
             else:
-                self.witness.call(step, self.operations[step])
+                self.checker.call(step, self.operations[step])
 
-    def tag(self) -> str:
-        """Return a name that was not given yet."""
-        return f"{self._name}-{next(self._numbers)}"
+        await self.env.wait_until(self.checker.timed_operations_fired, QUERY_LIMIT)
+        self.checker.check_timed_operations_fired()
 
-    def key(self) -> str:
-        return base64.b64encode(b"KEY-OF-A-TEST" + f"{next(self._numbers):03}".encode()).decode()
-
-    def event_name(self) -> str:
-        self.tried.append(self.tag())
-        return self.tried[-1]
-
-    def under_way(self, what: str, result: Deferred[Any], within: float, then: Any = None) -> None:
-        self._pending.append((result, self.witness.watch(what, result, within, then)))
-
-    def cancel(self) -> None:
-        """Cancel one of the last operations, if it still runs."""
-        if self._pending:
-            result, watched = self.rng.choice(self._pending[-5:])
-            watched.cancelled = True
-            result.cancel()
-
-    @property
-    def query_limit(self) -> float:
-        """Seconds until a query without a timeout of its own has ended, or its connection is known to be lost."""
-        return CALL + COLLECT + self.back
-
-    def patience(self) -> float:
-        """Choose a timeout: mostly a long one."""
-        return self.rng.choice((CALL, CALL, CALL, 0.3, 0.05))
-
-
-class SerfProgram(Program):
-    """A program with a `Serf`."""
-
-    def __init__(
-        self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool
+    def _track(
+        self,
+        name: str,
+        deferred: Deferred[Any],
+        timeout: float,
+        on_success: Callable[[Any], object] | None = None,
     ) -> None:
-        super().__init__(world, witness, rng, name, careful)
-        self.serf = serf = txserf.Serf(
-            world.hosts,
-            reactor=world.clock,
-            timeout=CALL,
-            connect_timeout=CONNECT,
+        """Watch an operation, and let `_cancel` choose it."""
+        operation = self.checker.watch(name, deferred, timeout, on_success)
+        self._cancellable.append((deferred, operation))
+
+    def _cancel(self) -> None:
+        """Cancel one of the last operations, if it is still running."""
+        if self._cancellable:
+            deferred, operation = self._rng.choice(self._cancellable[-5:])
+            operation.cancelled = True
+            deferred.cancel()
+
+    def _new_name(self) -> str:
+        return f"{self.prefix}-{next(self._counter)}"
+
+    def _new_event_name(self) -> str:
+        name = self._new_name()
+        self.attempted.append(name)
+        return name
+
+    def _new_key(self) -> str:
+        suffix = b"%03d" % next(self._counter)
+        return base64.b64encode(_RAW_KEY_PREFIX + suffix).decode()
+
+    def _new_address(self) -> str:
+        return f"{self._new_name()}/{self.env.unused_address}"
+
+    def _random_query_name(self) -> str:
+        return self._rng.choice((ANSWERED_QUERY, self._new_name()))
+
+    def _random_payload(self) -> bytes:
+        return b"x" * self._rng.randrange(50)
+
+    def _random_timeout(self) -> float:
+        return self._rng.choice((CALL_TIMEOUT, CALL_TIMEOUT, CALL_TIMEOUT, 0.3, 0.05))
+
+
+class SerfWorkload(Workload):
+    """The workload for a `Serf`."""
+
+    def _set_up(self) -> None:
+        serf = txserf.Serf(
+            self.env.hosts,
+            reactor=self.env.clock,
+            timeout=CALL_TIMEOUT,
+            connect_timeout=CONNECT_TIMEOUT,
             heartbeat=HEARTBEAT,
         )
         serf.factory.maxDelay = 0.2
+        self._serf = serf
         self._streams: list[Any] = []
+
         calls: dict[str, Callable[..., Deferred[Any]]] = {
             "members": serf.members,
-            "members by filter": functools.partial(serf.members, name="n[12]", status="alive"),
+            "filtered members": partial(serf.members, name="n[12]", status="alive"),
             "stats": serf.stats,
-            "coordinate": functools.partial(serf.coordinate, "n1"),
-            "rtt": functools.partial(serf.rtt, "n1", "n1"),
+            "coordinate": partial(serf.coordinate, "n1"),
+            "rtt": partial(serf.rtt, "n1", "n1"),
             "ping": serf.ping,
-            "set_tags": lambda timeout: serf.set_tags({"t": self.tag()}, timeout=timeout),
-            "join": lambda timeout: serf.join([f"{self.tag()}/{world.joinable}"], timeout=timeout),
-            "force_leave": lambda timeout: serf.force_leave(self.tag(), timeout=timeout),
+            "set_tags": lambda timeout: serf.set_tags({"t": self._new_name()}, timeout=timeout),
+            "join": lambda timeout: serf.join([self._new_address()], timeout=timeout),
+            "force_leave": lambda timeout: serf.force_leave(self._new_name(), timeout=timeout),
             "list_keys": serf.list_keys,
-            "install_key": lambda timeout: serf.install_key(self.key(), timeout=timeout),
-            "use_key": lambda timeout: serf.use_key(self.key(), timeout=timeout),
-            "remove_key": lambda timeout: serf.remove_key(self.key(), timeout=timeout),
+            "install_key": lambda timeout: serf.install_key(self._new_key(), timeout=timeout),
+            "use_key": lambda timeout: serf.use_key(self._new_key(), timeout=timeout),
+            "remove_key": lambda timeout: serf.remove_key(self._new_key(), timeout=timeout),
         }
-        self.operations = {
-            what: functools.partial(self._call, what, call) for what, call in calls.items()
-        }
+        for name, call in calls.items():
+            self.operations[name] = partial(self._call, name, call)
         self.operations |= {
-            "event": self._event,
-            "query": self._query,
-            "query for one": lambda: self._query(expect=1),
-            "stream": self._stream,
-            "monitor": self._monitor,
-            "stop": self._stop,
-            "cancel": self.cancel,
+            "event": self._send_event,
+            "query": self._send_query,
+            "query for one response": partial(self._send_query, expect=1),
+            "stream": self._open_stream,
+            "monitor": self._open_monitor,
+            "stop": self._stop_stream,
+            "cancel": self._cancel,
         }
 
-    def begin(self) -> None:
-        self.events = self.serf.stream("user", gaps=True)
-        self.followed = self.witness.watch(
-            "the stream", Deferred.fromCoroutine(self._follow()), None
-        )
-        self._queries = self.serf.stream("query").add_callback(self._respond)
+    def start(self) -> None:
+        self._events = self._serf.stream("user", gaps=True)
+        self.checker.watch("the main stream", Deferred.fromCoroutine(self._read_events()), None)
+        self._queries = self._serf.stream("query").add_callback(self._respond)
 
-    async def _follow(self) -> None:
-        await self.events.when_active(
-            math.inf
-        )  # the iteration alone would end if no agent answers in time
-        async for event in self.events:
-            self.deliver(event)
+    def when_active(self) -> Deferred[Any]:
+        return self._events.when_active()
 
-    def active(self) -> Deferred[Any]:
-        return self.events.when_active()
+    def close(self) -> Deferred[Any]:
+        return self._serf.close()
 
-    def end(self) -> Deferred[Any]:
-        return self.serf.close()
+    async def _read_events(self) -> None:
+        # Without this wait, the iteration would end if no agent answers in time.
+        await self._events.when_active(math.inf)
+        async for event in self._events:
+            if isinstance(event, Gap):
+                self.delivered.append(GAP)
+            else:
+                # A hostile agent also sends events that have no name.
+                self.delivered.append(getattr(event, "name", repr(event)))
 
-    def deliver(self, event: Any) -> None:
-        # An agent that says anything sends other events, too.
-        self.delivered.append(
-            GAP if isinstance(event, Gap) else getattr(event, "name", repr(event))
-        )
-
-    def _respond(self, event: Any) -> None:
+    def _respond(self, event: object) -> None:
         if isinstance(event, QueryEvent):
-            self.under_way("respond", event.respond(self.tag().encode()), CALL)
+            self._track("respond", event.respond(self._new_name().encode()), CALL_TIMEOUT)
 
-    def _call(self, what: str, call: Callable[..., Deferred[Any]]) -> None:
-        patience = self.patience()
-        self.under_way(what, call(timeout=patience), patience)
+    def _call(self, name: str, call: Callable[..., Deferred[Any]]) -> None:
+        timeout = self._random_timeout()
+        self._track(name, call(timeout=timeout), timeout)
 
-    def _event(self) -> None:
-        name, patience = self.event_name(), self.patience()
-        sent = self.serf.event(
-            name, b"x" * self.rng.randrange(50), coalesce=False, timeout=patience
-        )
-        self.under_way("event", sent, patience, lambda _: self.sure.append(name))
+    def _send_event(self) -> None:
+        name = self._new_event_name()
+        timeout = self._random_timeout()
+        sent = self._serf.event(name, self._random_payload(), coalesce=False, timeout=timeout)
+        self._track("event", sent, timeout, lambda _: self.confirmed.append(name))
 
-    def _query(self, expect: int | None = None) -> None:
-        timeout = 0.3 if self.careful or self.rng.random() < 0.8 else None
-        query = self.serf.query(
-            self.rng.choice(("ask", self.tag())), expect=expect, timeout=timeout
-        )
-        within = self.query_limit if timeout is None else CALL + timeout + CALL
-        watched = [self.witness.awaited("query", query, within)]
-        if self.rng.random() < 0.3:
-            watched.append(
-                self.witness.consume("the answers of a query", query, lambda answer: None)
-            )
-        if self.rng.random() < 0.1:
-            for each in watched:
-                each.cancelled = True
+    def _send_query(self, expect: int | None = None) -> None:
+        timeout = None
+        limit = QUERY_LIMIT
+        if self._force_timeouts or self._rng.random() < 0.8:
+            timeout = 0.3
+            limit = timeout + 2 * CALL_TIMEOUT
+        query = self._serf.query(self._random_query_name(), expect=expect, timeout=timeout)
+
+        operations = [self.checker.watch_awaitable("query", query, limit)]
+        if self._rng.random() < 0.3:
+            operations.append(self.checker.watch_iteration("the responses of a query", query))
+        if self._rng.random() < 0.1:
+            for operation in operations:
+                operation.cancelled = True
             query.cancel()
 
-    def _stream(self) -> None:
-        stream = self.serf.stream(
-            self.rng.choice(("*", "user:x,query", "member-join", "no such type"))
-        )
+    def _open_stream(self) -> None:
+        event_filter = self._rng.choice(("*", "user:x,query", "member-join", "no such type"))
+        stream = self._serf.stream(event_filter)
         self._streams.append(stream)
-        self.witness.consume("another stream", stream, lambda event: None)
-        self.witness.watch("when_active", stream.when_active(), None)
+        self.checker.watch_iteration("another stream", stream)
+        self.checker.watch("when_active", stream.when_active(), None)
 
-    def _monitor(self) -> None:
-        stream = self.serf.monitor(self.rng.choice(("DEBUG", "WARN"))).add_callback(self._look)
-        self._streams.append(stream)
-
-    def _look(self, line: Any) -> None:
-        if self.rng.random() < 0.05:
-            raise txserf.StopReceiveData
-
-    def _stop(self) -> None:
-        if self._streams:
-            self.under_way("stop", self._streams.pop(0).stop(), CALL)
-
-
-class ClientProgram(Program):
-    """A program with a `Client` that stays connected, and one that does not."""
-
-    def __init__(
-        self, world: World, witness: Witness, rng: random.Random, name: str, careful: bool
-    ) -> None:
-        super().__init__(world, witness, rng, name, careful)
-        settings: Any = {"reactor": world.clock, "connect_timeout": CONNECT, "heartbeat": HEARTBEAT}
-        self._clients = [
-            txserf.Client(world.hosts, auto_reconnect=each, **settings) for each in (True, False)
-        ]
-        self._steady = self._clients[0]
-        self._steady.factory.maxDelay = 0.2
-        requests: dict[str, Callable[[txserf.Client], txserf.Client]] = {
-            "members": lambda c: c.members(),
-            "many": lambda c: c.members().stats().get_coordinate(Node="n1").members(Name="n[12]"),
-            "mixed": lambda c: c.members().tags(Tags={"t": self.tag()}).stats(),
-            "join": lambda c: c.join(Existing=[f"{self.tag()}/{world.joinable}"]),
-            "force-leave": lambda c: c.force_leave(Node=self.tag()),
-            "keys": lambda c: c.list_keys().install_key(Key=self.key()),
-            "collect": lambda c: c.stream().monitor(LogLevel="DEBUG"),
-            "bad filter": lambda c: c.members(Name="(").members(),
-            "bad arguments": lambda c: c.event(Name=7, Payload=1.5),  # type: ignore[arg-type]  # so it is
-            "mistake": lambda c: c.members().add_callback(self._fail),
-        }
-        self.operations = {
-            what: functools.partial(self._request, what, queue) for what, queue in requests.items()
-        }
-        self.operations |= {
-            "event": self._event, "query": self._query, "watch": self._watch, "cancel": self.cancel
-        }  # fmt: skip
-
-    def begin(self) -> None:
-        watched = self._steady.stream(Type="user").add_callback(self._deliver).watch()
-        self.followed = self.witness.watch("the watch", watched.addCallback(self._refused), None)
-
-    def active(self) -> Deferred[Any]:
-        # The agent works on it only after it has registered the stream.
-        return self._steady.stop(Stop=2**63).request(timeout=self.back)
-
-    def end(self) -> Deferred[Any]:
-        for client in self._clients:
-            client.disconnect()
-        closed = [client.disconnect(wait=True).request() for client in self._clients]
-        return closed[0].addCallback(lambda _: closed[1])
-
-    def _deliver(self, response: Any) -> None:
-        self.delivered.append(GAP if response.body is None else response.body.get("Name"))
-
-    def _refused(self, responses: txserf.Responses) -> None:
-        for response in responses:
-            if response.error:
-                raise txserf.RpcError(response.error, command="stream")
-
-    def _client(self) -> txserf.Client:
-        return self.rng.choice((self._steady, self._steady, self._clients[1]))
-
-    def _fail(self, response: Any) -> None:
-        raise Mistake
-
-    def _request(self, what: str, queue: Callable[[txserf.Client], txserf.Client]) -> None:
-        patience = self.patience()
-        self.under_way(what, queue(self._client()).request(timeout=patience), patience)
-
-    def _event(self) -> None:
-        name, patience = self.event_name(), self.patience()
-
-        def sent(responses: Any) -> None:
-            if responses.is_success:
-                self.sure.append(name)
-
-        client = self._client().event(
-            Name=name, Payload=b"x" * self.rng.randrange(50), Coalesce=False
-        )
-        self.under_way("event", client.request(timeout=patience), patience, sent)
-
-    def _query(self) -> None:
-        name = self.rng.choice(("ask", self.tag()))
-        client = self._client().query(Name=name, Timeout=timedelta(seconds=0.3))
-        timeout = 1.0 if self.careful or self.rng.random() < 0.5 else None
-        self.under_way("query", client.request(timeout=timeout), timeout or self.query_limit)
-
-    def _watch(self) -> None:
-        """Watch until the second thing comes."""
-        seen: list[object] = []
-
-        def look(response: Any) -> None:
-            seen.append(response)
-            if len(seen) > 1:
+    def _open_monitor(self) -> None:
+        def stop_at_random(line: object) -> None:
+            if self._rng.random() < 0.05:
                 raise txserf.StopReceiveData
 
-        client = self._client().stream(Type="user,query").add_callback(look)
-        self.witness.watch("a watch", client.watch(), None)
+        level = self._rng.choice(("DEBUG", "WARN"))
+        self._streams.append(self._serf.monitor(level).add_callback(stop_at_random))
+
+    def _stop_stream(self) -> None:
+        if self._streams:
+            stream = self._streams.pop(0)
+            self._track("stop", stream.stop(), CALL_TIMEOUT)
 
 
-PROGRAMS: dict[str, type[Program]] = {"serf": SerfProgram, "client": ClientProgram}
+class ClientWorkload(Workload):
+    """The workload for two `Client` objects, of which only the main one reconnects by itself."""
+
+    def _set_up(self) -> None:
+        self._main_client = self._create_client(auto_reconnect=True)
+        self._main_client.factory.maxDelay = 0.2
+        self._other_client = self._create_client(auto_reconnect=False)
+
+        bad_arguments: dict[str, Any] = {"Name": 7, "Payload": 1.5}
+        chains: dict[str, Callable[[txserf.Client], txserf.Client]] = {
+            "members": lambda client: client.members(),
+            "many": _queue_many_commands,
+            "mixed": lambda client: client.members().tags(Tags={"t": self._new_name()}).stats(),
+            "join": lambda client: client.join(Existing=[self._new_address()]),
+            "force-leave": lambda client: client.force_leave(Node=self._new_name()),
+            "keys": lambda client: client.list_keys().install_key(Key=self._new_key()),
+            "collect": lambda client: client.stream().monitor(LogLevel="DEBUG"),
+            "bad filter": lambda client: client.members(Name="(").members(),
+            "bad arguments": lambda client: client.event(**bad_arguments),
+            "bad callback": lambda client: client.members().add_callback(_raise_deliberately),
+        }
+        for name, queue_commands in chains.items():
+            self.operations[name] = partial(self._request, name, queue_commands)
+        self.operations |= {
+            "event": self._send_event,
+            "query": self._send_query,
+            "watch": self._watch,
+            "cancel": self._cancel,
+        }
+
+    def _create_client(self, *, auto_reconnect: bool) -> txserf.Client:
+        return txserf.Client(
+            self.env.hosts,
+            auto_reconnect=auto_reconnect,
+            reactor=self.env.clock,
+            connect_timeout=CONNECT_TIMEOUT,
+            heartbeat=HEARTBEAT,
+        )
+
+    def start(self) -> None:
+        watching = self._main_client.stream(Type="user").add_callback(self._event_received).watch()
+        self.checker.watch("the main stream", watching.addCallback(_raise_if_refused), None)
+
+    def when_active(self) -> Deferred[Any]:
+        # The agent answers this request only after it has registered the stream.
+        return self._main_client.stop(Stop=2**63).request(timeout=RECONNECT_TIMEOUT)
+
+    def close(self) -> Deferred[Any]:
+        self._main_client.disconnect()
+        self._other_client.disconnect()
+        main_closed = self._main_client.disconnect(wait=True).request()
+        other_closed = self._other_client.disconnect(wait=True).request()
+        return main_closed.addCallback(lambda _: other_closed)
+
+    def _event_received(self, response: Any) -> None:
+        if response.body is None:
+            self.delivered.append(GAP)
+        else:
+            self.delivered.append(response.body.get("Name"))
+
+    def _random_client(self) -> txserf.Client:
+        return self._rng.choice((self._main_client, self._main_client, self._other_client))
+
+    def _request(self, name: str, queue_commands: Callable[[txserf.Client], txserf.Client]) -> None:
+        timeout = self._random_timeout()
+        client = queue_commands(self._random_client())
+        self._track(name, client.request(timeout=timeout), timeout)
+
+    def _send_event(self) -> None:
+        name = self._new_event_name()
+        timeout = self._random_timeout()
+
+        def confirm(responses: txserf.Responses) -> None:
+            if responses.is_success:
+                self.confirmed.append(name)
+
+        client = self._random_client()
+        client.event(Name=name, Payload=self._random_payload(), Coalesce=False)
+        self._track("event", client.request(timeout=timeout), timeout, confirm)
+
+    def _send_query(self) -> None:
+        name = self._random_query_name()
+        client = self._random_client().query(Name=name, Timeout=timedelta(seconds=0.3))
+        if self._force_timeouts or self._rng.random() < 0.5:
+            self._track("query", client.request(timeout=1.0), 1.0)
+        else:
+            self._track("query", client.request(timeout=None), QUERY_LIMIT)
+
+    def _watch(self) -> None:
+        responses = []
+
+        def stop_at_second(response: object) -> None:
+            responses.append(response)
+            if len(responses) > 1:
+                raise txserf.StopReceiveData
+
+        client = self._random_client().stream(Type="user,query").add_callback(stop_at_second)
+        self.checker.watch("watch", client.watch(), None)
+
+
+def _queue_many_commands(client: txserf.Client) -> txserf.Client:
+    return client.members().stats().get_coordinate(Node="n1").members(Name="n[12]")
+
+
+def _raise_deliberately(response: object) -> None:
+    raise DeliberateError
+
+
+def _raise_if_refused(responses: txserf.Responses) -> None:
+    for response in responses:
+        if response.error:
+            raise txserf.RpcError(response.error, command="stream")
+
+
+WORKLOADS: dict[str, type[Workload]] = {"serf": SerfWorkload, "client": ClientWorkload}
