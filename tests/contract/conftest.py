@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 import pytest
 
 from tests.agents import find_serf, new_encrypt_key
-from tests.contract.harness import KINDS, Nodes
+from tests.contract.harness import EmbeddedBackend, Harness, RealBackend
 
-BOTH = [pytest.param("embedded"), pytest.param("real", marks=pytest.mark.real)]
+BACKENDS = [
+    pytest.param(EmbeddedBackend, id="embedded"),
+    pytest.param(RealBackend, id="real", marks=pytest.mark.real),
+]
 
-#: The RPC key of the agent in `locked`.
+#: The RPC key of the agent in `with_auth`.
 AUTH_KEY = "s3cret é"
 
 
@@ -22,42 +24,57 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         find_serf()
 
 
-def _fixture(
-    doc: str, tags: list[dict[str, str]], scope: Any = "function", **options: Any
-) -> Callable[..., Any]:
-    """Return a fixture: agents with these tags."""
-
-    def nodes(request: pytest.FixtureRequest) -> Iterator[Nodes]:
-        own = {"encrypt_key": new_encrypt_key()} if options.get("encrypt") else options
-        cluster = KINDS[request.param](tags, **own)
-        made = Nodes(cluster)
-        yield made
-        made.disconnect()
-        cluster.close()
-
-    nodes.__doc__ = doc
-    return pytest.fixture(params=BOTH, scope=scope)(nodes)
+def _run_agents(
+    request: pytest.FixtureRequest, tags: list[dict[str, str]], **options: str
+) -> Iterator[Harness]:
+    """Start one agent for each set of tags, and stop them afterwards."""
+    backend = request.param(tags, **options)
+    harness = Harness(backend)
+    yield harness
+    harness.disconnect()
+    backend.close()
 
 
-_shared = _fixture(
-    "The agents of `shared`.", [{"role": "web", "dc": "east"}, {"role": "db"}], "session"
-)
-_locked = _fixture("The agent of `locked`.", [{}], "session", auth_key=AUTH_KEY)
-single = _fixture("One agent without tags, for one test only.", [{}])
-pair = _fixture("Two agents without tags, for one test only.", [{}, {}])
-trio = _fixture("Three agents without tags, for one test only.", [{}, {}, {}])
-encrypted = _fixture("Two agents with encrypted gossip, for one test only.", [{}, {}], encrypt=True)
+@pytest.fixture(params=BACKENDS)
+def single(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    yield from _run_agents(request, [{}])
+
+
+@pytest.fixture(params=BACKENDS)
+def pair(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    yield from _run_agents(request, [{}, {}])
+
+
+@pytest.fixture(params=BACKENDS)
+def trio(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    yield from _run_agents(request, [{}, {}, {}])
+
+
+@pytest.fixture(params=BACKENDS)
+def encrypted(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    """Two agents with encrypted gossip."""
+    yield from _run_agents(request, [{}, {}], encrypt_key=new_encrypt_key())
+
+
+@pytest.fixture(params=BACKENDS, scope="session")
+def _shared(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    yield from _run_agents(request, [{"role": "web", "dc": "east"}, {"role": "db"}])
+
+
+@pytest.fixture(params=BACKENDS, scope="session")
+def _with_auth(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    yield from _run_agents(request, [{}], auth_key=AUTH_KEY)
 
 
 @pytest.fixture
-def shared(_shared: Nodes) -> Iterator[Nodes]:
-    """Two agents shared by all tests that change no members: ``n1`` with role web and dc east, ``n2`` with role db."""
+def shared(_shared: Harness) -> Iterator[Harness]:
+    """Two agents with tags, which are shared by all tests that do not change members."""
     yield _shared
     _shared.disconnect()
 
 
 @pytest.fixture
-def locked(_locked: Nodes) -> Iterator[Nodes]:
+def with_auth(_with_auth: Harness) -> Iterator[Harness]:
     """One agent whose RPC needs `AUTH_KEY`."""
-    yield _locked
-    _locked.disconnect()
+    yield _with_auth
+    _with_auth.disconnect()

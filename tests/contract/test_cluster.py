@@ -6,26 +6,27 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import CLOSED, Nodes, Raw, on_agents
+from tests.contract.harness import CLOSED, UNUSED, Harness, RawClient, on_agents
 
 REFUSED = "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused"
 REFUSED_BY_NEWER = REFUSED.replace("join 127.0.0.1:", "join 127.0.0.1:1:")
 
 
-def failures(*reasons: str) -> str:
-    count = f"{len(reasons)} error{'s' if len(reasons) > 1 else ''} occurred:\n"
-    return count + "".join(f"\t* {reason}\n" for reason in reasons) + "\n"
+def join_error(*reasons: str) -> str:
+    items = "".join(f"\t* {reason}\n" for reason in reasons)
+    if len(reasons) == 1:
+        return f"1 error occurred:\n{items}\n"
+    return f"{len(reasons)} errors occurred:\n{items}\n"
 
 
-async def member_event(raw: Raw, seq: int, kind: str, name: str) -> dict[str, str]:
-    """Wait for the next record of this kind that has the member *name*. Return the status of each member in it."""
-    record = await raw.record_where(
-        seq,
-        lambda record: (
-            record["Event"] == f"member-{kind}"
-            and name in [each["Name"] for each in record["Members"]]
-        ),
-    )
+async def member_event(client: RawClient, seq: int, kind: str, name: str) -> dict[str, str]:
+    """Wait for an event of this kind about *name*. Return the status of each member in it."""
+
+    def is_expected(record: Any) -> bool:
+        names = [member["Name"] for member in record["Members"]]
+        return record["Event"] == f"member-{kind}" and name in names
+
+    record = await client.find_record(seq, is_expected)
     assert list(record) == ["Event", "Members"]
     return {member["Name"]: member["Status"] for member in record["Members"]}
 
@@ -35,219 +36,238 @@ async def member_event(raw: Raw, seq: int, kind: str, name: str) -> dict[str, st
 
 @pytest.mark.parametrize("existing", [[], None])
 @on_agents
-async def test_a_join_of_nothing_succeeds_with_nothing(existing: Any, shared: Nodes) -> None:
-    raw = await shared.connect()
-    assert await raw.call("join", {"Existing": existing}) == ("", {"Num": 0})
+async def test_a_join_without_addresses_succeeds(existing: Any, shared: Harness) -> None:
+    client = await shared.connect()
+    assert await client.call("join", {"Existing": existing}) == ("", {"Num": 0})
 
 
 @on_agents
-async def test_an_agent_joins_itself(single: Nodes) -> None:
-    raw = await single.connect()
-    assert await raw.call("join", {"Existing": [single.cluster.agents[0].bind]}) == ("", {"Num": 1})
+async def test_an_agent_joins_itself(single: Harness) -> None:
+    client = await single.connect()
+    own_address = single.backend.agents[0].bind
+    assert await client.call("join", {"Existing": [own_address]}) == ("", {"Num": 1})
 
 
 @pytest.mark.parametrize(
     ("existing", "error"),
     [
-        (["127.0.0.1:1"], failures(REFUSED)),
+        (["127.0.0.1:1"], join_error(REFUSED)),
         (
             ["a:b:c", "n9/127.0.0.1:1"],
-            failures("Failed to resolve a:b:c: lookup a:b:c: no such host", REFUSED),
+            join_error("Failed to resolve a:b:c: lookup a:b:c: no such host", REFUSED),
         ),
     ],
     ids=repr,
 )
 @on_agents
 async def test_a_join_that_fails_names_each_address(
-    existing: list[Any], error: str, shared: Nodes
+    existing: list[Any], error: str, shared: Harness
 ) -> None:
-    raw = await shared.connect()
-    refused = await raw.call("join", {"Existing": existing})
-    assert (refused.error.replace(REFUSED_BY_NEWER, REFUSED), refused.body) == (error, {"Num": 0})
+    client = await shared.connect()
+    refused = await client.call("join", {"Existing": existing})
+    assert refused.error.replace(REFUSED_BY_NEWER, REFUSED) == error
+    assert refused.body == {"Num": 0}
 
 
 @on_agents
-async def test_a_join_succeeds_with_one_address_that_works(shared: Nodes) -> None:
-    raw = await shared.connect()
+async def test_a_join_succeeds_with_one_address_that_works(shared: Harness) -> None:
+    client = await shared.connect()
     addresses = [
         "127.0.0.1:1",
-        shared.cluster.agents[1].bind,
+        shared.backend.agents[1].bind,
         "a:b:c",
-        f"n2/{shared.cluster.agents[1].bind}",
+        f"n2/{shared.backend.agents[1].bind}",
     ]
-    assert await raw.call("join", {"Existing": addresses}) == ("", {"Num": 2})
+    assert await client.call("join", {"Existing": addresses}) == ("", {"Num": 2})
 
 
 @on_agents
-async def test_two_agents_that_join_know_each_other_and_tell_their_streams(single: Nodes) -> None:
-    index = single.cluster.add("n9")
-    raw, other = await single.connect(0), await single.connect(index)
-    streams = [await each.opened("stream", {"Type": "member-join"}) for each in (raw, other)]
-    await single.sleep(1.2)  # until both streams have had the join of their own agent
-    with single.takes(1.0, 1.1):
-        assert await raw.call("join", {"Existing": [single.cluster.agents[index].bind]}) == (
-            "",
-            {"Num": 1},
-        )
-        assert (await member_event(raw, streams[0], "join", "n9"))["n9"] == "alive"
-    assert (await member_event(other, streams[1], "join", "n1"))["n1"] == "alive"
-    assert [await single.status(each, name) for each in (raw, other) for name in ("n1", "n9")] == [
-        "alive"
-    ] * 4
+async def test_both_agents_report_a_join(single: Harness) -> None:
+    index = single.backend.add("n9")
+    client = await single.connect(0)
+    other = await single.connect(index)
+    stream = await client.subscribe("stream", {"Type": "member-join"})
+    other_stream = await other.subscribe("stream", {"Type": "member-join"})
+    await single.sleep(1.2)  # until both streams have reported the join of their own agent
+
+    with single.assert_duration(1.0, 1.1):
+        reply = await client.call("join", {"Existing": [single.backend.agents[index].bind]})
+        assert reply == ("", {"Num": 1})
+        assert (await member_event(client, stream, "join", "n9"))["n9"] == "alive"
+    assert (await member_event(other, other_stream, "join", "n1"))["n1"] == "alive"
+
+    for name in ("n1", "n9"):
+        assert await single.status(client, name) == "alive"
+        assert await single.status(other, name) == "alive"
 
 
 @pytest.mark.parametrize("replay", [True, False])
 @on_agents
-async def test_a_join_replays_events_when_it_is_told_to(replay: bool, single: Nodes) -> None:
-    index = single.cluster.add("n9")
-    raw, other = await single.connect(0), await single.connect(index)
-    await other.ok("event", {"Name": "old", "Payload": b"1", "Coalesce": True})
-    await other.ok("event", {"Name": "old", "Payload": b"2"})
-    stream = await raw.opened("stream", {"Type": "user"})
-    await raw.ok("join", {"Existing": [single.cluster.agents[index].bind], "Replay": replay})
-    await raw.ok("event", {"Name": "new"})
+async def test_a_join_replays_events_on_request(replay: bool, single: Harness) -> None:
+    index = single.backend.add("n9")
+    client = await single.connect(0)
+    other = await single.connect(index)
+    await other.check_call("event", {"Name": "old", "Payload": b"1", "Coalesce": True})
+    await other.check_call("event", {"Name": "old", "Payload": b"2"})
+    stream = await client.subscribe("stream", {"Type": "user"})
+    await client.check_call(
+        "join", {"Existing": [single.backend.agents[index].bind], "Replay": replay}
+    )
+    await client.check_call("event", {"Name": "new"})
+
     seen = []
     while True:
-        record = await raw.record(stream)
+        record = await client.next_record(stream)
         seen.append((record["Name"], record["Payload"], record["Coalesce"]))
         if record["Name"] == "new":
             assert record["LTime"] == 3
             break
-    old = [("old", b"1", False), ("old", b"2", False)] if replay else []
+
+    old = []
+    if replay:
+        old = [("old", b"1", False), ("old", b"2", False)]
     assert seen == [*old, ("new", None, False)]
 
 
 @on_agents
-async def test_a_join_of_an_agent_that_hangs_times_out_and_others_go_on(pair: Nodes) -> None:
-    index = pair.cluster.add("n9")
-    raw, other = await pair.connect(), await pair.connect()
-    pair.cluster.agents[index].pause()
+async def test_a_slow_join_times_out_and_blocks_only_its_connection(pair: Harness) -> None:
+    index = pair.backend.add("n9")
+    client = await pair.connect()
+    other = await pair.connect()
+    pair.backend.agents[index].pause()
 
     try:
-        with pair.takes(0.9, 1.2):
-            join = raw.request("join", {"Existing": [pair.cluster.agents[index].bind]})
-            behind = raw.request("stop", {"Stop": 1})
-            with pair.takes(0.0, 0.1):
-                await other.ok("members")
-            error, body = await raw.reply("join", join)
+        with pair.assert_duration(0.9, 1.2):
+            join = client.request("join", {"Existing": [pair.backend.agents[index].bind]})
+            next_request = client.request("stop", {"Stop": 1})
+            with pair.assert_duration(0.0, 0.1):
+                await other.check_call("members")
+            error, body = await client.reply("join", join)
         assert error.startswith("1 error occurred:\n\t* Failed to join 127.0.0.1:")
         assert error.endswith("i/o timeout\n\n")
         assert body == {"Num": 0}
-        await raw.reply("stop", behind)
+        await client.reply("stop", next_request)
     finally:
-        pair.cluster.agents[index].resume()
+        pair.backend.agents[index].resume()
 
 
 # -- leave
 
 
 @on_agents
-async def test_an_agent_that_is_alone_answers_a_leave_after_a_second_and_ends(
-    single: Nodes,
-) -> None:
-    raw, other = await single.connect(), await single.connect()
-    stream = await other.opened("stream", {"Type": "member-leave"})
-    leave = raw.request("leave")
+async def test_a_single_agent_replies_to_leave_and_exits(single: Harness) -> None:
+    client = await single.connect()
+    other = await single.connect()
+    stream = await other.subscribe("stream", {"Type": "member-leave"})
+    leave = client.request("leave")
 
-    async def leaves() -> bool:
+    async def is_leaving() -> bool:
         return await single.status(other, "n1") in ("leaving", "left")
 
-    await single.until(leaves)
+    await single.wait_until(is_leaving)
     refused = await other.call("join", {"Existing": []})
     assert refused == ("Serf can't Join after Leave or Shutdown", {"Num": 0})
-    assert (await raw.reply("leave", leave)) == ("", None)
-    assert await raw.read() == CLOSED
-    while (record := await other.record(stream)) != CLOSED:
+    assert (await client.reply("leave", leave)) == ("", None)
+    assert await client.read() == CLOSED
+    while (record := await other.next_record(stream)) != CLOSED:
         assert record["Event"] == "member-leave"
     with pytest.raises(Exception, match="refused"):
         await single.connect()
 
 
 @on_agents
-async def test_the_other_agents_see_a_node_leave(pair: Nodes) -> None:
-    raw, far = await pair.connect(0), await pair.connect(1)
-    stream = await raw.opened("stream", {"Type": "member-leave,member-failed"})
-    await far.ok("leave")
-    assert await member_event(raw, stream, "leave", "n2") == {"n2": "left"}
-    assert await pair.status(raw, "n2") == "left"
-    serf = (await raw.ok("stats"))["serf"]
-    assert (serf["members"], serf["failed"], serf["left"]) == ("2", "0", "1")
-    body = await raw.ok("members-filtered", {"Status": "left"})
+async def test_the_other_agents_see_a_node_leave(pair: Harness) -> None:
+    client = await pair.connect(0)
+    remote = await pair.connect(1)
+    stream = await client.subscribe("stream", {"Type": "member-leave,member-failed"})
+    await remote.check_call("leave")
+    assert await member_event(client, stream, "leave", "n2") == {"n2": "left"}
+    assert await pair.status(client, "n2") == "left"
+    serf = (await client.check_call("stats"))["serf"]
+    assert serf["members"] == "2"
+    assert serf["failed"] == "0"
+    assert serf["left"] == "1"
+    body = await client.check_call("members-filtered", {"Status": "left"})
     assert [member["Name"] for member in body["Members"]] == ["n2"]
 
 
 @on_agents
-async def test_a_second_leave_ends_the_agent_at_once(pair: Nodes) -> None:
-    raw, other = await pair.connect(), await pair.connect()
-    raw.request("leave")
+async def test_a_second_leave_ends_the_agent_immediately(pair: Harness) -> None:
+    client = await pair.connect()
+    other = await pair.connect()
+    client.request("leave")
     await pair.sleep(0.1)
     assert await other.call("leave") == ("Leave already in progress", None)
     assert await other.read() == CLOSED
-    assert await raw.read() == CLOSED
+    assert await client.read() == CLOSED
 
 
 # -- failures
 
 
 @on_agents
-async def test_an_agent_that_crashes_is_failed_for_the_others_and_may_come_back(
-    pair: Nodes,
-) -> None:
-    raw, far = await pair.connect(0), await pair.connect(1)
-    stream = await raw.opened("stream", {"Type": "member-failed,member-join"})
-    pair.cluster.fail(1)
-    assert await far.read() == CLOSED
+async def test_a_crashed_agent_fails_and_can_rejoin(pair: Harness) -> None:
+    client = await pair.connect(0)
+    remote = await pair.connect(1)
+    stream = await client.subscribe("stream", {"Type": "member-failed,member-join"})
+    pair.backend.fail(1)
+    assert await remote.read() == CLOSED
     with pytest.raises(Exception, match="refused"):
         await pair.connect(1)
-    assert await member_event(raw, stream, "failed", "n2") == {"n2": "failed"}
-    assert await pair.status(raw, "n2") == "failed"
-    assert (await raw.ok("stats"))["serf"]["failed"] == "1"
-    pair.cluster.recover(1)
-    assert await member_event(raw, stream, "join", "n2") == {"n2": "alive"}
-    assert await pair.status(raw, "n2") == "alive"
-    await (await pair.connect(1)).ok("members")
+    assert await member_event(client, stream, "failed", "n2") == {"n2": "failed"}
+    assert await pair.status(client, "n2") == "failed"
+    assert (await client.check_call("stats"))["serf"]["failed"] == "1"
+    pair.backend.recover(1)
+    assert await member_event(client, stream, "join", "n2") == {"n2": "alive"}
+    assert await pair.status(client, "n2") == "alive"
+    await (await pair.connect(1)).check_call("members")
 
 
 @on_agents
-async def test_a_quick_restart_is_no_event(pair: Nodes) -> None:
-    raw = await pair.connect()
-    stream = await raw.opened("stream", {"Type": "member-failed,member-join,member-leave"})
-    await pair.sleep(1.2)  # until the stream has had the joins of the start
-    await raw.ok("stop", {"Stop": 2**63})
-    raw.records[stream].clear()
-    pair.cluster.fail(1)
-    pair.cluster.recover(1)
-    await pair.until_status(await pair.connect(1), "n1", "alive")
-    assert await raw.quiet(1.5, stream) == []
+async def test_a_quick_restart_causes_no_event(pair: Harness) -> None:
+    client = await pair.connect()
+    stream = await client.subscribe("stream", {"Type": "member-failed,member-join,member-leave"})
+    await pair.sleep(1.2)  # until the stream has reported the first joins
+    await client.check_call("stop", {"Stop": UNUSED})
+    client.records[stream].clear()
+    pair.backend.fail(1)
+    pair.backend.recover(1)
+    await pair.wait_for_status(await pair.connect(1), "n1", "alive")
+    assert await client.records_after(1.5, stream) == []
 
 
 # -- updates
 
 
 @on_agents
-async def test_updates_in_a_second_are_one_event_of_the_latest(pair: Nodes) -> None:
-    raw, far = await pair.connect(0), await pair.connect(1)
-    streams = [await each.opened("stream", {"Type": "member-update"}) for each in (raw, far)]
+async def test_updates_within_a_second_are_coalesced(pair: Harness) -> None:
+    client = await pair.connect(0)
+    remote = await pair.connect(1)
+    streams = [
+        await connection.subscribe("stream", {"Type": "member-update"})
+        for connection in (client, remote)
+    ]
     for number in ("1", "2"):
-        await raw.ok("tags", {"Tags": {"a": number}})
-    for each, stream in zip((raw, far), streams, strict=True):
-        record = await each.record(stream)
-        assert [(member["Name"], member["Tags"]) for member in record["Members"]] == [
-            ("n1", {"a": "2"})
-        ]
-    assert await raw.quiet(1.3, streams[0]) == []
-    await raw.ok("tags", {"Tags": {"a": "3"}})
-    assert await member_event(raw, streams[0], "update", "n1") == {"n1": "alive"}
+        await client.check_call("tags", {"Tags": {"a": number}})
+    for connection, stream in zip((client, remote), streams, strict=True):
+        record = await connection.next_record(stream)
+        (member,) = record["Members"]
+        assert member["Name"] == "n1"
+        assert member["Tags"] == {"a": "2"}
+
+    assert await client.records_after(1.3, streams[0]) == []
+    await client.check_call("tags", {"Tags": {"a": "3"}})
+    assert await member_event(client, streams[0], "update", "n1") == {"n1": "alive"}
 
 
 @on_agents
-async def test_tags_that_stay_the_same_are_no_event(pair: Nodes) -> None:
-    raw = await pair.connect()
-    await raw.ok("tags", {"Tags": {"a": "1"}})
+async def test_unchanged_tags_cause_no_event(pair: Harness) -> None:
+    client = await pair.connect()
+    await client.check_call("tags", {"Tags": {"a": "1"}})
     await pair.sleep(1.2)
-    stream = await raw.opened("stream", {"Type": "member-update"})
-    await raw.ok("tags", {"Tags": {"a": "1"}})
-    assert await raw.quiet(1.3, stream) == []
+    stream = await client.subscribe("stream", {"Type": "member-update"})
+    await client.check_call("tags", {"Tags": {"a": "1"}})
+    assert await client.records_after(1.3, stream) == []
 
 
 # -- force-leave
@@ -257,54 +277,56 @@ async def test_tags_that_stay_the_same_are_no_event(pair: Nodes) -> None:
     "body", [{"Node": "nobody"}, {"Node": "nobody", "Prune": True}, {"Node": ""}, {}]
 )
 @on_agents
-async def test_a_force_leave_of_an_unknown_node_succeeds(body: Any, pair: Nodes) -> None:
-    raw = await pair.connect()
-    assert await raw.call("force-leave", body) == ("", None)
-    assert [await pair.status(raw, name) for name in ("n1", "n2")] == ["alive", "alive"]
+async def test_a_force_leave_of_an_unknown_node_succeeds(body: Any, pair: Harness) -> None:
+    client = await pair.connect()
+    assert await client.call("force-leave", body) == ("", None)
+    assert [await pair.status(client, name) for name in ("n1", "n2")] == ["alive", "alive"]
 
 
 @pytest.mark.parametrize("prune", [False, True])
 @on_agents
-async def test_a_force_leave_of_oneself_does_nothing(prune: bool, pair: Nodes) -> None:
-    raw = await pair.connect()
-    assert await raw.call("force-leave", {"Node": "n1", "Prune": prune}) == ("", None)
+async def test_a_force_leave_of_the_local_node_does_nothing(prune: bool, pair: Harness) -> None:
+    client = await pair.connect()
+    assert await client.call("force-leave", {"Node": "n1", "Prune": prune}) == ("", None)
     await pair.sleep(0.3)
-    assert [await pair.status(raw, name) for name in ("n1", "n2")] == ["alive", "alive"]
+    assert [await pair.status(client, name) for name in ("n1", "n2")] == ["alive", "alive"]
 
 
-@pytest.mark.parametrize("prune", [False, True])
+@pytest.mark.parametrize(
+    ("prune", "status", "kind"), [(False, "left", "leave"), (True, "", "reap")]
+)
 @on_agents
-async def test_a_failed_node_is_forced_to_have_left(prune: bool, pair: Nodes) -> None:
-    raw = await pair.connect()
-    pair.cluster.fail(1)
-    await pair.until_status(raw, "n2", "failed")
-    stream = await raw.opened("stream", {"Type": "member-leave,member-reap"})
-    assert await raw.call("force-leave", {"Node": "n2", "Prune": prune}) == ("", None)
-    assert await pair.status(raw, "n2") == ("" if prune else "left")
-    kind = "reap" if prune else "leave"
-    assert await member_event(raw, stream, kind, "n2") == {"n2": "left"}
-
-
-@on_agents
-async def test_with_two_nodes_only_the_forcing_agent_sees_an_alive_node_leaving(
-    pair: Nodes,
+async def test_force_leave_marks_a_failed_node_as_left(
+    prune: bool, status: str, kind: str, pair: Harness
 ) -> None:
-    raw, far = await pair.connect(0), await pair.connect(1)
-    await raw.ok("force-leave", {"Node": "n2"})
-    assert await pair.status(raw, "n2") == "leaving"
-    await pair.sleep(1.0)
-    assert await pair.status(raw, "n2") == "leaving"
-    assert await pair.status(far, "n2") == "alive"
+    client = await pair.connect()
+    pair.backend.fail(1)
+    await pair.wait_for_status(client, "n2", "failed")
+    stream = await client.subscribe("stream", {"Type": "member-leave,member-reap"})
+    assert await client.call("force-leave", {"Node": "n2", "Prune": prune}) == ("", None)
+    assert await pair.status(client, "n2") == status
+    assert await member_event(client, stream, kind, "n2") == {"n2": "left"}
 
 
 @on_agents
-async def test_with_three_nodes_an_alive_node_refutes_a_force_leave(trio: Nodes) -> None:
-    raw = await trio.connect(0)
+async def test_with_two_nodes_a_force_leave_stays_local(pair: Harness) -> None:
+    client = await pair.connect(0)
+    remote = await pair.connect(1)
+    await client.check_call("force-leave", {"Node": "n2"})
+    assert await pair.status(client, "n2") == "leaving"
+    await pair.sleep(1.0)
+    assert await pair.status(client, "n2") == "leaving"
+    assert await pair.status(remote, "n2") == "alive"
+
+
+@on_agents
+async def test_with_three_nodes_an_alive_node_refutes_a_force_leave(trio: Harness) -> None:
+    client = await trio.connect(0)
 
     async def settled() -> bool:
-        # Until it knows of n3's join its LTime is too low, and n2 would ignore its leave message.
-        return int((await raw.ok("stats"))["serf"]["member_time"]) >= 3
+        # Until n1 knows that n3 has joined, its LTime is so low that n2 would ignore the message.
+        return int((await client.check_call("stats"))["serf"]["member_time"]) >= 3
 
-    await trio.until(settled)
-    await raw.ok("force-leave", {"Node": "n2"})
-    await trio.until_status(raw, "n2", "alive")
+    await trio.wait_until(settled)
+    await client.check_call("force-leave", {"Node": "n2"})
+    await trio.wait_for_status(client, "n2", "alive")

@@ -7,33 +7,35 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import Nodes, on_agents
+from tests.contract.harness import Harness, RawClient, on_agents
 
 KEY = base64.b64encode(b"k" * 32).decode()
-SHORT = base64.b64encode(b"k" * 16).decode()
+SHORT_KEY = base64.b64encode(b"k" * 16).decode()
 FAILED = "2/2 nodes reported failure"
 NOT_ENCRYPTED = "No keyring to modify (encryption not enabled)"
 
 
-def body(
+def key_reply(
     nodes: int = 2,
-    messages: str = "",
+    message: str = "",
     errors: int = 0,
     keys: Any = None,
     responses: int | None = None,
 ) -> dict[str, Any]:
     """Return the body of a key command's reply."""
+    if responses is None:
+        responses = nodes
     return {
         "Keys": keys,
-        "Messages": {f"n{number}": messages for number in range(1, errors + 1)},
+        "Messages": {f"n{number}": message for number in range(1, errors + 1)},
         "NumErr": errors,
         "NumNodes": nodes,
-        "NumResp": nodes if responses is None else responses,
+        "NumResp": responses,
     }
 
 
-async def keys_of(raw: Any) -> dict[str, int]:
-    keys: dict[str, int] = (await raw.ok("list-keys"))["Keys"]
+async def list_keys(client: RawClient) -> dict[str, int]:
+    keys: dict[str, int] = (await client.check_call("list-keys"))["Keys"]
     return keys
 
 
@@ -48,38 +50,39 @@ async def keys_of(raw: Any) -> dict[str, int]:
 )
 @on_agents
 async def test_without_encryption_every_node_refuses(
-    command: str, message: str, keys: Any, shared: Nodes
+    command: str, message: str, keys: Any, shared: Harness
 ) -> None:
-    raw = await shared.connect()
-    request = [] if command == "list-keys" else [{"Key": KEY}]
-    assert await raw.call(command, *request) == (
-        FAILED,
-        body(messages=message, errors=2, keys=keys),
-    )
+    client = await shared.connect()
+    if command == "list-keys":
+        reply = await client.call(command)
+    else:
+        reply = await client.call(command, {"Key": KEY})
+    assert reply == (FAILED, key_reply(message=message, errors=2, keys=keys))
 
 
 @pytest.mark.parametrize("command", ["install-key", "use-key", "remove-key"])
 @on_agents
-async def test_bad_base64_is_refused_before_anybody_is_asked(command: str, shared: Nodes) -> None:
-    raw = await shared.connect()
-    error, reply = await raw.call(command, {"Key": "!"})
+async def test_invalid_base64_is_refused_locally(command: str, shared: Harness) -> None:
+    client = await shared.connect()
+    error, reply = await client.call(command, {"Key": "!"})
     assert error.startswith("illegal base64 data")
-    assert reply == body(nodes=0)
+    assert reply == key_reply(nodes=0)
 
 
 @on_agents
-async def test_keys_are_installed_used_and_removed_on_all_nodes(encrypted: Nodes) -> None:
-    raw, far = await encrypted.connect(0), await encrypted.connect(1)
-    (first,) = await keys_of(raw)
-    assert (await raw.ok("stats"))["serf"]["encrypted"] == "true"
-    assert await raw.call("install-key", {"Key": KEY}) == ("", body())
-    assert await raw.call("install-key", {"Key": KEY}) == ("", body())
-    assert await raw.call("install-key", {"Key": SHORT}) == ("", body())
-    assert await keys_of(far) == {first: 2, KEY: 2, SHORT: 2}
-    assert await far.call("use-key", {"Key": KEY}) == ("", body())
-    for key in (first, first, SHORT):
-        assert await raw.call("remove-key", {"Key": key}) == ("", body())
-    assert await keys_of(raw) == {KEY: 2}
+async def test_keys_are_installed_used_and_removed_on_all_nodes(encrypted: Harness) -> None:
+    client = await encrypted.connect(0)
+    remote = await encrypted.connect(1)
+    (primary,) = await list_keys(client)
+    assert (await client.check_call("stats"))["serf"]["encrypted"] == "true"
+    assert await client.call("install-key", {"Key": KEY}) == ("", key_reply())
+    assert await client.call("install-key", {"Key": KEY}) == ("", key_reply())
+    assert await client.call("install-key", {"Key": SHORT_KEY}) == ("", key_reply())
+    assert await list_keys(remote) == {primary: 2, KEY: 2, SHORT_KEY: 2}
+    assert await remote.call("use-key", {"Key": KEY}) == ("", key_reply())
+    for key in (primary, primary, SHORT_KEY):
+        assert await client.call("remove-key", {"Key": key}) == ("", key_reply())
+    assert await list_keys(client) == {KEY: 2}
 
 
 @pytest.mark.parametrize(
@@ -92,26 +95,29 @@ async def test_keys_are_installed_used_and_removed_on_all_nodes(encrypted: Nodes
     ],
 )
 @on_agents
-async def test_a_key_that_can_not_be_used_is_refused_by_all(
-    command: str, key: str, message: str, encrypted: Nodes
+async def test_all_nodes_refuse_an_unusable_key(
+    command: str, key: str, message: str, encrypted: Harness
 ) -> None:
-    raw = await encrypted.connect()
-    (first,) = await keys_of(raw)
-    refused = await raw.call(command, {"Key": first if command == "remove-key" else key})
-    assert refused == (FAILED, body(messages=message, errors=2))
+    client = await encrypted.connect()
+    if key == "the primary one":
+        (key,) = await list_keys(client)
+    refused = await client.call(command, {"Key": key})
+    assert refused == (FAILED, key_reply(message=message, errors=2))
 
 
 @on_agents
-async def test_a_node_that_hangs_is_waited_for_and_counted(encrypted: Nodes) -> None:
-    raw, other = await encrypted.connect(), await encrypted.connect()
-    encrypted.cluster.agents[1].pause()
+async def test_a_key_command_waits_for_a_paused_node(encrypted: Harness) -> None:
+    client = await encrypted.connect()
+    other = await encrypted.connect()
+    encrypted.backend.agents[1].pause()
     try:
-        with encrypted.takes(1.4, 1.8):
-            listing = raw.request("list-keys")
-            with encrypted.takes(0.0, 0.1):
-                await other.ok("members")
-            error, reply = await raw.reply("list-keys", listing)
-        (first,) = reply["Keys"]
-        assert (error, reply) == ("1/2 nodes reported success", body(keys={first: 1}, responses=1))
+        with encrypted.assert_duration(1.4, 1.8):
+            listing = client.request("list-keys")
+            with encrypted.assert_duration(0.0, 0.1):
+                await other.check_call("members")
+            error, reply = await client.reply("list-keys", listing)
+        (primary,) = reply["Keys"]
+        assert error == "1/2 nodes reported success"
+        assert reply == key_reply(keys={primary: 1}, responses=1)
     finally:
-        encrypted.cluster.agents[1].resume()
+        encrypted.backend.agents[1].resume()

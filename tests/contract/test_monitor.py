@@ -6,26 +6,26 @@ import re
 
 import pytest
 
-from tests.contract.harness import UNUSED, Nodes, on_agents
+from tests.contract.harness import UNUSED, Harness, on_agents
 
 LINE = re.compile(r"\d{4}/\d\d/\d\d \d\d:\d\d:\d\d \[(TRACE|DEBUG|INFO|WARN|ERR)\] .+", re.DOTALL)
 
 
 @on_agents
-async def test_a_monitor_replays_the_log_and_follows_it_until_it_is_stopped(single: Nodes) -> None:
-    raw = await single.connect()
-    seq = await raw.opened("monitor", {"LogLevel": "DEBUG"})
-    lines = [(await raw.record(seq))["Log"]]
-    await raw.ok("event", {"Name": "deploy", "Payload": b"v2"})
+async def test_a_monitor_sends_old_and_new_lines_until_stopped(single: Harness) -> None:
+    client = await single.connect()
+    seq = await client.subscribe("monitor", {"LogLevel": "DEBUG"})
+    lines = [(await client.next_record(seq))["Log"]]
+    await client.check_call("event", {"Name": "deploy", "Payload": b"v2"})
     while "Received event: user-event: deploy" not in lines[-1]:
-        lines.append((await raw.record(seq))["Log"])
+        lines.append((await client.next_record(seq))["Log"])
     assert all(LINE.fullmatch(line) for line in lines)
     assert lines[0].endswith("Serf agent starting")
     assert any("EventMemberJoin: n1 127.0.0.1" in line for line in lines)
     assert any("send: deploy" in line and '"v2"' in line for line in lines)
-    await raw.ok("stop", {"Stop": seq})
-    await raw.ok("event", {"Name": "late"})
-    assert not any("late" in record["Log"] for record in await raw.quiet(0.1, seq))
+    await client.check_call("stop", {"Stop": seq})
+    await client.check_call("event", {"Name": "late"})
+    assert not any("late" in record["Log"] for record in await client.records_after(0.1, seq))
 
 
 @pytest.mark.parametrize(
@@ -38,44 +38,44 @@ async def test_a_monitor_replays_the_log_and_follows_it_until_it_is_stopped(sing
     ],
 )
 @on_agents
-async def test_a_level_may_be_in_any_case(level: str, error: str, shared: Nodes) -> None:
-    raw = await shared.connect()
-    assert await raw.call("monitor", {"LogLevel": level}) == (error, None)
+async def test_levels_are_case_insensitive(level: str, error: str, shared: Harness) -> None:
+    client = await shared.connect()
+    assert await client.call("monitor", {"LogLevel": level}) == (error, None)
 
 
 @on_agents
-async def test_a_level_shows_its_own_lines_and_those_of_higher_levels(single: Nodes) -> None:
-    raw, bad = await single.connect(), await single.connect()
-    seq = await raw.opened("monitor", {"LogLevel": "WARN"})
-    await raw.ok("event", {"Name": "x"})
+async def test_a_monitor_omits_lower_levels(single: Harness) -> None:
+    client = await single.connect()
+    bad = await single.connect()
+    seq = await client.subscribe("monitor", {"LogLevel": "WARN"})
+    await client.check_call("event", {"Name": "x"})
     bad.request("unheard-of")
-    await raw.record_where(
+    await client.find_record(
         seq,
         lambda record: "[ERR]" in record["Log"] and "'unheard-of' not recognized" in record["Log"],
     )
-    await raw.ok("stop", {"Stop": UNUSED})
-    assert not [
-        each for each in raw.records[seq] if "[INFO]" in each["Log"] or "[DEBUG]" in each["Log"]
-    ]
+    await client.check_call("stop", {"Stop": UNUSED})
+    for record in client.records[seq]:
+        assert "[INFO]" not in record["Log"]
+        assert "[DEBUG]" not in record["Log"]
 
 
 @on_agents
-async def test_a_connection_has_one_monitor_until_that_is_stopped(shared: Nodes) -> None:
-    raw, other = await shared.connect(), await shared.connect()
-    seq = await raw.opened("monitor", {"LogLevel": "ERR"})
-    assert await raw.call("monitor", {"LogLevel": "ERR"}) == ("Monitor already exists", None)
-    await other.ok("monitor", {"LogLevel": "ERR"})
-    await raw.ok("stop", {"Stop": seq})
-    await raw.ok("monitor", {"LogLevel": "ERR"})
+async def test_a_connection_has_at_most_one_monitor(shared: Harness) -> None:
+    client = await shared.connect()
+    other = await shared.connect()
+    seq = await client.subscribe("monitor", {"LogLevel": "ERR"})
+    assert await client.call("monitor", {"LogLevel": "ERR"}) == ("Monitor already exists", None)
+    await other.check_call("monitor", {"LogLevel": "ERR"})
+    await client.check_call("stop", {"Stop": seq})
+    await client.check_call("monitor", {"LogLevel": "ERR"})
 
 
 @on_agents
-async def test_a_monitor_and_a_stream_may_have_one_seq_and_one_stop_ends_both(
-    single: Nodes,
-) -> None:
-    raw = await single.connect()
+async def test_stop_ends_a_monitor_and_a_stream_with_the_same_seq(single: Harness) -> None:
+    client = await single.connect()
     for _ in range(2):
         for command, body in (("stream", {"Type": "user:none"}), ("monitor", {"LogLevel": "ERR"})):
-            raw.send({"Command": command, "Seq": 9}, body)
-            assert await raw.read() == {"Error": "", "Seq": 9}
-        await raw.ok("stop", {"Stop": 9})
+            client.send({"Command": command, "Seq": 9}, body)
+            assert await client.read() == {"Error": "", "Seq": 9}
+        await client.check_call("stop", {"Stop": 9})

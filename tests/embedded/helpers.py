@@ -1,4 +1,4 @@
-"""The base class for tests of embedded clusters under a `Clock`, with raw RPC connections to them."""
+"""Base classes for tests of embedded clusters under a `Clock`, and a minimal RPC client."""
 
 from __future__ import annotations
 
@@ -15,64 +15,66 @@ from tests.in_reactor import reactor
 from txserf.embedded import EmbeddedCluster
 from txserf.rpc import codec
 
+#: The Seqs of ordinary requests and of streams.
+REQUEST_SEQ = 9
+STREAM_SEQ = 5
 
-def turns(seconds: float) -> Deferred[None]:
+
+def sleep(seconds: float) -> Deferred[None]:
     """Let real time pass."""
-    return deferLater(reactor, seconds, lambda: None)
+    return deferLater(reactor, seconds)
 
 
-class Line(Protocol):
+class RawClient(Protocol):
     """
     A connection to an agent.
 
-    :ivar objects: the objects that came and were not taken yet.
-    :ivar data: all bytes that came.
-    :ivar lost: the reason of the connection's loss; None while it is open.
+    :ivar data: all bytes that were received.
+    :ivar lost: the type of the error that ended the connection, or None while it is open.
     """
 
+    transport: Any
+
     def __init__(self) -> None:
-        self._unpacker = codec.Unpacker()
-        self.objects: list[Any] = []
         self.data = b""
-        self.lost: Failure | None = None
+        self.lost: type[BaseException] | None = None
+        self._unpacker = codec.Unpacker()
+        self._unread: list[Any] = []
 
     def dataReceived(self, data: bytes) -> None:
         self.data += data
-        self.objects += self._unpacker.feed(data)
+        self._unread += self._unpacker.feed(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self.lost = reason
+        self.lost = reason.type
         self._unpacker.close()
 
     def send(self, *objects: Any) -> None:
-        assert self.transport is not None
-        self.transport.write(
-            b"".join(each if isinstance(each, bytes) else codec.pack(each) for each in objects)
-        )
+        self.transport.write(b"".join(codec.pack(value) for value in objects))
 
-    def request(self, command: str, *body: Any, seq: int = 9) -> None:
+    def request(self, command: str, *body: Any, seq: int = REQUEST_SEQ) -> None:
         self.send({"Command": command, "Seq": seq}, *body)
 
-    def take(self) -> list[Any]:
-        """Return the objects that came since the last call."""
-        taken, self.objects = self.objects, []
-        return taken
+    def read(self) -> list[Any]:
+        """Return the objects that were received since the last read."""
+        objects = self._unread
+        self._unread = []
+        return objects
 
-    def records(self, seq: int) -> list[Any]:
-        """Take the objects that came, and return the records among them that have this Seq."""
-        taken = self.take()
-        return [
-            body
-            for header, body in itertools.pairwise(taken)
-            if "Seq" in header and header["Seq"] == seq and "Seq" not in body
-        ]
+    def read_records(self, seq: int = STREAM_SEQ) -> list[Any]:
+        """Read all objects, and return the records with this Seq."""
+        records = []
+        for header, body in itertools.pairwise(self.read()):
+            if header.get("Seq") == seq and "Seq" not in body:
+                records.append(body)
+        return records
 
 
 class ClusterTestCase(SynchronousTestCase):
     """
     A test with a `Clock` and embedded clusters.
 
-    :cvar clock_class: makes the clock.
+    :cvar clock_class: the class of the clock.
     """
 
     clock_class: type[Clock] = Clock
@@ -82,43 +84,53 @@ class ClusterTestCase(SynchronousTestCase):
 
     def cluster(self, nodes: int = 3, **options: Any) -> EmbeddedCluster:
         """Return a new cluster, with the seed 1 unless *options* has another."""
-        return EmbeddedCluster(self.clock, nodes=nodes, **{"seed": 1, **options})
-
-    def connect(self, cluster: EmbeddedCluster, name: str = "n1") -> Line:
-        """Connect to an agent and make the handshake."""
-        connecting = cluster.agents[name].endpoint().connect(Factory.forProtocol(Line))
-        self.clock.advance(0)
-        line = self.successResultOf(connecting)
-        assert isinstance(line, Line)
-        self.assertEqual(self.ask(line, "handshake", {"Version": 1}), [{"Error": "", "Seq": 9}])
-        return line
-
-    def ask(self, line: Line, command: str, *body: Any, within: float = 0.0) -> list[Any]:
-        """Send a request, let *within* seconds pass, and return all objects that came."""
-        line.request(command, *body)
-        self.clock.advance(0)
-        if within:
-            self.run_for(within)
-        return line.take()
+        options.setdefault("seed", 1)
+        return EmbeddedCluster(self.clock, nodes=nodes, **options)
 
     def run_for(self, seconds: float) -> None:
         """Advance the clock in small steps."""
         self.clock.pump([0.05] * round(seconds / 0.05))
 
-    def stream(self, line: Line, kind: str = "*", seq: int = 5) -> None:
-        line.request("stream", {"Type": kind}, seq=seq)
-        self.clock.advance(0)
-        self.assertEqual(line.take(), [{"Error": "", "Seq": seq}])
 
-    def statuses(self, line: Line) -> dict[str, str]:
-        """Return the status of each member as an agent sees it. Objects that came before are dropped."""
-        body = self.ask(line, "members")[-1]
+class RPCTestCase(ClusterTestCase):
+    """A test that talks to embedded agents through a `RawClient`."""
+
+    def connect(self, cluster: EmbeddedCluster, name: str = "n1") -> RawClient:
+        """Connect to an agent and make the handshake."""
+        connecting = cluster.agents[name].endpoint().connect(Factory.forProtocol(RawClient))
+        self.clock.advance(0)
+        client = self.successResultOf(connecting)
+        assert isinstance(client, RawClient)
+        replies = self.call(client, "handshake", {"Version": 1})
+        self.assertEqual(replies, [{"Error": "", "Seq": REQUEST_SEQ}])
+        return client
+
+    def call(self, client: RawClient, command: str, *body: Any, wait: float = 0.0) -> list[Any]:
+        """Send a request, let *wait* seconds pass, and return all unread objects."""
+        client.request(command, *body)
+        self.clock.advance(0)
+        if wait:
+            self.run_for(wait)
+        return client.read()
+
+    def open_stream(self, client: RawClient, event_filter: str = "*") -> None:
+        client.request("stream", {"Type": event_filter}, seq=STREAM_SEQ)
+        self.clock.advance(0)
+        self.assertEqual(client.read(), [{"Error": "", "Seq": STREAM_SEQ}])
+
+    def statuses(self, client: RawClient) -> dict[str, str]:
+        """Return the status of each member as an agent sees it. This discards unread objects."""
+        body = self.call(client, "members")[-1]
         return {member["Name"]: member["Status"] for member in body["Members"]}
 
-    def events(self, line: Line, seq: int = 5) -> list[tuple[str, list[str]]]:
-        """Take the objects that came, and return the member events among them: kinds and members' names."""
-        return [
-            (record["Event"], sorted(member["Name"] for member in record["Members"]))
-            for record in line.records(seq)
-            if "Members" in record
-        ]
+    def assertStatuses(self, client: RawClient, **expected: str) -> None:
+        self.assertEqual(self.statuses(client), expected)
+
+    def member_events(self, client: RawClient) -> list[tuple[str, list[str]]]:
+        """Read all objects, and return the type and the member names of each member event."""
+        events = []
+        for record in client.read_records():
+            if "Members" in record:
+                names = sorted(member["Name"] for member in record["Members"])
+                events.append((record["Event"], names))
+        return events

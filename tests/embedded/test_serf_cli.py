@@ -10,18 +10,18 @@ import pytest
 from twisted.internet.utils import getProcessOutputAndValue
 
 from tests.agents import serf_binary
-from tests.embedded.helpers import turns
+from tests.embedded.helpers import sleep
 from tests.in_reactor import in_reactor, reactor, wait_for
 from txserf.embedded import EmbeddedCluster
 
 pytestmark = pytest.mark.real
 
 KEY = "a2tra2tra2tra2tra2traw=="
-OTHER = "bGxsbGxsbGxsbGxsbGxsbA=="
+OTHER_KEY = "bGxsbGxsbGxsbGxsbGxsbA=="
 AUTH_KEY = "s3cret"
 
 
-class Serf:
+class SerfCLI:
     """Runs ``serf`` against an embedded cluster of ``n1`` with role web, ``n2`` and ``n3``."""
 
     def __init__(self) -> None:
@@ -33,33 +33,33 @@ class Serf:
         self._ports = [getattr(host, "port", 0) for host in hosts]
 
     async def __call__(self, *arguments: str, index: int = 0, code: int = 0) -> str:
-        """Run a command, and return its output. It has to end with this code."""
+        """Run a command, and return its output. It must exit with this code."""
         address = f"127.0.0.1:{self._ports[index]}"
         environ = os.environ | {"SERF_RPC_ADDR": address, "SERF_RPC_AUTH": AUTH_KEY}
-        out, err, ended = await getProcessOutputAndValue(
+        out, err, exit_code = await getProcessOutputAndValue(
             self._binary, arguments, environ, reactor=reactor
         )
         output: str = (out + err).decode()
-        assert ended == code, output
+        assert exit_code == code, output
         return output
 
 
 @pytest.fixture
-def serf() -> Iterator[Serf]:
-    program = Serf()
+def serf() -> Iterator[SerfCLI]:
+    program = SerfCLI()
     yield program
     wait_for(program.cluster.close())
 
 
 @in_reactor
-async def test_members_and_tags(serf: Serf) -> None:
-    listed = json.loads(await serf("members", "-format=json"))
-    assert {each["name"]: (each["addr"], each["status"]) for each in listed["members"]} == {
-        name: (agent.bind, "alive") for name, agent in serf.cluster.agents.items()
-    }
-    assert "n1" in await serf("members", "-role=web") and "n2" not in await serf(
-        "members", "-role=web"
-    )
+async def test_members_and_tags(serf: SerfCLI) -> None:
+    listing = json.loads(await serf("members", "-format=json"))
+    actual = {member["name"]: (member["addr"], member["status"]) for member in listing["members"]}
+    expected = {name: (agent.bind, "alive") for name, agent in serf.cluster.agents.items()}
+    assert actual == expected
+
+    assert "n1" in await serf("members", "-role=web")
+    assert "n2" not in await serf("members", "-role=web")
     assert "client closed" in await serf("members", "-name=(", code=1)
     assert "Invalid authentication token" in await serf("members", "-rpc-auth=wrong", code=1)
     await serf("tags", "-set=dc=east", "-delete=role")
@@ -68,45 +68,50 @@ async def test_members_and_tags(serf: Serf) -> None:
 
 
 @in_reactor
-async def test_events_and_queries(serf: Serf) -> None:
+async def test_events_and_queries(serf: SerfCLI) -> None:
     serf.cluster.agents["n2"].handle_query("load", lambda event: b"0.31" + event.payload)
-    queried = await serf("query", "-timeout=500ms", "load", "1m")
-    assert "Response from 'n2': 0.311m" in queried
-    assert "Total Acks: 3" in queried and "Total Responses: 1" in queried
+    output = await serf("query", "-timeout=500ms", "load", "1m")
+    assert "Response from 'n2': 0.311m" in output
+    assert "Total Acks: 3" in output
+    assert "Total Responses: 1" in output
     assert "dispatched" in await serf("event", "-coalesce=false", "deploy", "v2", index=1)
-    serf.cluster.fail("n3")  # which is reported two seconds later
-    reactor.callLater(3.0, serf.cluster.leave, "n1")  # this ends the monitor
-    shown = await serf("monitor", "-log-level=debug", code=1)
-    assert "Received event: user-event: deploy" in shown and 'Event: "member-failed"' in shown
+    serf.cluster.fail("n3")  # This is reported two seconds later.
+    reactor.callLater(3.0, serf.cluster.leave, "n1")  # This ends the monitor.
+    output = await serf("monitor", "-log-level=debug", code=1)
+    assert "Received event: user-event: deploy" in output
+    assert 'Event: "member-failed"' in output
 
 
 @in_reactor
-async def test_info_rtt_and_reachability(serf: Serf) -> None:
+async def test_info_rtt_and_reachability(serf: SerfCLI) -> None:
     info = await serf("info")
-    assert "name = n1" in info and "members = 3" in info and "role = web" in info
-    await turns(1.1)  # until the agents have measured their round trips
+    assert "name = n1" in info
+    assert "members = 3" in info
+    assert "role = web" in info
+    await sleep(1.1)  # until the agents have measured their round trips
     assert "Estimated n2 <-> n1 rtt: 0." in await serf("rtt", "n2")
     assert "Successfully contacted all live nodes" in await serf("reachability")
 
 
 @in_reactor
-async def test_keys(serf: Serf) -> None:
+async def test_keys(serf: SerfCLI) -> None:
     assert f"{KEY}  [3/3]" in await serf("keys", "-list")
-    assert "Successfully installed key" in await serf("keys", f"-install={OTHER}")
-    assert "Successfully changed primary key" in await serf("keys", f"-use={OTHER}")
+    assert "Successfully installed key" in await serf("keys", f"-install={OTHER_KEY}")
+    assert "Successfully changed primary key" in await serf("keys", f"-use={OTHER_KEY}")
     assert "Successfully removed key" in await serf("keys", f"-remove={KEY}")
     serf.cluster.agents["n2"].keyring = None
-    failed = await serf("keys", "-list", code=1)
-    assert "1/3 nodes reported failure" in failed and "Keyring is empty" in failed
+    output = await serf("keys", "-list", code=1)
+    assert "1/3 nodes reported failure" in output
+    assert "Keyring is empty" in output
 
 
 @in_reactor
-async def test_join_leave_and_force_leave(serf: Serf) -> None:
-    alone = serf.cluster.add("n4", join=False)
-    assert "contacting 1 nodes" in await serf("join", alone.bind)
+async def test_join_leave_and_force_leave(serf: SerfCLI) -> None:
+    outsider = serf.cluster.add("n4", join=False)
+    assert "contacting 1 nodes" in await serf("join", outsider.bind)
     assert "n4" in await serf("members")
-    refused = await serf("join", "127.0.0.1:1", code=1)
-    assert "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused" in refused
+    output = await serf("join", "127.0.0.1:1", code=1)
+    assert "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused" in output
     assert "Graceful leave complete" in await serf("leave", index=2)
     assert "left" in await serf("members", "-name=n3")
     await serf("members", index=2, code=1)
