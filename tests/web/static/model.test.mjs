@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { doing, groupingTags, groups, judge, matches, roundTrip, sample, sections, sharedTag } from "../../../txserf/web/static/model.js";
-import { HOUR, many, member, MINUTE, NOW } from "./members.mjs";
+import { HOUR, many, member, MINUTE, NOW } from "./fixtures.mjs";
 
 const healthy = { healthy: true, agent: "10.0.0.1:7373", since: NOW - HOUR, started: NOW - 2 * HOUR };
 

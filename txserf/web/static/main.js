@@ -1,18 +1,18 @@
 // Update all parts of the page when the cluster or the user's choice changes.
 
 import { Actions } from "./actions.js";
-import { Choice } from "./choice.js";
+import { Choice } from "./url-state.js";
 import { Cluster, now } from "./cluster.js";
-import { Details } from "./details.js";
+import { Details } from "./member-details.js";
 import { byId, eachFrame } from "./dom.js";
-import { Feed } from "./events.js";
+import { Feed } from "./event-list.js";
 import { number } from "./format.js";
-import { Groups } from "./groups.js";
-import { Members } from "./members.js";
+import { Groups } from "./tag-tiles.js";
+import { Members } from "./member-list.js";
 import { matches, sharedTag } from "./model.js";
-import { tell } from "./story.js";
+import { tell } from "./event-grouping.js";
 import { Timeline } from "./timeline.js";
-import { showService, Verdict } from "./verdict.js";
+import { showService, Verdict } from "./headline.js";
 
 const AWAY = 120_000; // ms; after a longer absence, a line marks new events
 const TOGETHER = 100; // ms to collect changes before drawing, which can take this long with 50,000 members
@@ -62,7 +62,7 @@ function show() {
     button.disabled = !known.state?.healthy || known.lostSince !== null;
   }
   const node = known.state?.node;
-  if (choice.view === "map" && node) import("./map.js").then(({ showMap }) => showMap(members.found, node, groups.tag, choice));
+  if (choice.view === "map" && node) import("./latency-map.js").then(({ showMap }) => showMap(members.found, node, groups.tag, choice));
 }
 
 // Describe what some members share that failed together.

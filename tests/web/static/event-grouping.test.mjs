@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { tell } from "../../../txserf/web/static/story.js";
-import { HOUR, MINUTE, NOW } from "./members.mjs";
+import { tell } from "../../../txserf/web/static/event-grouping.js";
+import { HOUR, MINUTE, NOW } from "./fixtures.mjs";
 
 // Records from [ms ago, type, names or name and payload].
 const records = (...all) =>

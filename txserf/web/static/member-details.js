@@ -2,10 +2,10 @@
 
 import { get, now } from "./cluster.js";
 import { byId, make, setText } from "./dom.js";
-import { Feed } from "./events.js";
+import { Feed } from "./event-list.js";
 import { address, clock, day, duration, named, roundTrip as inMs } from "./format.js";
 import { changedAt, doing, roundTrip } from "./model.js";
-import { tell } from "./story.js";
+import { tell } from "./event-grouping.js";
 
 export class Details {
   #choice;
