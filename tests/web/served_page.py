@@ -89,7 +89,7 @@ class Shown:
 
 def row_of(name: str) -> str:
     """Return an expression for the row of a member in the list."""
-    rows = "[...document.querySelectorAll('#space .row:not([hidden])')]"
+    rows = "[...document.querySelectorAll('#row-container .row:not([hidden])')]"
     return f"{rows}.find((row) => row.querySelector('.name').textContent === {json.dumps(name)})"
 
 

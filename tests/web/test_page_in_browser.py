@@ -93,9 +93,9 @@ async def test_the_time_before_txserf_began_to_watch_is_not_shown(
     await later(3.0)
     began = time.strftime("%H:%M")
     page = await show().open()
-    await page.until_text("#past-text", f"Since {began}: up to 1 failed")
+    await page.until_text("#chart-caption", f"Since {began}: up to 1 failed")
     await page.until(
-        "document.querySelector('#timeline .fallen').getAttribute('d').startsWith('M0 ')"
+        "document.querySelector('#timeline .failures').getAttribute('d').startsWith('M0 ')"
     )
 
 
@@ -109,7 +109,7 @@ async def test_a_browser_with_a_wrong_clock_shows_the_time_of_txserf(
     await page.send("Page.reload")
     await page.until_text("#headline", "All 3 alive")
     cluster.fail("n3")
-    assert " s" in await page.until_text("[data-status=failed] .doing", "failed for")
+    assert " s" in await page.until_text("[data-status=failed] .status", "failed for")
 
 
 @in_reactor
@@ -128,10 +128,10 @@ async def test_long_names_that_differ_in_few_letters_stay_different(
 async def test_a_double_click_sends_an_event_once(show: Any) -> None:
     page = await show().open()
     await page.until_text("#headline", "All 3 alive")
-    await page.click("#send")
+    await page.click("#send-event")
     await fill_in(page, name="deploy", payload="v2", token=TOKEN.decode(), clicks=2)
     await page.until_text("#feed", "deploy v2")
-    await page.until("!document.querySelector('#composer').open")
+    await page.until("!document.querySelector('#action-dialog').open")
     await later(1.0)
     assert "times" not in await page.run("document.querySelector('#feed').textContent")
 
@@ -155,12 +155,12 @@ async def test_a_page_that_is_opened_in_the_morning_tells_of_the_night(
     seen = f"localStorage.setItem('txserf seen /', {time.time() * 1000 - 9 * 3_600_000})"
     await page.send("Page.addScriptToEvaluateOnNewDocument", source=seen)
     await page.send("Page.reload")
-    await page.until_text("#clue", "All 40 with zone=c for 5 h")
+    await page.until_text("#shared-tag", "All 40 with zone=c for 5 h")
     await page.until_text("#feed", "40 members failed, all 40 with zone=c")
     await page.until_text("#feed", "New since you last looked, 9 h ago")
     await page.until_text("#timeline", "firewall apply 8841")
-    await page.click("#clue button")
-    await page.until_text("#space", "Failed · 40")
+    await page.click("#shared-tag button")
+    await page.until_text("#row-container", "Failed · 40")
 
 
 @in_reactor
@@ -190,7 +190,7 @@ async def test_an_agent_that_is_cut_off_does_not_make_the_others_failed(
     await wait_for_status(page, "n2", "unknown")
     await wait_for_status(page, "n3", "unknown")
     await page.until_text("#feed", "n2 and n3 could not be reached by the agent")
-    await page.until_text("#past-text", "no known failures")
+    await page.until_text("#chart-caption", "no known failures")
     cluster.heal()
     await page.until_text("#headline", "All 3 alive")
     await page.until_text("#feed", "n2 and n3 could not be reached by the agent")
@@ -222,7 +222,7 @@ async def test_markup_from_the_cluster_stays_text(show: Any, cluster: EmbeddedCl
     await wait_for_status(page, _HOSTILE, "alive")
     await page.until_text("#tiles", _IMAGE)
     await page.until_text("#feed", _HOSTILE)
-    await page.click("#ask")
+    await page.click("#send-query")
     await fill_in(page, name=_IMAGE, payload=_HOSTILE, token=TOKEN.decode())
     await page.until_text("#feed", f"{_HOSTILE} · 2")
     await shown.serf.event(_IMAGE, _HOSTILE.encode())
@@ -233,7 +233,7 @@ async def test_markup_from_the_cluster_stays_text(show: Any, cluster: EmbeddedCl
     await choose(page, _HOSTILE)
     await page.until_text("#details-facts", _IMAGE)
     cluster.fail(_HOSTILE)
-    await page.until_text("#who", _HOSTILE)
+    await page.until_text("#health-detail", _HOSTILE)
     assert await page.run("document.querySelectorAll('script, img').length") == elements
 
 
@@ -254,11 +254,11 @@ async def test_thousands_of_members_are_few_elements(show: Any, cluster: Embedde
     for top, name in ((1e9, "node-4999"), (0, "n1")):
         await page.run(f"document.querySelector('#rows').scrollTop = {top}")
         await wait_for_status(page, name, "alive")
-    assert await page.run("document.querySelectorAll('#space .row').length") < 60
+    assert await page.run("document.querySelectorAll('#row-container .row').length") < 60
     await page.write("#search", "role=web 499")
     await page.until_text("#statuses [data-status=alive]", "alive 10")
     await page.write("#search", "nobody is called so")
-    await page.until("!document.querySelector('#nobody').hidden")
+    await page.until("!document.querySelector('#no-members').hidden")
 
 
 @in_reactor
@@ -300,8 +300,8 @@ async def test_the_answers_to_a_query_are_one_line(show: Any, cluster: EmbeddedC
         agent.handle_query("load", partial(_load, number))
     page = await show().open()
     await page.until_text("#headline", "All 3 alive")
-    await page.click("#ask")
-    await page.until_text("#composer-about", "Recipients: 3 living members.")
+    await page.click("#send-query")
+    await page.until_text("#action-description", "Recipients: 3 living members.")
     await fill_in(page, name="load", token=TOKEN.decode())
     await page.until_text("#feed", "load 3 asked, all answered")
     await page.until_text("#feed", "0.2 · 1")
@@ -321,9 +321,9 @@ async def test_a_failed_member_is_forced_to_leave_after_a_wrong_token(
     cluster.fail("n3")
     await wait_for_status(page, "n3", "failed")
     await choose(page, "n3")
-    await page.click("#details-doing button")
+    await page.click("#details-actions button")
     await fill_in(page, token="wrong")
-    await page.until_text("#composer-status", "the token of --http-token-file")
+    await page.until_text("#action-status", "the token of --http-token-file")
     shown.may_fail()  # the browser notes the answer 401
     await fill_in(page, token=TOKEN.decode())
     await page.until_text("#headline", "All 2 alive")
@@ -337,7 +337,7 @@ async def test_a_failed_member_is_forced_to_leave_after_a_wrong_token(
 async def test_without_a_token_of_the_site_nobody_can_act(show: Any) -> None:
     page = await show(token=None).open()
     await page.until_text("#headline", "All 3 alive")
-    assert await page.run("[...document.querySelectorAll('.changes')].every((each) => each.hidden)")
+    assert await page.run("[...document.querySelectorAll('.action')].every((each) => each.hidden)")
 
 
 @in_reactor
@@ -348,9 +348,9 @@ async def test_nothing_is_wider_than_a_phone(show: Any, cluster: EmbeddedCluster
     await page.until_text("#headline", "All 6 alive")
     for letter in "abc":
         cluster.fail(letter * 2000)
-    await page.until_text("#clue", "xxx")
-    await page.click("#clue button")
-    assert await page.run("document.querySelector('#now').clientHeight") < 400
+    await page.until_text("#shared-tag", "xxx")
+    await page.click("#shared-tag button")
+    assert await page.run("document.querySelector('#overview').clientHeight") < 400
     for part in ("events", "members"):
         await page.click(f"[data-part={part}]")
         assert await page.run("document.documentElement.scrollWidth") == 390
@@ -369,7 +369,7 @@ async def later(seconds: float) -> None:
 
 async def fill_in(page: Page, *, clicks: int = 1, **values: str) -> None:
     """Fill in the dialog, and submit it by this many clicks."""
-    form = "document.querySelector('#composer-form')"
+    form = "document.querySelector('#action-form')"
     for name, value in values.items():
         await page.run(f"{form}.elements.namedItem({json.dumps(name)}).value = {json.dumps(value)}")
-    await page.run("document.querySelector('#composer-go').click();" * clicks)
+    await page.run("document.querySelector('#action-submit').click();" * clicks)

@@ -31,7 +31,7 @@ class PageTests(WebCase):
     def test_the_page_works_in_a_folder_of_a_proxy(self) -> None:
         loaded = re.findall(r'(?:src|href)="([^"#]+)"', _INDEX)
         self.assertEqual(loaded, ["icon-starting.svg", "page.css", "main.js", "members"])
-        asked = re.findall(r'(?:get|fetch|EventSource)\([`"]([^`"]*)', "".join(_MODULES.values()))
+        asked = re.findall(r'(?:fetchJson|fetch|EventSource)\([`"]([^`"]*)', "".join(_MODULES.values()))
         self.assertIn("events", asked)
         self.assertEqual([path for path in asked if path.startswith("/")], [])
 

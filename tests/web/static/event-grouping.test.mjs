@@ -3,64 +3,94 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { tell } from "../../../txserf/web/static/event-grouping.js";
-import { HOUR, MINUTE, NOW } from "./fixtures.mjs";
+import { groupRecords } from "../../../txserf/web/static/event-grouping.js";
+import { HOUR, MINUTE, NOW, SECOND } from "./fixtures.mjs";
 
-// Records from [ms ago, type, names or name and payload].
-const records = (...all) =>
-  all.map(([ago, type, ...what], id) => {
-    const fields = type === "user" ? { name: what[0], payload: what[1] } : { members: what };
-    return { id, type, time: NOW - ago, ...fields };
-  });
+let lastId = 0;
+
+function makeRecord(ago, type, fields = {}) {
+  lastId++;
+  return { id: lastId, type, time: NOW - ago, ...fields };
+}
+
+const failure = (ago, ...members) => makeRecord(ago, "member-failed", { members });
+const join = (ago, ...members) => makeRecord(ago, "member-join", { members });
+const leave = (ago, ...members) => makeRecord(ago, "member-leave", { members });
+const deploy = (ago, payload) => makeRecord(ago, "user", { name: "deploy", payload });
+const failedNames = (outage) => [...outage.failures.keys()];
 
 test("96 restarts are one entry", () => {
-  const all = Array.from({ length: 96 }, (_, index) => [
-    [20 * MINUTE - index * 8000, "member-leave", `web-${index}`],
-    [20 * MINUTE - index * 8000 - 3000, "member-join", `web-${index}`],
-  ]);
-  const entries = tell(records(...all.flat()));
+  const records = [];
+  for (let index = 0; index < 96; index++) {
+    const ago = 20 * MINUTE - index * 8 * SECOND;
+    records.push(leave(ago, `web-${index}`));
+    records.push(join(ago - 3 * SECOND, `web-${index}`));
+  }
+
+  const entries = groupRecords(records);
   assert.equal(entries.length, 1);
-  assert.deepEqual(new Set(entries[0].moves.values()), new Set(["restart"]));
-  assert.equal(entries[0].moves.size, 96);
+  assert.deepEqual(new Set(entries[0].changes.values()), new Set(["restart"]));
+  assert.equal(entries[0].changes.size, 96);
 });
 
-test("a zone that dies within seconds is one entry, a later failure another one", () => {
-  const zone = Array.from({ length: 40 }, (_, index) => [HOUR - index * 500, "member-failed", `c-${index}`]);
-  const entries = tell(records(...zone, [MINUTE, "member-failed", "db-1"]));
-  assert.deepEqual(entries.map(({ falls }) => falls.size), [1, 40]);
+test("failures within seconds are one outage, and a later failure is another", () => {
+  const records = [];
+  for (let index = 0; index < 40; index++) {
+    records.push(failure(HOUR - index * 500, `c-${index}`));
+  }
+  records.push(failure(MINUTE, "db-1"));
+
+  const sizes = groupRecords(records).map(({ failures }) => failures.size);
+  assert.deepEqual(sizes, [1, 40]);
 });
 
-test("an outage is as long as a member was down, and one that has ended gets no more members", () => {
-  const entries = tell(
-    records([60_000, "member-failed", "a"], [57_000, "member-join", "a"], [50_000, "member-failed", "b", "c"], [30_000, "member-join", "b"], [6000, "member-join", "c"]),
-  );
-  assert.deepEqual(entries.map(({ falls, longest }) => [[...falls.keys()].join(""), longest]), [["bc", 44_000], ["a", 3000]]);
-});
-
-test("a member that fails again and again is one entry, which ends when it is back", () => {
-  const flapping = [9, 7, 5].flatMap((ago) => [
-    [ago * MINUTE, "member-failed", "lb-3"],
-    [ago * MINUTE - 20_000, "member-join", "lb-3"],
+test("an outage ends when all of its members are back", () => {
+  const entries = groupRecords([
+    failure(60 * SECOND, "a"),
+    join(57 * SECOND, "a"),
+    failure(50 * SECOND, "b", "c"),
+    join(30 * SECOND, "b"),
+    join(6 * SECOND, "c"),
   ]);
-  const [entry, ...others] = tell(records(...flapping));
+  assert.deepEqual(entries.map(failedNames), [["b", "c"], ["a"]]);
+  assert.equal(entries[0].longestDowntime, 44 * SECOND);
+  assert.equal(entries[1].longestDowntime, 3 * SECOND);
+});
+
+test("a flapping member is one outage", () => {
+  const records = [];
+  for (const minutes of [9, 7, 5]) {
+    records.push(failure(minutes * MINUTE, "lb-3"));
+    records.push(join(minutes * MINUTE - 20 * SECOND, "lb-3"));
+  }
+
+  const [outage, ...others] = groupRecords(records);
   assert.deepEqual(others, []);
-  assert.equal(entry.falls.get("lb-3").length, 3);
-  assert.equal(entry.back.get("lb-3"), NOW - 5 * MINUTE + 20_000);
+  assert.equal(outage.failures.get("lb-3").length, 3);
+  assert.equal(outage.recoveries.get("lb-3"), NOW - 5 * MINUTE + 20 * SECOND);
 });
 
-test("only what an agent reported when it was cut off is doubtful, not what the next agent reports", () => {
-  const all = records([9000, "member-failed", "b", "c"], [8900, "gap"], [7000, "member-failed", "a"]);
-  const failures = tell(all.map((each) => (each.type === "gap" ? { ...each, members: undefined } : each)), undefined, [[NOW - 8990, NOW - 8900]]).filter(({ kind }) => kind === "failed");
-  assert.deepEqual(failures.map(({ falls, isDoubtful }) => [[...falls.keys()].join(""), isDoubtful]), [["a", false], ["bc", true]]);
+test("failures that the next agent reports do not belong to an isolation", () => {
+  const records = [failure(9000, "b", "c"), makeRecord(8900, "gap"), failure(7000, "a")];
+  const isolations = [{ start: NOW - 8990, end: NOW - 8900 }];
+
+  const outages = groupRecords(records, { isolations }).filter(({ kind }) => kind === "outage");
+  assert.deepEqual(outages.map(failedNames), [["a"], ["b", "c"]]);
+  assert.equal(outages[0].duringIsolation, false);
+  assert.equal(outages[1].duringIsolation, true);
 });
 
-test("the same event again is counted, another payload is news", () => {
-  const entries = tell(records([3 * MINUTE, "user", "deploy", "1"], [2 * MINUTE, "user", "deploy", "1"], [MINUTE, "user", "deploy", "2"]));
-  assert.deepEqual(entries.map(({ record, times }) => [record.payload, times]), [["2", 1], ["1", 2]]);
+test("a repeated user event is counted, unless its payload differs", () => {
+  const records = [deploy(3 * MINUTE, "v1"), deploy(2 * MINUTE, "v1"), deploy(MINUTE, "v2")];
+  const counts = groupRecords(records).map(({ record, count }) => `${record.payload}: ${count}`);
+  assert.deepEqual(counts, ["v2: 1", "v1: 2"]);
 });
 
-test("only the members that are asked for are told of, and all user events", () => {
-  const entries = tell(records([9000, "member-failed", "a", "b"], [8000, "member-join", "b"], [7000, "user", "deploy", ""]), (name) => name === "a");
-  assert.deepEqual(entries.map(({ kind }) => kind), ["user", "failed"]);
-  assert.deepEqual([...entries[1].falls.keys()], ["a"]);
+test("a filter for members keeps all user events", () => {
+  const records = [failure(9000, "a", "b"), join(8000, "b"), deploy(7000, "")];
+  const entries = groupRecords(records, { includesMember: (name) => name === "a" });
+
+  const kinds = entries.map(({ kind }) => kind);
+  assert.deepEqual(kinds, ["user", "outage"]);
+  assert.deepEqual(failedNames(entries[1]), ["a"]);
 });

@@ -1,93 +1,170 @@
-// The buttons that change the cluster. A dialog explains the action, and asks for the token the first time.
+// The buttons that change the cluster. A dialog explains the action, and asks for the token once.
 
-import { byId, make, setText } from "./dom.js";
-import { count, exactly } from "./format.js";
+import { byId, createButton, setText } from "./dom.js";
+import * as format from "./format.js";
+import { matchesTags } from "./model.js";
 
 export class Actions {
-  #token = ""; // never stored outside this page
-  #job = null;
   #cluster;
-  #dialog = byId("composer");
-  #form = byId("composer-form");
+  #members = [];
+  #token = ""; // never stored outside this page
+  #action = null; // what the dialog submits
+  #dialog = byId("action-dialog");
+  #form = byId("action-form");
+  #submitButton = byId("action-submit");
 
-  /** @param reach returns the chosen tags, and the number of living members that have them. */
-  constructor(cluster, reach) {
+  constructor(cluster, urlState) {
     this.#cluster = cluster;
-    byId("send").addEventListener("click", () =>
-      this.#open({ title: "Send an event", about: "All members receive it and run their handlers.", go: "Send", path: "event", fields: {} }),
-    );
-    byId("ask").addEventListener("click", () => {
-      const { tags, size } = reach();
-      const chosen = Object.entries(tags).map((pair) => pair.join("="));
-      const about = `Recipients: ${count(size, "living member")}${chosen.length > 0 ? ` with ${chosen.join(", ")}` : ""}.`;
-      const patterns = Object.fromEntries(Object.entries(tags).map(([tag, value]) => [tag, exactly(value)]));
-      this.#open({ title: "Send a query", about, go: "Send", path: "query", fields: { tags: patterns, expect: "all" } });
+    byId("send-event").addEventListener("click", () => this.#openDialog(eventAction()));
+    byId("send-query").addEventListener("click", () => {
+      this.#openDialog(tagQueryAction(this.#members, urlState.tags));
     });
-    byId("composer-close").addEventListener("click", () => this.#dialog.close());
+    byId("action-cancel").addEventListener("click", () => this.#dialog.close());
     this.#form.addEventListener("submit", (event) => {
       event.preventDefault();
-      this.#run();
+      this.#submit();
     });
+  }
+
+  /** Show and enable the buttons if actions are possible. */
+  update({ members, state, lostSince }) {
+    this.#members = members;
+    for (const button of document.querySelectorAll(".action")) {
+      button.hidden = !state?.actions;
+      button.disabled = !state?.healthy || lostSince !== null;
+    }
   }
 
   /** Return the buttons for one member. */
-  forMember({ name, status }) {
-    const jobs = {
-      failed: {
-        button: "Force to leave",
-        title: `Force ${name} to leave`,
-        about: `The cluster marks ${name} as left and stops trying to reach it. If ${name} is still alive, it can join again.`,
-        go: "Force to leave",
-        path: "force-leave",
-        fields: { node: name },
-      },
-      alive: { button: "Send a query", title: `Send a query to ${name}`, about: "Other members do not answer.", go: "Send", path: "query", fields: { nodes: [name], expect: "all" } },
-    };
-    if (!(status in jobs)) return [];
-    const button = make("button.changes", jobs[status].button, { type: "button" });
-    button.addEventListener("click", () => this.#open(jobs[status]));
-    return [button];
+  createButtons({ name, status }) {
+    if (status === "failed") return [this.#createButton("Force to leave", forceLeaveAction(name))];
+    if (status === "alive") return [this.#createButton("Send a query", memberQueryAction(name))];
+    return [];
   }
 
-  #open(job) {
-    this.#job = job;
+  #createButton(label, action) {
+    return createButton("button.action", label, () => this.#openDialog(action));
+  }
+
+  #openDialog(action) {
+    this.#action = action;
     this.#form.reset();
-    setText(byId("composer-title"), job.title);
-    setText(byId("composer-about"), job.about);
-    setText(byId("composer-go"), job.go);
-    setText(byId("composer-status"), "");
-    byId("composer-go").disabled = false;
-    for (const field of byId("composer-what").children) field.hidden = field.firstElementChild.disabled = job.path === "force-leave";
-    this.#askToken();
+    setText(byId("action-title"), action.title);
+    setText(byId("action-description"), action.description);
+    setText(byId("action-status"), "");
+    setText(this.#submitButton, action.submitLabel);
+    this.#submitButton.disabled = false;
+
+    const inputs = this.#form.elements;
+    toggleInput(inputs.name, hasPayload(action));
+    toggleInput(inputs.payload, hasPayload(action));
+    toggleInput(inputs.token, this.#token === "");
     this.#dialog.showModal();
   }
 
-  #askToken() {
-    const { token } = this.#form.elements;
-    token.parentElement.hidden = token.disabled = this.#token !== "";
-  }
+  async #submit() {
+    const { path, fields } = this.#action;
+    const inputs = this.#form.elements;
+    const body = { ...fields };
+    if (hasPayload(this.#action)) {
+      body.name = inputs.name.value;
+      body.payload = inputs.payload.value;
+    }
+    if (this.#token === "") {
+      this.#token = inputs.token.value.trim();
+    }
 
-  async #run() {
-    const { name, payload, token } = this.#form.elements;
-    const { path, fields } = this.#job;
-    this.#token ||= token.value.trim();
-    setText(byId("composer-status"), "…");
-    byId("composer-go").disabled = true; // a double click would send it twice
+    setText(byId("action-status"), "…");
+    this.#submitButton.disabled = true; // a double click would send it twice
     try {
-      const answer = await fetch(path, {
-        method: "POST",
-        headers: { Authorization: `Bearer ${this.#token}`, "Content-Type": "application/json" },
-        body: JSON.stringify(path === "force-leave" ? fields : { ...fields, name: name.value, payload: payload.value }),
-      });
-      if (answer.status === 401) this.#token = "";
-      this.#askToken();
-      if (!answer.ok) throw new Error((await answer.json()).error);
+      const response = await this.#post(path, body);
       this.#dialog.close();
-      await answer.text(); // keep reading, because txserf ends the query if this request ends
-      if (path === "query") await this.#cluster.loadAnswers(this.#token);
+      await response.text(); // keep reading, because txserf ends the query if this request ends
+      if (path === "query") {
+        await this.#cluster.loadAnswers(this.#token);
+      }
     } catch (error) {
-      setText(byId("composer-status"), error.message);
-      byId("composer-go").disabled = false;
+      setText(byId("action-status"), error.message);
+      this.#submitButton.disabled = false;
     }
   }
+
+  async #post(path, body) {
+    const response = await fetch(path, {
+      method: "POST",
+      headers: { Authorization: `Bearer ${this.#token}`, "Content-Type": "application/json" },
+      body: JSON.stringify(body),
+    });
+    if (response.status === 401) {
+      this.#token = "";
+    }
+    toggleInput(this.#form.elements.token, this.#token === "");
+
+    if (!response.ok) {
+      const { error } = await response.json();
+      throw new Error(error);
+    }
+    return response;
+  }
+}
+
+function toggleInput(input, isVisible) {
+  input.parentElement.hidden = !isVisible;
+  input.disabled = !isVisible; // otherwise the form would still require it
+}
+
+function hasPayload(action) {
+  return action.path !== "force-leave";
+}
+
+function eventAction() {
+  return {
+    title: "Send an event",
+    description: "All members receive it and run their handlers.",
+    submitLabel: "Send",
+    path: "event",
+    fields: {},
+  };
+}
+
+// Only the tags of the user's filter count, because Serf cannot use the search text.
+function tagQueryAction(members, tags) {
+  const alive = members.filter(({ status }) => status === "alive");
+  const matching = alive.filter((member) => matchesTags(member, tags));
+  const labels = Object.entries(tags).map(([tag, value]) => `${tag}=${value}`);
+  let recipients = format.count(matching.length, "living member");
+  if (labels.length > 0) {
+    recipients += ` with ${labels.join(", ")}`;
+  }
+
+  const patterns = Object.entries(tags).map(([tag, value]) => [tag, format.escapeRegex(value)]);
+  return {
+    title: "Send a query",
+    description: `Recipients: ${recipients}.`,
+    submitLabel: "Send",
+    path: "query",
+    fields: { tags: Object.fromEntries(patterns), expect: "all" },
+  };
+}
+
+function memberQueryAction(name) {
+  return {
+    title: `Send a query to ${name}`,
+    description: "Other members do not answer.",
+    submitLabel: "Send",
+    path: "query",
+    fields: { nodes: [name], expect: "all" },
+  };
+}
+
+function forceLeaveAction(name) {
+  return {
+    title: `Force ${name} to leave`,
+    description:
+      `The cluster marks ${name} as left and stops trying to reach it. ` +
+      `If ${name} is still alive, it can join again.`,
+    submitLabel: "Force to leave",
+    path: "force-leave",
+    fields: { node: name },
+  };
 }

@@ -1,182 +1,277 @@
-// What the page knows about the cluster. It reads everything once, and then applies the events.
+// What the page knows about the cluster. It loads everything once, and then applies the events.
+// All times are in ms since 1970. txserf/web/history.py describes the records.
 
-import { maskUnknown } from "./model.js";
+import { compareText, maskUnknown } from "./model.js";
 
-const POLL = 1000; // ms between two requests for the state, which show whether the agent is reachable
-const DOUBTS = 3; // answers in a row that differ from the page, before the page opens the events again
-const RETRY = 3000; // ms before the page requests the events again after the browser has given up
-const KEPT = 300; // records of each type, the same as in txserf/web/history.py
-const DAY = 24 * 60 * 60_000;
+const POLL_INTERVAL_MS = 1000;
+const POLL_TIMEOUT_MS = 5000;
+const RECONNECT_DELAY_MS = 3000; // after the browser has given up on the event stream
+const MAX_MISMATCHES = 3; // polls in a row that contradict the page, before it reconnects
+const RECORDS_PER_TYPE = 300; // the same as in history.py
+const DAY_MS = 24 * 60 * 60_000;
 
-let ahead = 0; // ms by which txserf's clock is ahead of the browser's
+let clockOffset = 0; // ms by which txserf's clock is ahead of the browser's
 
-/** Return the time of txserf in ms since 1970, because the browser's clock may be wrong. */
-export const now = () => Date.now() + ahead;
+/** Return the time of txserf, because the browser's clock may be wrong. */
+export function serverTime() {
+  return Date.now() + clockOffset;
+}
+
+/** Return the JSON of a path. */
+export async function fetchJson(path, signal) {
+  const response = await fetch(path, { signal });
+  if (!response.ok) {
+    throw new Error(`${path}: ${response.status}`);
+  }
+  return response.json();
+}
 
 export class Cluster {
-  #changed;
-  #byName = new Map(); // the members
-  #records = []; // the oldest first
+  #onChange;
+  #members = new Map(); // by name
+  #records = [];
   #answers = new Map(); // by the id of their query
-  #began = null; // when txserf began to watch, in ms since 1970
-  #samples = []; // [ms since 1970, alive, failed], for each change of these numbers
-  #state = null; // the last answer of /state
-  #lostSince = null; // ms since 1970, or null while txserf answers
-  #events = null; // the open EventSource
-  #connections = 0; // how often /events was opened
-  #doubts = 0; // how many answers of /state in a row had other numbers of members than the page
-  #read = ""; // the state at the last time that the page read everything
-  #held = null; // events that arrive while the page reads everything
+  #began = null;
+  #samples = [];
+  #state = null;
+  #lostSince = null;
+  #eventSource = null;
+  #connectionCount = 0; // how often /events was opened
+  #mismatches = 0;
+  #loadedVersion = ""; // see #reload
+  #pendingRecords = null; // the records that arrive during a reload
 
-  /** @param changed called after every change. */
-  constructor(changed) {
-    this.#changed = changed;
+  constructor(onChange) {
+    this.#onChange = onChange;
   }
 
   /** Start to follow the cluster. */
   start() {
-    addEventListener("visibilitychange", () => this.#follow());
-    this.#follow();
+    addEventListener("visibilitychange", () => this.#reconnect());
+    this.#reconnect();
     this.#poll();
   }
 
   /**
-   * Return the current members, events and state.
+   * Return everything that the page shows:
    *
-   * `members` are sorted by name, `records` and `samples` by time. `began` is when txserf began to watch. `isolated` lists
-   * the agent's isolations as [from, to]. `state` is null until txserf answers for the first time. `lostSince` is null while txserf answers.
-   * All times are in ms since 1970.
+   * - `members`: sorted by name.
+   * - `began`: when txserf began to watch.
+   * - `records`: the events, the oldest first.
+   * - `samples`: { time, alive, failed } for every change of these numbers, the oldest first.
+   * - `isolations`: { start, end } for every period in which the agent reached no other member.
+   * - `state`: the last response of /state, or null before the first one.
+   * - `lostSince`: since when txserf does not respond, or null.
    */
-  look() {
-    for (const record of this.#records) record.answers = this.#answers.get(record.id);
-    const members = [...this.#byName.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
-    const size = (status) => members.reduce((sum, member) => sum + (member.status === status), 0);
-    const [alive, failed] = [size("alive"), size("failed")];
-    const last = this.#samples.at(-1);
-    if (members.length > 0 && (last?.[1] !== alive || last[2] !== failed)) this.#samples.push([now(), alive, failed]);
-    while (this.#samples[1]?.[0] < now() - DAY) this.#samples.shift();
+  snapshot() {
+    for (const record of this.#records) {
+      record.answers = this.#answers.get(record.id);
+    }
+    this.#updateSamples();
+
+    const members = [...this.#members.values()].sort((a, b) => compareText(a.name, b.name));
     const isolations = this.#state?.isolations ?? [];
     return {
       members: maskUnknown(members, this.#state),
       began: this.#began,
       records: this.#records,
       samples: this.#samples,
-      isolated: isolations.map(([from, to]) => [from, to ?? Infinity]),
+      isolations: isolations.map(([start, end]) => ({ start, end: end ?? Infinity })),
       state: this.#state,
       lostSince: this.#lostSince,
     };
   }
 
-  /** Read the answers to queries, which txserf shows only to clients with the token. */
+  /** Load the answers to queries, which txserf shows only to clients with the token. */
   async loadAnswers(token) {
     const response = await fetch("history", { headers: { Authorization: `Bearer ${token}` } });
     const { records } = await response.json();
     this.#answers = new Map(records.map(({ id, answers }) => [id, answers]));
-    this.#changed();
+    this.#onChange();
   }
 
-  // -- the state of txserf
+  #updateSamples() {
+    const now = serverTime();
+    const { alive = 0, failed = 0 } = this.#countByStatus();
+    const last = this.#samples.at(-1);
+    const hasChanged = last?.alive !== alive || last?.failed !== failed;
+    if (hasChanged && this.#members.size > 0) {
+      this.#samples.push({ time: now, alive, failed });
+    }
+
+    // One older sample stays, because it is still valid at the start of the timeline.
+    while (this.#samples.length > 1 && this.#samples[1].time < now - DAY_MS) {
+      this.#samples.shift();
+    }
+  }
+
+  #countByStatus() {
+    const counts = {};
+    for (const { status } of this.#members.values()) {
+      counts[status] ??= 0;
+      counts[status]++;
+    }
+    return counts;
+  }
+
+  // -- polling
 
   async #poll() {
     const before = JSON.stringify([this.#state, this.#lostSince]);
+    await this.#loadState();
+    const after = JSON.stringify([this.#state, this.#lostSince]);
+
+    let isOutOfSync = false;
+    if (this.#eventSource === null) {
+      isOutOfSync = this.#mismatches > 0;
+    } else if (this.#mismatches >= MAX_MISMATCHES) {
+      isOutOfSync = true;
+      this.#reconnect(); // nothing arrives, although the connection looks open
+    }
+    if (isOutOfSync) {
+      this.#mismatches = 0;
+    }
+    this.#reload({ force: isOutOfSync });
+
+    if (after !== before) {
+      this.#onChange();
+    }
+    setTimeout(() => this.#poll(), POLL_INTERVAL_MS);
+  }
+
+  async #loadState() {
     try {
-      const { now: time, ...state } = await get("state", AbortSignal.timeout(5 * POLL));
-      ahead = time - Date.now();
+      const { now, ...state } = await fetchJson("state", AbortSignal.timeout(POLL_TIMEOUT_MS));
+      clockOffset = now - Date.now();
       this.#state = state;
       this.#lostSince = null;
-      this.#doubts = this.#agrees() ? 0 : this.#doubts + 1;
+      if (this.#hasCounts(state.members)) {
+        this.#mismatches = 0;
+      } else {
+        this.#mismatches++;
+      }
     } catch {
-      this.#lostSince ??= now();
+      this.#lostSince ??= serverTime();
     }
-    const isWrong = this.#doubts >= (this.#events === null ? 1 : DOUBTS);
-    if (isWrong) this.#doubts = 0;
-    if (isWrong && this.#events !== null) this.#follow(); // nothing arrives, although the connection looks open
-    this.#readAll(isWrong);
-    if (JSON.stringify([this.#state, this.#lostSince]) !== before) this.#changed();
-    setTimeout(() => this.#poll(), POLL);
   }
 
-  // Return whether txserf counts as many members in each status as this page.
-  #agrees() {
-    const own = {};
-    for (const { status } of this.#byName.values()) own[status] = (own[status] ?? 0) + 1;
-    const { members } = this.#state;
-    return Object.keys({ ...own, ...members }).every((status) => own[status] === members[status]);
+  // Return whether the page has this many members in every status.
+  #hasCounts(expected) {
+    const actual = this.#countByStatus();
+    const statuses = Object.keys({ ...actual, ...expected });
+    return statuses.every((status) => actual[status] === expected[status]);
   }
 
-  // -- the members and what happened
-
-  // Read everything again, unless the events have reported all changes since the last time.
-  async #readAll(isWrong = false) {
+  // Load members and history again, unless the events have reported all changes.
+  async #reload({ force = false } = {}) {
     const { members = {}, stale, gaps, repairs } = this.#state ?? {};
-    const current = [this.#connections, stale, gaps, repairs, members.failed].join();
-    const isReading = this.#held !== null;
-    const isNew = current !== this.#read && this.#connections > 0;
-    if (isReading || !(isNew || isWrong) || Object.keys(members).length === 0) return;
-    this.#held = [];
+    const isLoading = this.#pendingRecords !== null;
+    const serverHasMembers = Object.keys(members).length > 0;
+    if (isLoading || !serverHasMembers) return;
+
+    // If one of these values changes, the page may have missed something.
+    const version = [this.#connectionCount, stale, gaps, repairs, members.failed].join();
+    const isOutdated = version !== this.#loadedVersion && this.#connectionCount > 0;
+    if (!isOutdated && !force) return;
+
+    const pendingRecords = [];
+    this.#pendingRecords = pendingRecords;
     try {
-      const [all, { began, records, samples }] = await Promise.all([get("members"), get("history")]);
-      this.#byName = new Map(all.map((member) => [member.name, member]));
-      this.#began = began;
-      this.#records = records;
-      this.#samples = samples;
-      this.#read = current;
+      await this.#loadMembersAndHistory();
+      this.#loadedVersion = version;
     } catch {
-      // the next request for the state tries again
+      // The next poll tries again.
     }
-    const held = this.#held;
-    this.#held = null;
-    for (const record of held) this.#take(record);
-    this.#changed();
+    this.#pendingRecords = null;
+
+    for (const record of pendingRecords) {
+      this.#applyRecord(record);
+    }
+    this.#onChange();
   }
 
-  // Open the events again. A hidden tab does without them, because all tabs together have only six connections to txserf.
-  #follow() {
-    this.#events?.close();
-    const events = (this.#events = document.hidden ? null : new EventSource("events"));
-    if (events === null) return;
-    const take = ({ data }) => {
-      if (this.#held === null) this.#take(JSON.parse(data));
-      else this.#held.push(JSON.parse(data));
-    };
-    events.onopen = () => {
-      this.#connections++;
-      this.#readAll();
-    };
-    events.onmessage = take;
-    events.addEventListener("gap", take);
-    events.onerror = () => {
-      if (events.readyState === EventSource.CLOSED) setTimeout(() => events === this.#events && this.#follow(), RETRY);
-    };
+  async #loadMembersAndHistory() {
+    const [members, history] = await Promise.all([fetchJson("members"), fetchJson("history")]);
+    this.#members = new Map(members.map((member) => [member.name, member]));
+    this.#began = history.began;
+    this.#records = history.records;
+    this.#samples = history.samples.map(([time, alive, failed]) => ({ time, alive, failed }));
   }
 
-  // Apply a record of /events. It can replace one with the same id, because txserf updates a query while answers arrive.
-  #take({ members, ...record }) {
+  // -- the event stream
+
+  #reconnect() {
+    this.#eventSource?.close();
+    this.#eventSource = null;
+    // A hidden tab only polls, because all tabs together have just six connections to txserf.
+    if (document.hidden) return;
+
+    const source = new EventSource("events");
+    source.addEventListener("open", () => {
+      this.#connectionCount++;
+      this.#reload();
+    });
+    source.addEventListener("message", (event) => this.#eventReceived(event));
+    source.addEventListener("gap", (event) => this.#eventReceived(event));
+    source.addEventListener("error", () => this.#connectionLost(source));
+    this.#eventSource = source;
+  }
+
+  #connectionLost(source) {
+    if (source.readyState !== EventSource.CLOSED) return; // the browser reconnects by itself
+    setTimeout(() => {
+      if (source === this.#eventSource) {
+        this.#reconnect();
+      }
+    }, RECONNECT_DELAY_MS);
+  }
+
+  #eventReceived(event) {
+    const record = JSON.parse(event.data);
+    if (this.#pendingRecords === null) {
+      this.#applyRecord(record);
+    } else {
+      this.#pendingRecords.push(record);
+    }
+  }
+
+  // Apply a record of /events, and store it in the format of /history.
+  #applyRecord(record) {
     record.time = Date.parse(record.time);
-    for (const member of members ?? []) this.#change(record, member);
-    if (members) record.members = members.map(({ name }) => name);
-    const at = this.#records.findIndex(({ id }) => id === record.id);
-    if (at === -1) this.#records.push(record);
-    else this.#records[at] = record;
-    const same = this.#records.filter(({ type }) => type === record.type);
-    if (same.length > KEPT) this.#records.splice(this.#records.indexOf(same[0]), 1);
-    this.#changed();
+    if (record.members) {
+      for (const member of record.members) {
+        this.#updateMember(member, record);
+      }
+      record.members = record.members.map(({ name }) => name);
+    }
+    this.#storeRecord(record);
+    this.#onChange();
   }
 
-  #change({ type, time }, member) {
-    // A failure is read after /state has counted it, because only then is an isolation known.
-    if (type === "member-failed") return;
-    const old = this.#byName.get(member.name);
-    if (type === "member-reap") this.#byName.delete(member.name);
-    else if (type === "member-update" || old?.status !== member.status) {
-      this.#byName.set(member.name, { ...member, last: { type, time, before: old?.status ?? null } });
+  #storeRecord(record) {
+    const index = this.#records.findIndex(({ id }) => id === record.id);
+    if (index === -1) {
+      this.#records.push(record);
+    } else {
+      this.#records[index] = record; // txserf updates a query while answers arrive
+    }
+
+    const sameType = this.#records.filter(({ type }) => type === record.type);
+    if (sameType.length > RECORDS_PER_TYPE) {
+      const oldest = this.#records.indexOf(sameType[0]);
+      this.#records.splice(oldest, 1);
     }
   }
-}
 
-/** Return the JSON of a path. */
-export async function get(path, signal) {
-  const answer = await fetch(path, { signal });
-  if (!answer.ok) throw new Error(`${path}: ${answer.status}`);
-  return answer.json();
+  #updateMember(member, { type, time }) {
+    // A failure is loaded after /state has counted it, because only then is an isolation known.
+    if (type === "member-failed") return;
+
+    const before = this.#members.get(member.name)?.status ?? null;
+    if (type === "member-reap") {
+      this.#members.delete(member.name);
+    } else if (type === "member-update" || before !== member.status) {
+      this.#members.set(member.name, { ...member, last: { type, time, before } });
+    }
+  }
 }

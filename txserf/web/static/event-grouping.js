@@ -1,103 +1,153 @@
-// Combine related records into one entry, such as the restart of 96 members. This module does not use the DOM.
+// Combine related records into one entry, such as the restart of 96 members.
+// This module does not use the DOM.
 
-// The longest time in ms between two records of the same entry:
-const BURST = 30_000; // failures of different members
-const CALM = 120_000; // joins, leaves and updates
-const FLAP = 600_000; // repeated failures of one member
-const SAME = 300_000; // equal user events
+// The longest time between two records of the same entry:
+const OUTAGE_WINDOW_MS = 30_000; // failures of different members
+const FLAPPING_WINDOW_MS = 600_000; // repeated failures of one member
+const MEMBERSHIP_WINDOW_MS = 120_000; // joins, leaves and updates
+const REPEAT_WINDOW_MS = 300_000; // equal user events
 
-const LAG = 1000; // ms by which the record of a failure can lie outside its isolation
+// How far the record of a failure can lie outside the isolation that caused it.
+const ISOLATION_TOLERANCE_MS = 1000;
 
 /**
  * Return the entries, the latest first.
  *
+ * Every entry has a `key`, its first `record`, the times `start` and `end`, and a `kind`:
+ * "outage", "membership", "user", "query" or "gap".
+ *
  * @param records the records of `/history`, the oldest first.
- * @param wanted returns whether to include a member, by name.
- * @param isolated when the agent reached no other member, as [from, to].
+ * @param includesMember returns whether to include a member, by name.
+ * @param isolations when the agent reached no other member.
  */
-export function tell(records, wanted = () => true, isolated = []) {
-  const story = new Story();
+export function groupRecords(records, { includesMember = () => true, isolations = [] } = {}) {
+  const grouper = new RecordGrouper();
   for (const record of records) {
-    const names = record.members?.filter(wanted);
-    if (names === undefined || names.length > 0) story.take(record, names);
-  }
-  for (const entry of story.entries) {
-    const overlaps = ([from, to]) => entry.lastFall >= from - LAG && entry.from <= to + LAG;
-    entry.isDoubtful = entry.kind === "failed" && isolated.some(overlaps);
-  }
-  return story.entries.sort((a, b) => b.at - a.at);
-}
-
-class Story {
-  entries = [];
-  #failures = new Map(); // the entry of each member's last failure
-  #burst = null; // the last entry of failures
-  #moves = null; // the last entry of joins, leaves and updates
-  #events = new Map(); // the last entry of each user event
-
-  take(record, names) {
-    switch (record.type) {
-      case "member-failed":
-        for (const name of names) this.#failed(name, record);
-        break;
-      case "member-join":
-        for (const name of names) this.#joined(name, record);
-        break;
-      case "member-leave":
-      case "member-update":
-      case "member-reap":
-        for (const name of names) this.#moved(record.type.slice(7), name, record);
-        break;
-      case "user":
-        this.#sent(record);
-        break;
-      default: // a query, or a gap
-        if (record.type === "gap") this.#burst = null; // another agent may report the next failures
-        this.#add(record.type, record);
+    if (record.members) {
+      for (const name of record.members.filter(includesMember)) {
+        grouper.addMemberEvent(record, name);
+      }
+    } else if (record.type === "user") {
+      grouper.addUserEvent(record);
+    } else {
+      grouper.addQueryOrGap(record);
     }
   }
 
-  #add(kind, record, more) {
-    const entry = { kind, key: `${kind} ${record.id}`, from: record.time, at: record.time, record, ...more };
+  for (const entry of grouper.entries) {
+    if (entry.kind === "outage") {
+      entry.duringIsolation = isolations.some((isolation) => overlaps(entry, isolation));
+    }
+  }
+  return grouper.entries.sort((a, b) => b.end - a.end);
+}
+
+function overlaps(outage, isolation) {
+  const start = isolation.start - ISOLATION_TOLERANCE_MS;
+  const end = isolation.end + ISOLATION_TOLERANCE_MS;
+  return outage.lastFailure >= start && outage.start <= end;
+}
+
+class RecordGrouper {
+  entries = [];
+
+  // The latest entries, which later records can extend:
+  #outage = null;
+  #outageByMember = new Map();
+  #membership = null;
+  #userEventByName = new Map();
+
+  addMemberEvent(record, name) {
+    const outage = this.#outageByMember.get(name);
+    const isDown = outage !== undefined && !outage.recoveries.has(name);
+
+    if (record.type === "member-failed") {
+      this.#addFailure(record, name);
+    } else if (record.type === "member-join" && isDown) {
+      this.#addRecovery(record, name, outage);
+    } else {
+      this.#addMembershipChange(record, name);
+    }
+  }
+
+  addUserEvent(record) {
+    const last = this.#userEventByName.get(record.name);
+    const hasSamePayload = last?.record.payload === record.payload;
+    if (hasSamePayload && record.time - last.end < REPEAT_WINDOW_MS) {
+      last.count++;
+      last.end = record.time;
+    } else {
+      const entry = this.#addEntry("user", record, { count: 1 });
+      this.#userEventByName.set(record.name, entry);
+    }
+  }
+
+  addQueryOrGap(record) {
+    if (record.type === "gap") {
+      this.#outage = null; // another agent may report the next failures
+    }
+    this.#addEntry(record.type, record);
+  }
+
+  #addEntry(kind, record, fields = {}) {
+    const key = `${kind} ${record.id}`;
+    const entry = { kind, key, record, start: record.time, end: record.time, ...fields };
     this.entries.push(entry);
     return entry;
   }
 
-  #failed(name, record) {
-    const at = record.time;
-    const last = this.#failures.get(name);
-    let entry = last?.falls.size === 1 && at - last.at < FLAP ? last : null;
-    const isOver = this.#burst?.back.size === this.#burst?.falls.size;
-    if (!entry && !isOver && at - this.#burst.lastFall < BURST) entry = this.#burst;
-    entry ??= this.#burst = this.#add("failed", record, { falls: new Map(), back: new Map(), longest: 0 });
-    entry.falls.set(name, [...(entry.falls.get(name) ?? []), at]);
-    entry.back.delete(name);
-    entry.at = entry.lastFall = at;
-    this.#failures.set(name, entry);
+  #addFailure(record, name) {
+    const outage = this.#findOutage(name, record.time) ?? this.#startOutage(record);
+    const earlierTimes = outage.failures.get(name) ?? [];
+    outage.failures.set(name, [...earlierTimes, record.time]);
+    outage.recoveries.delete(name);
+    outage.lastFailure = record.time;
+    outage.end = record.time;
+    this.#outageByMember.set(name, outage);
   }
 
-  #joined(name, record) {
-    const failure = this.#failures.get(name);
-    if (failure && !failure.back.has(name)) {
-      failure.back.set(name, record.time);
-      failure.longest = Math.max(failure.longest, record.time - failure.falls.get(name).at(-1));
-      failure.at = record.time;
-    } else this.#moved("join", name, record);
+  // Return the outage that a member's failure belongs to, or null.
+  #findOutage(name, time) {
+    const previous = this.#outageByMember.get(name);
+    const isFlapping = previous?.failures.size === 1 && time - previous.end < FLAPPING_WINDOW_MS;
+    if (isFlapping) return previous;
+
+    const latest = this.#outage;
+    const isOngoing = latest !== null && latest.recoveries.size < latest.failures.size;
+    if (isOngoing && time - latest.lastFailure < OUTAGE_WINDOW_MS) return latest;
+    return null;
   }
 
-  #moved(how, name, record) {
-    if (!this.#moves || record.time - this.#moves.at > CALM) this.#moves = this.#add("moves", record, { moves: new Map() });
-    const { moves } = this.#moves;
-    if (how === "join" && moves.get(name) === "leave") moves.set(name, "restart");
-    else if (how !== "update" || !moves.has(name)) moves.set(name, how);
-    this.#moves.at = record.time;
+  #startOutage(record) {
+    this.#outage = this.#addEntry("outage", record, {
+      failures: new Map(), // for every member, the times at which it failed
+      recoveries: new Map(), // for every member that is back, the time of its join
+      longestDowntime: 0,
+    });
+    return this.#outage;
   }
 
-  #sent(record) {
-    const last = this.#events.get(record.name);
-    if (last?.record.payload === record.payload && record.time - last.at < SAME) {
-      last.times++;
-      last.at = record.time;
-    } else this.#events.set(record.name, this.#add("user", record, { times: 1 }));
+  #addRecovery(record, name, outage) {
+    const downtime = record.time - outage.failures.get(name).at(-1);
+    outage.longestDowntime = Math.max(outage.longestDowntime, downtime);
+    outage.recoveries.set(name, record.time);
+    outage.end = record.time;
+  }
+
+  #addMembershipChange(record, name) {
+    if (this.#membership === null || record.time - this.#membership.end > MEMBERSHIP_WINDOW_MS) {
+      this.#membership = this.#addEntry("membership", record, { changes: new Map() });
+    }
+    this.#membership.end = record.time;
+
+    const { changes } = this.#membership;
+    const change = record.type.replace("member-", "");
+    if (change === "update" && changes.has(name)) return; // the earlier change matters more
+
+    if (change === "join" && changes.get(name) === "leave") {
+      changes.set(name, "restart");
+    } else {
+      changes.set(name, change);
+    }
   }
 }

@@ -1,97 +1,140 @@
-// Format values as text for people. This module does not use the DOM.
+// Format values as text for people and for URLs. This module does not use the DOM.
 
 // Characters that are invisible or change the direction of text.
 const HIDDEN = /[\u0000-\u001f\u007f-\u009f\u061c\u200b-\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g;
+
 // Bytes that are not UTF-8 arrive as lone surrogates: "\udcff" is the byte 0xff.
-const LONE = /[\ud800-\udbff](?![\udc00-\udfff])|(?<![\ud800-\udbff])[\udc00-\udfff]/g;
+const LONE_SURROGATE = /[\ud800-\udbff](?![\udc00-\udfff])|(?<![\ud800-\udbff])[\udc00-\udfff]/g;
+
+const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+const MAX_NAMES = 3; // in a sentence
 
 /** Return a text with escapes in place of invisible characters. */
 export function printable(text) {
-  return String(text).replace(LONE, byte).replace(HIDDEN, escaped);
+  return String(text).replace(LONE_SURROGATE, escapeCharacter).replace(HIDDEN, escapeCharacter);
 }
 
-function byte(character) {
+function escapeCharacter(character) {
+  if (character in SHORT_ESCAPES) return SHORT_ESCAPES[character];
+
+  const byte = hexByte(character);
+  if (byte !== null) return `\\x${byte}`;
+
+  const code = character.charCodeAt(0).toString(16);
+  return `\\u${code.padStart(4, "0")}`;
+}
+
+// Return the byte that a lone surrogate represents, such as "ff", or null.
+function hexByte(character) {
   const code = character.charCodeAt(0);
-  return code >= 0xdc80 && code <= 0xdcff ? `\\x${(code - 0xdc00).toString(16)}` : escaped(character);
-}
-
-function escaped(character) {
-  const simple = { "\n": "\\n", "\r": "\\r", "\t": "\\t" }[character];
-  return simple ?? `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  if (code < 0xdc80 || code > 0xdcff) return null;
+  return (code - 0xdc00).toString(16);
 }
 
 /** Encode a text for a URL. A lone surrogate becomes its byte again. */
-export function urlPart(text) {
-  const lone = text.match(LONE) ?? [];
-  const parts = text.split(LONE).map(encodeURIComponent);
-  return parts.map((part, index) => (index < lone.length ? part + percent(lone[index]) : part)).join("");
+export function urlEncode(text) {
+  return Array.from(text, urlEncodeCharacter).join("");
 }
 
-function percent(character) {
-  const code = character.charCodeAt(0);
-  return code >= 0xdc80 && code <= 0xdcff ? `%${(code - 0xdc00).toString(16)}` : "%EF%BF%BD";
+function urlEncodeCharacter(character) {
+  const byte = hexByte(character);
+  if (byte !== null) return `%${byte}`;
+  return encodeURIComponent(character.replace(LONE_SURROGATE, "\ufffd"));
 }
 
-/** Return a regular expression that only matches this text. Serf and txserf select members by regular expressions. */
-export const exactly = (text) => text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&");
+/** Return a regular expression that only matches this text. */
+export function escapeRegex(text) {
+  return text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&");
+}
 
-/** Return the URL's parameter that selects the member with this name. */
-export const named = (name) => `name=${urlPart(exactly(name))}`;
+/** Return the URL parameter that selects the member with this name. */
+export function nameParameter(name) {
+  return `name=${urlEncode(escapeRegex(name))}`;
+}
 
 /** Return a member's address and port. */
 export function address(member) {
   if (member.address === null) return "";
-  return member.address.includes(":") ? `[${member.address}]:${member.port}` : `${member.address}:${member.port}`;
+  if (member.address.includes(":")) return `[${member.address}]:${member.port}`;
+  return `${member.address}:${member.port}`;
 }
 
-/** Return a member's tags, sorted except for the first: "role=web, rack=r1, zone=a". */
+/** Return tag names in alphabetical order, except that *first* comes first. */
+export function sortTagNames(names, first = "role") {
+  const sorted = names.filter((name) => name !== first).sort();
+  if (names.includes(first)) {
+    sorted.unshift(first);
+  }
+  return sorted;
+}
+
+/** Return a member's tags: "role=web, rack=r1, zone=a". */
 export function tags(member, first = "role") {
-  const names = Object.keys(member.tags).sort((a, b) => (b === first) - (a === first) || (a < b ? -1 : 1));
+  const names = sortTagNames(Object.keys(member.tags), first);
   return names.map((name) => `${name}=${member.tags[name]}`).join(", ");
 }
 
 /** Return a time of day such as "10:02", or "10:02:37" with *seconds*. */
-export function clock(at, seconds = false) {
-  const then = new Date(at);
-  const parts = [then.getHours(), then.getMinutes(), ...(seconds ? [then.getSeconds()] : [])];
+export function timeOfDay(time, { seconds = false } = {}) {
+  const date = new Date(time);
+  const parts = [date.getHours(), date.getMinutes()];
+  if (seconds) {
+    parts.push(date.getSeconds());
+  }
   return parts.map((part) => String(part).padStart(2, "0")).join(":");
 }
 
-/** Return the name of a day: "Today", "Yesterday", "Wed 16 Dec". *now* is a time of today. */
-export function day(at, now) {
-  const then = new Date(at);
+/** Return the name of a day: "Today", "Yesterday", "Wed 16 Dec". */
+export function day(time, now) {
+  const date = new Date(time);
+  const today = new Date(now);
   const yesterday = new Date(now);
-  yesterday.setDate(yesterday.getDate() - 1);
-  if (then.toDateString() === new Date(now).toDateString()) return "Today";
-  if (then.toDateString() === yesterday.toDateString()) return "Yesterday";
-  return then.toLocaleDateString("en-GB", { weekday: "short", day: "numeric", month: "short" });
+  yesterday.setDate(today.getDate() - 1);
+
+  if (date.toDateString() === today.toDateString()) return "Today";
+  if (date.toDateString() === yesterday.toDateString()) return "Yesterday";
+  return date.toLocaleDateString("en-GB", { weekday: "short", day: "numeric", month: "short" });
 }
 
 /** Return a duration in ms as text: "40 s", "3 min", "1 h 20 min", "3 d". */
 export function duration(ms) {
   const seconds = Math.max(0, Math.round(ms / 1000));
-  if (seconds < 60) return `${seconds} s`;
   const minutes = Math.floor(seconds / 60);
-  if (minutes < 60) return `${minutes} min`;
   const hours = Math.floor(minutes / 60);
+
+  if (seconds < 60) return `${seconds} s`;
+  if (minutes < 60) return `${minutes} min`;
   if (hours < 3 && minutes % 60 > 0) return `${hours} h ${minutes % 60} min`;
-  return hours < 48 ? `${hours} h` : `${Math.floor(hours / 24)} d`;
+  if (hours < 48) return `${hours} h`;
+  return `${Math.floor(hours / 24)} d`;
 }
 
 /** Return a round trip in seconds as text: "0.42 ms", "180 ms". */
 export function roundTrip(seconds) {
   const ms = seconds * 1000;
-  return `${ms >= 10 ? ms.toFixed(0) : Number(ms.toPrecision(2))} ms`;
+  if (ms >= 10) return `${ms.toFixed(0)} ms`;
+  return `${Number(ms.toPrecision(2))} ms`;
 }
 
 /** Return a number with commas: "1,204". */
-export const number = (value) => value.toLocaleString("en");
+export function number(value) {
+  return value.toLocaleString("en");
+}
 
 /** Return a number with its noun: "1 member", "1,204 members". */
-export const count = (value, one, many = `${one}s`) => `${number(value)} ${value === 1 ? one : many}`;
+export function count(value, noun) {
+  if (value === 1) return `1 ${noun}`;
+  return `${number(value)} ${noun}s`;
+}
 
-/** Join names for a sentence: "a, b and 3 more". */
-export function some(names, most = 3) {
-  if (names.length > most) return `${names.slice(0, most).join(", ")} and ${number(names.length - most)} more`;
-  return names.length < 2 ? names.join("") : `${names.slice(0, -1).join(", ")} and ${names.at(-1)}`;
+/** Join names for a sentence: "a, b, c and 3 more". */
+export function nameList(names) {
+  if (names.length < 2) return names.join("");
+
+  const parts = names.slice(0, MAX_NAMES);
+  if (names.length > MAX_NAMES) {
+    parts.push(`${number(names.length - MAX_NAMES)} more`);
+  }
+  const last = parts.pop();
+  return `${parts.join(", ")} and ${last}`;
 }

@@ -1,102 +1,156 @@
-// Update all parts of the page when the cluster or the user's choice changes.
+// Update all parts of the page when the cluster or the URL changes.
 
 import { Actions } from "./actions.js";
-import { Choice } from "./url-state.js";
-import { Cluster, now } from "./cluster.js";
-import { Details } from "./member-details.js";
-import { byId, eachFrame } from "./dom.js";
-import { Feed } from "./event-list.js";
-import { number } from "./format.js";
-import { Groups } from "./tag-tiles.js";
-import { Members } from "./member-list.js";
-import { matches, sharedTag } from "./model.js";
-import { tell } from "./event-grouping.js";
+import { Cluster, serverTime } from "./cluster.js";
+import { byId, oncePerFrame, setPressed } from "./dom.js";
+import { groupRecords } from "./event-grouping.js";
+import { EventList } from "./event-list.js";
+import { updateFooter } from "./footer.js";
+import { Headline } from "./headline.js";
+import { MemberDetails } from "./member-details.js";
+import { MemberList } from "./member-list.js";
+import { MemberToolbar } from "./member-toolbar.js";
+import { matchesFilter, matchesTagsAndSearch } from "./model.js";
+import { TagTiles } from "./tag-tiles.js";
 import { Timeline } from "./timeline.js";
-import { showService, Verdict } from "./headline.js";
+import { UrlState } from "./url-state.js";
 
-const AWAY = 120_000; // ms; after a longer absence, a line marks new events
-const TOGETHER = 100; // ms to collect changes before drawing, which can take this long with 50,000 members
-const TICK = 5000; // ms between two updates of texts such as "3 min ago"
+const THROTTLE_MS = 100; // rendering can take this long with 50,000 members
+const REFRESH_INTERVAL_MS = 5000; // for texts such as "3 min ago"
+const MIN_ABSENCE_MS = 120_000; // after a longer absence, a divider marks new events
+const LAST_VISIT_KEY = `txserf seen ${location.pathname}`;
 
-// When the user last looked, by the browser's clock. It is stored, so that the page also marks new events after it was closed.
-const SEEN = `txserf seen ${location.pathname}`;
-let seen = Number(localStorage.getItem(SEEN));
-if (Date.now() - seen < AWAY) seen = 0;
+const scheduleRender = oncePerFrame(render);
+const urlState = new UrlState(scheduleRender);
+const cluster = new Cluster(onClusterChange);
 
-let waiting = null; // the timer for changes that are not drawn yet
-let known; // the last result of `Cluster.look`
-const draw = eachFrame(show);
-const choice = new Choice(draw);
-const cluster = new Cluster(() => {
-  // Browsers draw no frames for a hidden tab, but its title and icon are still visible.
-  waiting ??= setTimeout(() => {
-    waiting = null;
-    if (document.hidden) verdict.update(cluster.look());
-    else draw();
-  }, TOGETHER);
-});
-const verdict = new Verdict(choice);
-const groups = new Groups(choice);
-const timeline = new Timeline(choice);
-const members = new Members(choice);
-const feed = new Feed(byId("feed"), choice, about);
-const details = new Details(choice, new Actions(cluster, reach));
+const headline = new Headline(urlState);
+const tagTiles = new TagTiles(urlState);
+const timeline = new Timeline(urlState);
+const memberToolbar = new MemberToolbar(urlState);
+const memberList = new MemberList(urlState);
+const eventList = new EventList(byId("feed"), urlState);
+const actions = new Actions(cluster, urlState);
+const memberDetails = new MemberDetails(urlState, actions);
 
-function show() {
-  known = cluster.look();
-  verdict.update(known);
-  showService(known);
-  groups.update(known.members);
-  timeline.update(known);
-  members.update(known.members);
-  const { search, tags } = choice.filter;
-  const isFiltered = search !== "" || Object.keys(tags).length > 0;
-  const wanted = isFiltered && new Set(known.members.filter((one) => matches(one, choice.filter, true)).map(({ name }) => name));
-  feed.update(tell(known.records, (name) => !wanted || wanted.has(name), known.isolated), isFiltered ? "No events from these members." : "No events yet.", seen && seen + now() - Date.now());
-  byId("events-about").hidden = !isFiltered;
-  details.update(known);
-  document.querySelector("main").dataset.part = choice.part;
-  for (const button of byId("tabs").children) button.setAttribute("aria-pressed", String(button.dataset.part === choice.part));
-  for (const button of document.querySelectorAll(".changes")) {
-    button.hidden = !known.state?.actions;
-    button.disabled = !known.state?.healthy || known.lostSince !== null;
+let throttleTimer = null;
+let lastVisit = 0; // when the user last looked, by the browser's clock
+
+function onClusterChange() {
+  if (throttleTimer !== null) return;
+  throttleTimer = setTimeout(() => {
+    throttleTimer = null;
+    if (document.hidden) {
+      // Browsers draw no frames for a hidden tab, but its title and icon are still visible.
+      headline.update(cluster.snapshot());
+    } else {
+      scheduleRender();
+    }
+  }, THROTTLE_MS);
+}
+
+function render() {
+  const snapshot = cluster.snapshot();
+  headline.update(snapshot);
+  updateFooter(snapshot);
+  tagTiles.update(snapshot.members);
+  timeline.update(snapshot);
+  renderMembers(snapshot);
+  renderEvents(snapshot);
+  memberDetails.update(snapshot);
+  renderTabs();
+  actions.update(snapshot); // last, because the details contain buttons
+}
+
+function renderMembers({ members, state }) {
+  const { filter, view } = urlState;
+  const showsMap = view === "map";
+  byId("rows").hidden = showsMap;
+  byId("network").hidden = !showsMap;
+
+  const matching = members.filter((member) => matchesFilter(member, filter));
+  memberToolbar.update(members);
+  memberList.update(members, matching);
+  if (showsMap && state?.node) {
+    renderMap(matching, state.node);
   }
-  const node = known.state?.node;
-  if (choice.view === "map" && node) import("./latency-map.js").then(({ showMap }) => showMap(members.found, node, groups.tag, choice));
 }
 
-// Describe what some members share that failed together.
-function about(names) {
-  const those = new Set(names);
-  const shared = sharedTag(known.members, ({ name }) => those.has(name));
-  if (shared === null) return "";
-  return `${shared.failed === shared.all ? "all " : ""}${number(shared.failed)} with ${shared.tag}=${shared.value}`;
+async function renderMap(members, localNode) {
+  const { updateMap } = await import("./latency-map.js");
+  const onSelect = (name) => urlState.push({ member: name });
+  await updateMap({ members, localNode, tag: tagTiles.tag, onSelect });
 }
 
-// Return which members a query would reach. Only the chosen tags count, because Serf cannot use the search text.
-function reach() {
-  const { tags } = choice.filter;
-  const reached = known.members.filter((one) => one.status === "alive" && matches(one, { tags, status: "", search: "" }));
-  return { tags, size: reached.length };
+function renderEvents({ members, records, isolations }) {
+  const { filter } = urlState;
+  const isFiltered = filter.search !== "" || Object.keys(filter.tags).length > 0;
+  byId("events-filtered").hidden = !isFiltered;
+
+  let includesMember = () => true;
+  let emptyText = "No events yet.";
+  if (isFiltered) {
+    const matching = members.filter((member) => matchesTagsAndSearch(member, filter));
+    const names = new Set(matching.map(({ name }) => name));
+    includesMember = (name) => names.has(name);
+    emptyText = "No events from these members.";
+  }
+
+  const entries = groupRecords(records, { includesMember, isolations });
+  eventList.update(entries, { members, emptyText, lastVisit: lastVisitInServerTime() });
 }
 
-for (const button of byId("tabs").children) button.addEventListener("click", () => choice.set({ part: button.dataset.part }));
-addEventListener("visibilitychange", () => {
-  const before = Number(localStorage.getItem(SEEN));
-  if (document.hidden) localStorage.setItem(SEEN, String(Date.now()));
-  else if (Date.now() - before > AWAY) seen = before;
-  draw();
-});
-addEventListener("keydown", (event) => {
+function renderTabs() {
+  document.querySelector("main").dataset.part = urlState.part;
+  for (const button of byId("tabs").children) {
+    setPressed(button, button.dataset.part === urlState.part);
+  }
+}
+
+// The time is stored, so that the page also marks new events after it was closed.
+function loadLastVisit() {
+  const stored = Number(localStorage.getItem(LAST_VISIT_KEY));
+  if (Date.now() - stored > MIN_ABSENCE_MS) {
+    lastVisit = stored;
+  }
+}
+
+function lastVisitInServerTime() {
+  if (lastVisit === 0) return 0;
+  return lastVisit + serverTime() - Date.now();
+}
+
+function onVisibilityChange() {
+  if (document.hidden) {
+    localStorage.setItem(LAST_VISIT_KEY, String(Date.now()));
+  } else {
+    loadLastVisit();
+  }
+  scheduleRender();
+}
+
+function onKeyDown(event) {
   if (document.querySelector("dialog[open]")) return;
-  if (event.key === "/" && !event.target.matches("input, select")) {
+
+  const isTyping = event.target.matches("input, select");
+  if (event.key === "/" && !isTyping) {
     event.preventDefault();
     byId("search").focus();
-  } else if (event.key === "Escape" && choice.member) {
-    choice.set({ member: "" });
+  } else if (event.key === "Escape" && urlState.member) {
+    urlState.replace({ member: "" });
     byId("rows").focus();
-  } else if (event.key === "Escape" && event.target === byId("search")) choice.set({ q: "" });
-});
-addEventListener("resize", draw);
-setInterval(draw, TICK);
+  } else if (event.key === "Escape" && event.target === byId("search")) {
+    urlState.replace({ q: "" });
+  }
+}
+
+for (const button of byId("tabs").children) {
+  button.addEventListener("click", () => urlState.replace({ part: button.dataset.part }));
+}
+addEventListener("visibilitychange", onVisibilityChange);
+addEventListener("keydown", onKeyDown);
+addEventListener("resize", scheduleRender);
+setInterval(scheduleRender, REFRESH_INTERVAL_MS);
+
+loadLastVisit();
 cluster.start();

@@ -1,57 +1,99 @@
-// The panel for one member: its state, its tags, its events and the actions.
+// The panel for one member: its status, its tags, its events and the actions.
 
-import { get, now } from "./cluster.js";
-import { byId, make, setText } from "./dom.js";
-import { Feed } from "./event-list.js";
-import { address, clock, day, duration, named, roundTrip as inMs } from "./format.js";
-import { changedAt, doing, roundTrip } from "./model.js";
-import { tell } from "./event-grouping.js";
+import { fetchJson, serverTime } from "./cluster.js";
+import { byId, createDefinition, setText } from "./dom.js";
+import { groupRecords } from "./event-grouping.js";
+import { EventList } from "./event-list.js";
+import * as format from "./format.js";
+import { changedAt, describeStatus, estimateRoundTrip, isFailed } from "./model.js";
 
-export class Details {
-  #choice;
+export class MemberDetails {
+  #urlState;
   #actions;
-  #feed;
-  #drawn = "";
+  #eventList;
+  #facts = byId("details-facts");
+  #factsKey = ""; // changes when the facts must be rendered again
 
-  constructor(choice, actions) {
-    this.#choice = choice;
+  constructor(urlState, actions) {
+    this.#urlState = urlState;
     this.#actions = actions;
-    this.#feed = new Feed(byId("details-feed"), choice);
-    byId("details-close").addEventListener("click", () => choice.set({ member: "" }));
+    this.#eventList = new EventList(byId("details-feed"), urlState);
+    byId("details-close").addEventListener("click", () => urlState.replace({ member: "" }));
   }
 
-  update({ members, records, isolated, state }) {
-    const member = members.find(({ name }) => name !== "" && name === this.#choice.member);
-    byId("details").hidden = !member;
-    byId("events").classList.toggle("covered", Boolean(member));
-    if (!member) return (this.#drawn = "");
-    const at = changedAt(member);
-    const since = member.status === "failed" && at ? `, since ${day(at, now()) === "Today" ? "" : `${day(at, now())} `}${clock(at, true)}` : "";
+  update(snapshot) {
+    const selectedName = this.#urlState.member;
+    const member = snapshot.members.find(({ name }) => name === selectedName);
+    const isOpen = selectedName !== "" && member !== undefined;
+    byId("details").hidden = !isOpen;
+    byId("events").classList.toggle("covered", isOpen);
+    if (!isOpen) {
+      this.#factsKey = "";
+      return;
+    }
+
     setText(byId("details-name"), member.name);
     byId("details-status").dataset.status = member.status;
-    setText(byId("details-status"), doing(member, now()) + since);
-    const own = records.filter((record) => record.members?.includes(member.name));
-    this.#feed.update(tell(own, (name) => name === member.name, isolated), `No events in the last ${duration(now() - (records[0]?.time ?? state.started))}.`);
-    const drawn = JSON.stringify([member.name, member.status, member.tags]);
-    if (drawn === this.#drawn) return;
-    this.#drawn = drawn;
-    const rows = Object.entries(member.tags).sort(([a], [b]) => (a < b ? -1 : 1));
-    byId("details-facts").replaceChildren(...[["Address", address(member)], ...rows].map(fact));
-    byId("details-doing").replaceChildren(...this.#actions.forMember(member));
-    this.#ask(member, state.node, drawn).catch(() => {}); // the headline already shows that txserf does not respond
+    setText(byId("details-status"), statusText(member, serverTime()));
+    this.#renderEvents(member, snapshot);
+    this.#renderFacts(member, snapshot.state.node);
+  }
+
+  #renderEvents(member, { members, records, isolations, state }) {
+    const memberRecords = records.filter((record) => record.members);
+    const includesMember = (name) => name === member.name;
+    const entries = groupRecords(memberRecords, { includesMember, isolations });
+
+    const knownSince = records[0]?.time ?? state.started;
+    const emptyText = `No events in the last ${format.duration(serverTime() - knownSince)}.`;
+    this.#eventList.update(entries, { members, emptyText });
+  }
+
+  #renderFacts(member, localNode) {
+    const key = JSON.stringify([member.name, member.status, member.tags]);
+    if (key === this.#factsKey) return;
+    this.#factsKey = key;
+
+    this.#facts.replaceChildren(createDefinition("Address", format.address(member)));
+    for (const tag of Object.keys(member.tags).sort()) {
+      this.#facts.append(createDefinition(tag, member.tags[tag]));
+    }
+    byId("details-actions").replaceChildren(...this.#actions.createButtons(member));
+
+    this.#loadMoreFacts(member, localNode, key).catch(() => {
+      // The headline already shows that txserf does not respond.
+    });
   }
 
   // Request the versions and the round trip, which events do not contain.
-  async #ask({ name, status }, node, drawn) {
-    const add = (title, text) => drawn === this.#drawn && byId("details-facts").append(fact([title, text]));
-    const own = named(name);
-    const [member] = await get(`members?${own}`);
+  async #loadMoreFacts({ name, status }, localNode, key) {
+    const [member] = await fetchJson(`members?${format.nameParameter(name)}`);
     if (!member) return; // the member has just been removed
-    add("Protocols", `Serf ${member.versions.delegate.current}, memberlist ${member.versions.protocol.current}`);
-    if (status !== "alive" || node === null || node === name) return;
-    const [one, other] = await get(`coordinates?${own}&${named(node)}`);
-    if (other) add("Round trip", `${inMs(roundTrip(one, other))} from ${node}`);
+    const { delegate, protocol } = member.versions;
+    this.#addFact(key, "Protocols", `Serf ${delegate.current}, memberlist ${protocol.current}`);
+
+    const isRemote = localNode !== null && localNode !== name;
+    if (status !== "alive" || !isRemote) return;
+
+    const query = [name, localNode].map(format.nameParameter).join("&");
+    const coordinates = await fetchJson(`coordinates?${query}`);
+    if (coordinates.length < 2) return;
+    const roundTrip = format.roundTrip(estimateRoundTrip(...coordinates));
+    this.#addFact(key, "Round trip", `${roundTrip} from ${localNode}`);
+  }
+
+  #addFact(key, term, text) {
+    if (key !== this.#factsKey) return; // the panel has changed during the request
+    this.#facts.append(createDefinition(term, text));
   }
 }
 
-const fact = ([name, value]) => make("div", [make("dt", name), make("dd", value)]);
+function statusText(member, now) {
+  const status = describeStatus(member, now);
+  if (!isFailed(member) || !member.last) return status;
+
+  const day = format.day(changedAt(member), now);
+  const time = format.timeOfDay(changedAt(member), { seconds: true });
+  if (day === "Today") return `${status}, since ${time}`;
+  return `${status}, since ${day} ${time}`;
+}

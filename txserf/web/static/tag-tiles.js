@@ -1,75 +1,124 @@
-// The tiles that show the members by the value of a tag. A click on a tile filters the members and events.
+// One tile for every value of a tag. A click on a tile filters the members and events.
 
-import { byId, make, setText, sign } from "./dom.js";
-import { number } from "./format.js";
-import { groupingTags, groups } from "./model.js";
+import { byId, createButton, createElement, createIcon, setPressed, setText } from "./dom.js";
+import * as format from "./format.js";
+import { groupByTag, groupingTags } from "./model.js";
 
-const MOST = 12; // tiles, before a button shows the others
+const MAX_TILES = 12; // a button shows the others
 
-export class Groups {
-  #hasUnknown = false;
-  #choice;
-  #members = [];
-  #all = false;
+export class TagTiles {
+  /** The tag of the tiles: the user's choice, otherwise the first one that groups members. */
+  tag = "";
 
-  constructor(choice) {
-    this.#choice = choice;
-    byId("by").addEventListener("change", (event) => choice.set({ by: event.target.value }));
-  }
+  #urlState;
+  #groups = [];
+  #isStatusUnknown = false;
+  #isExpanded = false;
+  #select = byId("group-by");
+  #tiles = byId("tiles");
 
-  /** The tag of the tiles: the chosen one, otherwise "role" or the first that groups members. */
-  get tag() {
-    const names = groupingTags(this.#members);
-    return names.includes(this.#choice.by) ? this.#choice.by : (names[0] ?? "");
+  constructor(urlState) {
+    this.#urlState = urlState;
+    this.#select.addEventListener("change", () => urlState.replace({ by: this.#select.value }));
   }
 
   update(members) {
-    this.#members = members;
-    this.#hasUnknown = members.some(({ status }) => status === "unknown");
-    const names = groupingTags(members);
-    const tag = this.tag;
-    byId("groups").hidden = names.length === 0;
-    const select = byId("by");
-    if ([...select.options].map((option) => option.value).join() !== names.join()) {
-      select.replaceChildren(...names.map((name) => make("option", name, { value: name })));
+    const tags = groupingTags(members);
+    if (tags.includes(this.#urlState.by)) {
+      this.tag = this.#urlState.by;
+    } else {
+      this.tag = tags[0] ?? "";
     }
-    select.value = tag;
-    const found = groups(members, tag);
-    const shown = this.#all ? found : found.slice(0, MOST);
-    const tiles = byId("tiles");
-    tiles.querySelector(".more")?.remove();
-    while (tiles.children.length > shown.length) tiles.lastChild.remove();
-    shown.forEach((group, index) => this.#fill(tiles.children[index] ?? tiles.appendChild(this.#tile()), tag, group));
-    if (found.length > MOST) {
-      const more = make("button.more", this.#all ? "Show fewer" : `${found.length - MOST} more`, { type: "button" });
-      more.addEventListener("click", () => {
-        this.#all = !this.#all;
-        this.update(this.#members);
-      });
-      tiles.append(more);
+    this.#groups = groupByTag(members, this.tag);
+    this.#isStatusUnknown = members.some(({ status }) => status === "unknown");
+
+    byId("groups").hidden = tags.length === 0;
+    this.#renderSelect(tags);
+    this.#renderTiles();
+  }
+
+  #renderSelect(tags) {
+    const oldTags = Array.from(this.#select.options, (option) => option.value);
+    if (oldTags.join() !== tags.join()) {
+      const options = tags.map((tag) => createElement("option", tag, { value: tag }));
+      this.#select.replaceChildren(...options);
+    }
+    this.#select.value = this.tag;
+  }
+
+  #renderTiles() {
+    let groups = this.#groups;
+    if (!this.#isExpanded) {
+      groups = groups.slice(0, MAX_TILES);
+    }
+
+    this.#tiles.querySelector(".more")?.remove();
+    while (this.#tiles.children.length > groups.length) {
+      this.#tiles.lastChild.remove();
+    }
+    while (this.#tiles.children.length < groups.length) {
+      this.#tiles.append(this.#createTile());
+    }
+    for (const [index, group] of groups.entries()) {
+      this.#renderTile(this.#tiles.children[index], group);
+    }
+
+    if (this.#groups.length > MAX_TILES) {
+      this.#tiles.append(this.#createExpandButton());
     }
   }
 
-  #tile() {
-    const bar = make("span.share", [make("i")], { "aria-hidden": "true" });
-    const name = make("span.value", [make("b"), make("span.all")]);
-    const tile = make("button.tile", [name, make("span.of", [sign("failed"), make("span")]), bar], { type: "button" });
-    tile.addEventListener("click", () => this.#choice.toggleTag(tile.dataset.tag, tile.dataset.value));
+  #createExpandButton() {
+    let label = `${this.#groups.length - MAX_TILES} more`;
+    if (this.#isExpanded) {
+      label = "Show fewer";
+    }
+    return createButton("button.more", label, () => {
+      this.#isExpanded = !this.#isExpanded;
+      this.#renderTiles();
+    });
+  }
+
+  #createTile() {
+    const children = [
+      createElement("span.value", [createElement("b"), createElement("span.total")]),
+      createElement("span.failed-count", [createIcon("failed"), createElement("span")]),
+      createElement("span.share", [createElement("i")], { "aria-hidden": "true" }),
+    ];
+    const tile = createButton("button.tile", children, () => {
+      this.#urlState.toggleTag(tile.dataset.tag, tile.dataset.value);
+    });
     return tile;
   }
 
-  #fill(tile, tag, { value, all, failed }) {
-    const [name, of, bar] = tile.children;
-    Object.assign(tile.dataset, { tag, value });
-    tile.setAttribute("aria-pressed", String(this.#choice.tags[tag] === value));
-    setText(name.firstChild, value || `no ${tag}`);
-    setText(name.lastChild, number(all));
-    setText(of.lastChild, failed === all ? "all" : number(failed));
-    of.hidden = failed === 0;
-    tile.title = `${tag}=${value}: ${number(all - failed)} of ${number(all)} alive`;
-    if (this.#hasUnknown) tile.title = `${tag}=${value}: ${number(all)}, status unknown`;
+  #renderTile(tile, group) {
+    const { value, total, failed } = group;
+    tile.dataset.tag = this.tag;
+    tile.dataset.value = value;
+    tile.title = `${this.tag}=${value}: ${this.#describeGroup(group)}`;
     tile.setAttribute("aria-label", tile.title);
-    // Even one failed member of a thousand must be visible.
-    bar.firstChild.style.width = failed === 0 ? "0" : `max(4px, ${(100 * failed) / all}%)`;
+    setPressed(tile, this.#urlState.tags[this.tag] === value);
+
+    const [label, failedCount, bar] = tile.children;
+    setText(label.firstChild, value || `no ${this.tag}`);
+    setText(label.lastChild, format.number(total));
+    failedCount.hidden = failed === 0;
+    if (failed === total) {
+      setText(failedCount.lastChild, "all");
+    } else {
+      setText(failedCount.lastChild, format.number(failed));
+    }
+    bar.firstChild.style.width = barWidth(group);
   }
+
+  #describeGroup({ total, failed }) {
+    if (this.#isStatusUnknown) return `${format.number(total)}, status unknown`;
+    return `${format.number(total - failed)} of ${format.number(total)} alive`;
+  }
+}
+
+function barWidth({ total, failed }) {
+  if (failed === 0) return "0";
+  // Even one failed member of a thousand must be visible.
+  return `max(4px, ${(100 * failed) / total}%)`;
 }

@@ -1,135 +1,270 @@
-// The number of failed members over time. Marks for user events show whether the trouble began with a deploy.
+// The number of failed members over time.
+// Marks for user events show whether the trouble began with a deploy.
 
-import { now as time } from "./cluster.js";
-import { byId, make, makeSvg, setText } from "./dom.js";
-import { clock, number } from "./format.js";
+import { serverTime } from "./cluster.js";
+import { byId, createButton, createSvg, setPressed, setText } from "./dom.js";
+import * as format from "./format.js";
 
-const HOUR = 3_600_000;
-const HOURS = ["1", "6", "24"]; // what the user can choose
-const STEPS = [1, 2, 5, 10, 30, 60, 120, 240].map((minutes) => minutes * 60_000); // ms between two labels
-const TOP = 17; // px above the chart, for the marks
-const BOTTOM = 16; // px below the chart, for the hours
-const LETTER = 6.6; // px, the approximate width of a letter
-const LONGEST = 24; // letters in a label
+const MINUTE_MS = 60_000;
+const HOUR_MS = 60 * MINUTE_MS;
+const HOUR_OPTIONS = ["1", "6", "24"];
+const TICK_INTERVALS_MS = [1, 2, 5, 10, 30, 60, 120, 240].map((minutes) => minutes * MINUTE_MS);
+const MAX_TICKS = 7;
+const MAX_LABEL_LENGTH = 24;
+const MAX_DESCRIBED_EVENTS = 5; // for screen readers
+
+const TOP_PX = 17; // above the chart, for the marks
+const BOTTOM_PX = 16; // below the chart, for the axis
+const LABEL_OFFSET_PX = 9; // between a mark and its label
+const LETTER_WIDTH_PX = 6.6; // approximately
 
 export class Timeline {
-  #choice;
+  #urlState;
   #svg = byId("timeline");
   #data = null;
-  #pointer = null; // px from the left
+  #pointerX = null;
 
-  constructor(choice) {
-    this.#choice = choice;
-    for (const hours of HOURS) {
-      const button = make("button", `${hours} h`, { type: "button", "data-hours": hours });
-      button.addEventListener("click", () => choice.set({ hours }));
+  constructor(urlState) {
+    this.#urlState = urlState;
+    for (const hours of HOUR_OPTIONS) {
+      const button = createButton("button", `${hours} h`, () => urlState.replace({ hours }));
+      button.dataset.hours = hours;
       byId("hours").append(button);
     }
-    new ResizeObserver(() => this.#draw()).observe(this.#svg);
-    const point = (x) => {
-      this.#pointer = x;
-      this.#draw();
+
+    new ResizeObserver(() => this.#render()).observe(this.#svg);
+    this.#svg.addEventListener("pointermove", ({ clientX }) => {
+      this.#pointerX = clientX - this.#svg.getBoundingClientRect().left;
+      this.#render();
+    });
+    this.#svg.addEventListener("pointerleave", () => {
+      this.#pointerX = null;
+      this.#render();
+    });
+  }
+
+  update(snapshot) {
+    const now = serverTime();
+    let { hours } = this.#urlState;
+    if (!HOUR_OPTIONS.includes(hours)) {
+      hours = defaultHours(snapshot.samples, now);
+    }
+    for (const button of byId("hours").children) {
+      setPressed(button, button.dataset.hours === hours);
+    }
+    byId("hours").hidden = now - snapshot.began < HOUR_MS;
+
+    const period = visiblePeriod(Number(hours), snapshot.began, now);
+    this.#data = {
+      period,
+      samples: visibleSamples(snapshot, period),
+      gaps: visibleGaps(snapshot, period),
+      userEvents: visibleRecords(snapshot, period, "user"),
+      knownUntil: contactLostAt(snapshot) ?? now,
     };
-    this.#svg.addEventListener("pointermove", ({ clientX }) => point(clientX - this.#svg.getBoundingClientRect().left));
-    this.#svg.addEventListener("pointerleave", () => point(null));
+    this.#render();
   }
 
-  update({ began, records, samples, isolated, state, lostSince }) {
-    const now = time();
-    // By default, show the last hour during trouble, and otherwise the last day.
-    const last = samples.at(-1);
-    const usual = last?.[2] > 0 && now - last[0] < HOUR ? "1" : "24";
-    const hours = HOURS.includes(this.#choice.hours) ? this.#choice.hours : usual;
-    for (const button of byId("hours").children) button.setAttribute("aria-pressed", String(button.dataset.hours === hours));
-    const isCut = began > now - hours * HOUR; // nobody knows what happened before
-    const from = isCut ? Math.min(began, now - 1000) : now - hours * HOUR;
-    byId("hours").hidden = now - began < HOUR;
-    // The last value before the start is still valid at the start.
-    const before = samples.findLastIndex(([at]) => at <= from);
-    const isKnown = ([at]) => !isolated.some(([start, end]) => at >= start && at < end);
-    const line = samples.slice(Math.max(before, 0)).filter(isKnown).map(([at, alive, failed]) => ({ at: Math.max(at, from), alive, failed }));
-    const marks = records.filter(({ type, time }) => type === "user" && time > from);
-    const gaps = records.filter(({ type, time }) => type === "gap" && time > from).map(({ time, seconds }) => [time - seconds * 1000, time]);
-    for (const [start, end] of isolated) if (end > from) gaps.push([start, Math.min(end, now)]);
-    const lost = lostSince ?? (state?.healthy === false ? state.since : null);
-    if (lost !== null) gaps.push([lost, now]);
-    const period = isCut ? `Since ${clock(began)}` : `Last ${hours === "1" ? "hour" : `${hours} hours`}`;
-    this.#data = { now, from, period, line, marks, gaps, known: lost ?? now };
-    this.#draw();
-  }
+  #render() {
+    const data = this.#data;
+    if (data === null) return;
 
-  #draw() {
-    if (this.#data === null) return;
-    const { now, from, line } = this.#data;
-    const [width, height] = [this.#svg.clientWidth, this.#svg.clientHeight];
-    const most = Math.max(0, ...line.map(({ failed }) => failed));
-    const parts = [];
-    const plot = {
-      width,
-      height,
-      most,
-      base: height - BOTTOM,
-      place: (at) => (Math.max(0, at - from) / (now - from)) * width,
-      add(tag, attributes, text = "") {
-        const part = makeSvg(tag, attributes);
-        setText(part, text);
-        parts.push(part);
-      },
-    };
-    drawHours(plot, this.#data);
-    drawFailed(plot, this.#data);
-    drawMarks(plot, this.#data);
-    if (this.#pointer !== null) plot.add("path", { class: "cursor", d: `M${this.#pointer} ${TOP}V${plot.base}` });
-    this.#svg.replaceChildren(...parts);
-    this.#say(most, from + (this.#pointer / width) * (now - from));
-  }
+    const plot = new Plot(this.#svg, data.period);
+    drawAxis(plot, data.period);
+    drawGaps(plot, data.gaps);
+    drawFailures(plot, data.samples, data.knownUntil);
+    drawUserEvents(plot, data.userEvents);
 
-  #say(most, pointed) {
-    const { period, line, marks, gaps } = this.#data;
-    const all = `${period}: ${most > 0 ? `up to ${number(most)} failed` : gaps.length > 0 ? "no known failures" : "no failures"}`;
-    const events = marks.slice(-5).map(({ time, name, payload }) => `${name} ${payload} at ${clock(time)}`);
-    this.#svg.setAttribute("aria-label", [all, ...events].join(", "));
-    const value = line.findLast((one) => one.at <= pointed);
-    const there = value && !gaps.some(([start, end]) => start <= pointed && pointed < end) ? `${number(value.alive)} alive, ${number(value.failed)} failed` : "unknown";
-    setText(byId("past-text"), this.#pointer === null ? all : `${clock(pointed)}: ${there}`);
+    let caption = describePeriod(data);
+    if (this.#pointerX !== null) {
+      plot.add("path", { class: "cursor", d: `M${this.#pointerX} ${TOP_PX}V${plot.baseline}` });
+      caption = describeMoment(data, plot.timeAt(this.#pointerX));
+    }
+    this.#svg.replaceChildren(...plot.elements);
+    this.#svg.setAttribute("aria-label", describeChart(data));
+    setText(byId("chart-caption"), caption);
   }
 }
 
-function drawHours({ add, place, base, width, height }, { now, from }) {
-  const zone = new Date(now).getTimezoneOffset() * 60_000;
-  const step = STEPS.find((ms) => (now - from) / ms <= 7);
-  for (let at = Math.ceil((from - zone) / step) * step + zone; at < now; at += step) {
-    const x = place(at);
-    add("path", { class: "tick", d: `M${x} ${base}v4` });
-    if (x > 16 && x < width - 50) add("text", { class: "hour", x, y: height - 2 }, clock(at));
-  }
-  add("text", { class: "hour now", x: width, y: height - 2 }, "now");
+// -- the data
+
+function defaultHours(samples, now) {
+  const last = samples.at(-1);
+  const hasRecentFailures = last?.failed > 0 && now - last.time < HOUR_MS;
+  if (hasRecentFailures) return "1";
+  return "24";
 }
 
-function drawFailed({ add, place, base, width, most }, { line, gaps, known }) {
-  for (const [start, end] of gaps) {
-    add("rect", { class: "gap", x: place(start), y: TOP, width: Math.max(3, place(end) - place(start)), height: base - TOP });
+function visiblePeriod(hours, began, end) {
+  const start = end - hours * HOUR_MS;
+  if (began > start) {
+    // Nobody knows what happened before txserf began to watch.
+    return { start: Math.min(began, end - 1000), end, title: `Since ${format.timeOfDay(began)}` };
   }
-  const bars = line.map(({ at, failed }, index) => {
-    if (failed === 0) return "";
-    const x = Math.floor(place(at));
-    const end = Math.max(x + 2, Math.floor(place(line[index + 1]?.at ?? known)));
-    return `M${x} ${base}v${-Math.max(3, (failed / most) * (base - TOP))}H${end}V${base}z`;
-  });
-  add("path", { class: "fallen", d: bars.join("") });
-  add("path", { class: "base", d: `M0 ${base}H${width}` });
+  if (hours === 1) return { start, end, title: "Last hour" };
+  return { start, end, title: `Last ${hours} hours` };
 }
 
-// Draw the user events. The latest ones get labels, as long as there is room.
-function drawMarks({ add, place, base, width }, { marks }) {
-  const spots = marks.map(({ time, name, payload }) => ({ x: Math.min(place(time), width - 5), text: `${name} ${payload}`.slice(0, LONGEST) }));
-  for (const { x } of spots) add("path", { class: "mark", d: `M${x} ${TOP - 5}V${base}M${x} 3l5 5-5 5-5-5z` });
-  let free = width; // px from the left, up to which there is room
-  for (const { x, text } of spots.reverse()) {
-    const long = LETTER * text.length;
-    const isLeft = free === width && x + 9 + long > width;
-    if (!isLeft && x + 9 + long > free) continue;
-    add("text", { class: `label${isLeft ? " left" : ""}`, x: isLeft ? x - 9 : x + 9, y: 12 }, text);
-    free = isLeft ? x - 9 - long : x - 6;
+function visibleSamples({ samples, isolations }, { start }) {
+  // The last sample before the start is still valid at the start.
+  const first = samples.findLastIndex(({ time }) => time <= start);
+  return samples
+    .slice(Math.max(first, 0))
+    .filter(({ time }) => !isDuring(time, isolations))
+    .map((sample) => ({ ...sample, time: Math.max(sample.time, start) }));
+}
+
+function visibleRecords({ records }, { start }, type) {
+  return records.filter((record) => record.type === type && record.time > start);
+}
+
+// Return the periods in which the number of failed members is unknown.
+function visibleGaps(snapshot, period) {
+  const gaps = [];
+  for (const { time, seconds } of visibleRecords(snapshot, period, "gap")) {
+    gaps.push({ start: time - seconds * 1000, end: time });
+  }
+  for (const { start, end } of snapshot.isolations) {
+    if (end > period.start) {
+      gaps.push({ start, end: Math.min(end, period.end) });
+    }
+  }
+  const lostAt = contactLostAt(snapshot);
+  if (lostAt !== null) {
+    gaps.push({ start: lostAt, end: period.end });
+  }
+  return gaps;
+}
+
+function contactLostAt({ state, lostSince }) {
+  if (lostSince !== null) return lostSince;
+  if (state !== null && !state.healthy) return state.since;
+  return null;
+}
+
+function isDuring(time, periods) {
+  return periods.some(({ start, end }) => start <= time && time < end);
+}
+
+function maxFailed(samples) {
+  return Math.max(0, ...samples.map(({ failed }) => failed));
+}
+
+// -- texts
+
+function describePeriod({ period, samples, gaps }) {
+  const peak = maxFailed(samples);
+  if (peak > 0) return `${period.title}: up to ${format.number(peak)} failed`;
+  if (gaps.length > 0) return `${period.title}: no known failures`;
+  return `${period.title}: no failures`;
+}
+
+function describeMoment({ samples, gaps }, moment) {
+  const label = format.timeOfDay(moment);
+  const sample = samples.findLast(({ time }) => time <= moment);
+  if (!sample || isDuring(moment, gaps)) return `${label}: unknown`;
+  return `${label}: ${format.number(sample.alive)} alive, ${format.number(sample.failed)} failed`;
+}
+
+function describeChart(data) {
+  let text = describePeriod(data);
+  for (const { time, name, payload } of data.userEvents.slice(-MAX_DESCRIBED_EVENTS)) {
+    text += `, ${name} ${payload} at ${format.timeOfDay(time)}`;
+  }
+  return text;
+}
+
+// -- drawing
+
+/** Collects the elements of the chart, and converts between times and pixels. */
+class Plot {
+  elements = [];
+  #start;
+  #duration;
+
+  constructor(svg, { start, end }) {
+    this.width = svg.clientWidth;
+    this.height = svg.clientHeight;
+    this.baseline = this.height - BOTTOM_PX;
+    this.#start = start;
+    this.#duration = end - start;
+  }
+
+  x(time) {
+    return (Math.max(0, time - this.#start) / this.#duration) * this.width;
+  }
+
+  timeAt(x) {
+    return this.#start + (x / this.width) * this.#duration;
+  }
+
+  add(tag, attributes, text = "") {
+    this.elements.push(createSvg(tag, attributes, text));
+  }
+}
+
+function drawAxis(plot, { start, end }) {
+  const interval = TICK_INTERVALS_MS.find((ms) => (end - start) / ms <= MAX_TICKS);
+  const zoneOffset = new Date(end).getTimezoneOffset() * MINUTE_MS;
+  const firstTick = Math.ceil((start - zoneOffset) / interval) * interval + zoneOffset;
+  const y = plot.height - 2;
+
+  for (let time = firstTick; time < end; time += interval) {
+    const x = plot.x(time);
+    plot.add("path", { class: "tick", d: `M${x} ${plot.baseline}v4` });
+    const labelFits = x > 16 && x < plot.width - 50;
+    if (labelFits) {
+      plot.add("text", { class: "hour", x, y }, format.timeOfDay(time));
+    }
+  }
+  plot.add("text", { class: "hour now", x: plot.width, y }, "now");
+}
+
+function drawGaps(plot, gaps) {
+  for (const { start, end } of gaps) {
+    const x = plot.x(start);
+    const width = Math.max(3, plot.x(end) - x);
+    plot.add("rect", { class: "gap", x, y: TOP_PX, width, height: plot.baseline - TOP_PX });
+  }
+}
+
+function drawFailures(plot, samples, knownUntil) {
+  const { baseline } = plot;
+  const peak = maxFailed(samples);
+  let bars = "";
+  for (const [index, { time, failed }] of samples.entries()) {
+    if (failed === 0) continue;
+    const end = samples[index + 1]?.time ?? knownUntil;
+    const left = Math.floor(plot.x(time));
+    const right = Math.max(left + 2, Math.floor(plot.x(end)));
+    const height = Math.max(3, (failed / peak) * (baseline - TOP_PX));
+    bars += `M${left} ${baseline}v${-height}H${right}V${baseline}z`;
+  }
+  plot.add("path", { class: "failures", d: bars });
+  plot.add("path", { class: "baseline", d: `M0 ${baseline}H${plot.width}` });
+}
+
+function drawUserEvents(plot, events) {
+  const marks = events.map(({ time, name, payload }) => ({
+    x: Math.min(plot.x(time), plot.width - 5),
+    label: `${name} ${payload}`.slice(0, MAX_LABEL_LENGTH),
+  }));
+  for (const { x } of marks) {
+    const line = `M${x} ${TOP_PX - 5}V${plot.baseline}`;
+    const diamond = `M${x} 3l5 5-5 5-5-5z`;
+    plot.add("path", { class: "mark", d: line + diamond });
+  }
+
+  // Labels are placed from right to left, wherever there is room. The latest always gets one.
+  let freeWidth = plot.width;
+  for (const [index, { x, label }] of marks.reverse().entries()) {
+    const width = LABEL_OFFSET_PX + LETTER_WIDTH_PX * label.length;
+    if (x + width <= freeWidth) {
+      plot.add("text", { class: "label", x: x + LABEL_OFFSET_PX, y: 12 }, label);
+      freeWidth = x - 6;
+    } else if (index === 0) {
+      plot.add("text", { class: "label left", x: x - LABEL_OFFSET_PX, y: 12 }, label);
+      freeWidth = x - width;
+    }
   }
 }

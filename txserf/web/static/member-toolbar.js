@@ -1,0 +1,71 @@
+// The controls above the members: the filters, the search, and the switch between list and map.
+
+import { byId, createButton, createElement, createIcon, setPressed, setText } from "./dom.js";
+import * as format from "./format.js";
+import { matchesStatus, matchesTagsAndSearch } from "./model.js";
+
+const STATUSES = ["failed", "unknown", "alive", "left"];
+
+export class MemberToolbar {
+  #urlState;
+  #search = byId("search");
+  #tagsKey = "";
+
+  constructor(urlState) {
+    this.#urlState = urlState;
+    this.#search.addEventListener("input", () => urlState.replace({ q: this.#search.value }));
+
+    for (const status of STATUSES) {
+      const content = [createIcon(status), `${status} `, createElement("b", "0")];
+      const chip = createButton("button.chip", content, () => urlState.toggle("status", status));
+      chip.dataset.status = status;
+      byId("statuses").append(chip);
+    }
+    for (const button of byId("view").children) {
+      button.addEventListener("click", () => urlState.push({ view: button.dataset.view }));
+    }
+  }
+
+  update(members) {
+    if (this.#search.value !== this.#urlState.q) {
+      this.#search.value = this.#urlState.q;
+    }
+    for (const button of byId("view").children) {
+      setPressed(button, button.dataset.view === this.#urlState.view);
+    }
+    this.#renderStatusChips(members);
+    this.#renderTagChips();
+  }
+
+  #renderStatusChips(members) {
+    const { filter } = this.#urlState;
+    const candidates = members.filter((member) => matchesTagsAndSearch(member, filter));
+
+    for (const chip of byId("statuses").children) {
+      const { status } = chip.dataset;
+      const count = candidates.filter((member) => matchesStatus(member, status)).length;
+      const isSelected = status === filter.status;
+      setText(chip.lastChild, format.number(count));
+      setPressed(chip, isSelected);
+      chip.hidden = count === 0 && !isSelected;
+    }
+  }
+
+  #renderTagChips() {
+    const tags = Object.entries(this.#urlState.tags);
+    const key = JSON.stringify(tags);
+    if (key === this.#tagsKey) return;
+    this.#tagsKey = key;
+
+    const chips = tags.map(([tag, value]) => this.#createTagChip(tag, value));
+    byId("tag-filters").replaceChildren(...chips);
+  }
+
+  #createTagChip(tag, value) {
+    const chip = createButton("button.chip.removable", `${tag}=${value}`, () => {
+      this.#urlState.toggleTag(tag, value);
+    });
+    chip.setAttribute("aria-label", `Remove the filter ${tag}=${value}`);
+    return chip;
+  }
+}
