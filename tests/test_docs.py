@@ -222,13 +222,13 @@ def test_classes_described_by_hand_have_exactly_those_attributes() -> None:
     assert described == {"Reply": [*Reply._fields], "Request": [*Request.__struct_fields__]}
 
 
-def test_every_constant_says_what_it_is() -> None:
+def test_every_constant_is_documented() -> None:
     source = Path(constant.__file__).read_text()
     explained = set(re.findall(r"^#: .+\n(?:#: .+\n)*(\w+): ", source, re.MULTILINE))
     assert {name for name in vars(constant) if name.isupper()} - explained == set()
 
 
-def test_each_file_that_the_architecture_page_names_is_there() -> None:
+def test_the_architecture_page_only_names_existing_files() -> None:
     page = (ROOT / "docs" / "architecture.rst").read_text()
     named = re.findall(r"``((?:[\w]+/)*[\w]+(?:\.py|/))``", page)
     assert len(named) > 30
@@ -239,7 +239,7 @@ def test_each_file_that_the_architecture_page_names_is_there() -> None:
     ] == []
 
 
-def test_every_block_says_how_it_is_run() -> None:
+def test_every_block_has_a_run_marker() -> None:
     python = re.compile(r"run: (real|alone|body)|not run: .+")
     shell = re.compile(r"run: shell(, real|, until .+)?|not run: .+")
     known = {"python": python, "shell": shell}
@@ -248,7 +248,7 @@ def test_every_block_says_how_it_is_run() -> None:
     ] == []
 
 
-def test_every_block_says_its_language() -> None:
+def test_every_block_has_a_language() -> None:
     # The README is read by tools that know no directives of Sphinx.
     for page in PAGES[1:]:
         plain = re.findall(r"^(?!\s*\.\. ).*::$", page.read_text(), re.MULTILINE)
@@ -266,7 +266,7 @@ def test_relative_links_and_pictures_exist(page: str) -> None:
     assert [target for target in targets if not (ROOT / target).exists()] == []
 
 
-def test_nobody_is_told_to_install_txserf_by_name() -> None:
+def test_txserf_is_never_installed_by_name() -> None:
     """On a package index, the name may belong to a stranger."""
     by_name = re.compile(r"pipx? install\s+'?txserf|txserf\[")
     files = [*PAGES, *ROOT.glob("txserf/**/*.py"), *ROOT.glob("examples/**/*.py")]
@@ -306,9 +306,7 @@ def test_an_example_runs(block: Block, tmp_path: Path, request: pytest.FixtureRe
 
 
 @pytest.mark.parametrize("page", pages_with_bodies())
-def test_the_examples_of_a_page_that_are_parts_run(
-    page: str, tmp_path: Path, two_agents: list[Agent]
-) -> None:
+def test_the_snippets_of_a_page_run(page: str, tmp_path: Path, two_agents: list[Agent]) -> None:
     code = _BODY
     for block in blocks():
         if block.how == "run: body" and block.place.startswith(f"{page}:"):
@@ -331,7 +329,7 @@ def test_a_command_runs(block: Block, tmp_path: Path, request: pytest.FixtureReq
     assert prints(block, printed), printed
 
 
-def test_the_commands_of_the_pages_are_understood(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also of blocks that are not run."""
     lines = list(command_lines())
     assert len(lines) > 10

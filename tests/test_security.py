@@ -22,7 +22,7 @@ def limits() -> dict[str, float]:
 
 
 class LimitTests(SynchronousTestCase):
-    def test_each_has_the_value_that_the_page_tells(self) -> None:
+    def test_documented_limits_match_the_code(self) -> None:
         for name, value in limits().items():
             module, _, attribute = name.rpartition(".")
             self.assertEqual(getattr(import_module(module), attribute), value, name)
@@ -32,7 +32,7 @@ class LimitTests(SynchronousTestCase):
         (recommended,) = re.findall(r"([\d,]+) bytes for every\smember", PAGE)
         self.assertLess(len(codec.pack(member)), int(recommended.replace(",", "")))
 
-    def test_each_limit_that_a_program_can_set_is_there(self) -> None:
+    def test_every_configurable_limit_is_documented(self) -> None:
         numbers = {
             name
             for name, value in vars(constant).items()

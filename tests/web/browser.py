@@ -99,7 +99,7 @@ class Browser(ProcessProtocol):
             await page.send(f"{domain}.enable")
         await page.look(**look)
         await page.send("Page.navigate", url=url)
-        await page.until("document.readyState === 'complete'")
+        await page.wait_until("document.readyState === 'complete'")
         return page
 
     async def close(self) -> None:
@@ -185,7 +185,7 @@ class Page:
     async def look(
         self, width: int = 1280, height: int = 1200, *, dark: bool = False, scale: float = 1.0
     ) -> None:
-        """Set the size of the window in CSS pixels, and whether the reader prefers dark colors."""
+        """Set the size of the window in CSS pixels, and whether the client prefers dark colors."""
         await self.send(
             "Emulation.setDeviceMetricsOverride",
             width=width,
@@ -196,7 +196,7 @@ class Page:
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         await self.send("Emulation.setEmulatedMedia", features=[scheme])
 
-    async def run(self, script: str) -> Any:
+    async def evaluate(self, script: str) -> Any:
         """Return the value of an expression, or what it promises."""
         answer = await self.send(
             "Runtime.evaluate",
@@ -208,9 +208,9 @@ class Page:
         assert "exceptionDetails" not in answer, (script, answer["exceptionDetails"])
         return answer["result"].get("value")
 
-    async def until(self, condition: str) -> Any:
+    async def wait_until(self, condition: str) -> Any:
         """Wait until an expression is true, and return its value. It may fail until then."""
-        return await self.run(
+        return await self.evaluate(
             f"""new Promise((resolve) => {{
                 const look = () => {{
                     let found = null;
@@ -221,20 +221,20 @@ class Page:
             }})"""
         )
 
-    async def until_text(self, selector: str, part: str) -> str:
+    async def wait_for_text(self, selector: str, part: str) -> str:
         """Wait until an element has a text, and return all of its text."""
         element = f"document.querySelector({json.dumps(selector)})"
-        await self.until(f"{element}.textContent.includes({json.dumps(part)})")
-        return str(await self.run(f"{element}.textContent"))
+        await self.wait_until(f"{element}.textContent.includes({json.dumps(part)})")
+        return str(await self.evaluate(f"{element}.textContent"))
 
     async def click(self, selector: str) -> None:
         """Click on an element."""
-        await self.until(f"document.querySelector({json.dumps(selector)})")
-        await self.run(f"document.querySelector({json.dumps(selector)}).click()")
+        await self.wait_until(f"document.querySelector({json.dumps(selector)})")
+        await self.evaluate(f"document.querySelector({json.dumps(selector)}).click()")
 
-    async def write(self, selector: str, text: str) -> None:
+    async def fill(self, selector: str, text: str) -> None:
         """Write text into an element in place of what it has."""
-        await self.run(
+        await self.evaluate(
             f"(() => {{ const e = document.querySelector({json.dumps(selector)}); e.focus(); e.select(); }})()"
         )
         await self.send("Input.insertText", text=text)
@@ -251,7 +251,7 @@ class Page:
                     windowsVirtualKeyCode=_KEYS[key],
                 )
 
-    async def picture(self, **options: Any) -> bytes:
+    async def screenshot(self, **options: Any) -> bytes:
         """Return a picture of what the window shows, as PNG."""
         answer = await self.send("Page.captureScreenshot", format="png", **options)
         return base64.b64decode(answer["data"])

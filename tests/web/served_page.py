@@ -19,7 +19,7 @@ from txserf.web.app import WebApp
 TOKEN = b"open sesame"
 
 
-class Shown:
+class PageServer:
     """
     The site of a cluster, and the pages that are open on it.
 
@@ -27,7 +27,7 @@ class Shown:
     :param hosts: the agents, or their endpoints.
     :ivar serf: the site's connection.
     :ivar live: what the site shows.
-    :ivar broadcaster: the site's readers of events.
+    :ivar broadcaster: the site's clients of events.
     """
 
     def __init__(self, browser: Browser, hosts: Any, token: bytes | None = TOKEN) -> None:
@@ -35,13 +35,13 @@ class Shown:
         self.serf = Serf(hosts)
         self.serf.factory.maxDelay = 0.2  # else it looks for a lost agent less and less often
         app = WebApp(self.serf, token=lambda: token)
-        self.live = app.monitor
+        self.monitor = app.monitor
         self._site = app.site
         self.broadcaster = app.broadcaster
         self._pages: list[Page] = []
-        self._may_fail = False
+        self._console_errors_allowed = False
         self.serf.startService()
-        self.live.startService()
+        self.monitor.startService()
         self._number = 0
         self.listen()
 
@@ -50,15 +50,15 @@ class Shown:
         self._port: Any = reactor.listenTCP(self._number, self._site, interface="127.0.0.1")
         self._number = self._port.getHost().port
 
-    async def hang_up(self) -> None:
+    async def stop_listening(self) -> None:
         """Answer no more. A browser notes in its console that it is so."""
-        self.may_fail()
+        self.allow_console_errors()
         await self._port.stopListening()
         self._site.close()
 
-    def may_fail(self) -> None:
+    def allow_console_errors(self) -> None:
         """Let errors in the console pass."""
-        self._may_fail = True
+        self._console_errors_allowed = True
 
     @property
     def url(self) -> str:
@@ -74,7 +74,7 @@ class Shown:
     def check(self) -> None:
         """Check that no page had an error, and that none asked another host for anything."""
         for page in self._pages:
-            assert page.errors == [] or self._may_fail
+            assert page.errors == [] or self._console_errors_allowed
             assert [url for url in page.requests if not url.startswith(self.url)] == []
 
     async def close(self) -> None:
@@ -83,7 +83,7 @@ class Shown:
             await page.close()
         await self._port.stopListening()
         self._site.close()
-        await self.live.stopService()
+        await self.monitor.stopService()
         await self.serf.close()
 
 
@@ -95,7 +95,7 @@ def row_of(name: str) -> str:
 
 async def wait_for_status(page: Page, name: str, status: str) -> None:
     """Wait until the list shows a member in that status."""
-    await page.until(f"{row_of(name)}.dataset.status === {json.dumps(status)}")
+    await page.wait_until(f"{row_of(name)}.dataset.status === {json.dumps(status)}")
 
 
 @contextmanager
@@ -108,11 +108,11 @@ def running_browser(folder: Path) -> Iterator[Browser]:
 
 @contextmanager
 def shown_to(browser: Browser) -> Iterator[Any]:
-    """Yield a function that makes a `Shown` of the same arguments; all are checked and closed at the end."""
-    made: list[Shown] = []
+    """Yield a function that makes a `PageServer` of the same arguments; all are checked and closed at the end."""
+    made: list[PageServer] = []
 
-    def show(*arguments: Any, **options: Any) -> Shown:
-        made.append(Shown(browser, *arguments, **options))
+    def show(*arguments: Any, **options: Any) -> PageServer:
+        made.append(PageServer(browser, *arguments, **options))
         return made[-1]
 
     yield show

@@ -10,19 +10,23 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import LogLevel, formatEvent
 
 from tests.fakes import Log
-from tests.web.web_case import Got, Reader, WebCase
+from tests.web.web_case import Response, MemoryClient, WebCase
 from txserf.rpc.model import QueryEvent, UserEvent
 from txserf.serf.query import Query
 from txserf.web import messages
 
 TOKEN = "t0ken-s3cret"
-ACTS = {"/event": {"name": "deploy"}, "/query": {"name": "load"}, "/force-leave": {"node": "n3"}}
+ACTION_BODIES = {
+    "/event": {"name": "deploy"},
+    "/query": {"name": "load"},
+    "/force-leave": {"node": "n3"},
+}
 
 
 class ActionCase(WebCase):
     token: bytes | None = TOKEN.encode()
 
-    def post(self, path: str, fields: object, **headers: str) -> Reader:
+    def post(self, path: str, fields: object, **headers: str) -> MemoryClient:
         """Send an act with the token, and with those headers instead of the usual ones; an empty one is left out."""
         body = fields if isinstance(fields, str) else json.dumps(fields)
         usual = {
@@ -31,15 +35,15 @@ class ActionCase(WebCase):
             "Host": "localhost:9100",
         }
         sent = {name: value for name, value in {**usual, **headers}.items() if value}
-        reader = self.connect_reader()
-        reader.request(path, "POST", body, **sent)
-        return reader
+        client = self.new_client()
+        client.request(path, "POST", body, **sent)
+        return client
 
-    def act(self, path: str, fields: object, **headers: str) -> Got:
+    def post_and_wait(self, path: str, fields: object, **headers: str) -> Response:
         """Send an act, and return its answer."""
-        reader = self.post(path, fields, **headers)
+        client = self.post(path, fields, **headers)
         self.run_for(0.5)
-        return reader.got
+        return client.response
 
 
 class EventTests(ActionCase):
@@ -47,17 +51,17 @@ class EventTests(ActionCase):
         events: list[UserEvent] = []
         self.serf.stream("user").add_callback(events.append)
         self.run_for(0.5)
-        got = self.act("/event", {"name": "deploy", "payload": "v2\udcff"})
-        self.assertEqual((got.status, got.json), (200, {}))
+        response = self.post_and_wait("/event", {"name": "deploy", "payload": "v2\udcff"})
+        self.assertEqual((response.status, response.json), (200, {}))
         (event,) = events
         self.assertEqual((event.name, event.payload, event.coalesce), ("deploy", b"v2\xff", False))
 
-    def test_the_refusal_of_the_agent_is_told(self) -> None:
-        got = self.act("/event", {"name": "deploy", "payload": "x" * 1000})
-        self.assertEqual(got.status, 502)
-        self.assertIn("limit", got.json["error"])
+    def test_an_error_of_the_agent_causes_502(self) -> None:
+        response = self.post_and_wait("/event", {"name": "deploy", "payload": "x" * 1000})
+        self.assertEqual(response.status, 502)
+        self.assertIn("limit", response.json["error"])
 
-    def test_fields_that_can_not_be_are_refused_by_name(self) -> None:
+    def test_invalid_fields_are_refused_by_name(self) -> None:
         for path, fields, told in (
             ("/event", {"payload": "x"}, "`name`"),
             ("/event", {"name": 1}, "$.name"),
@@ -83,20 +87,20 @@ class EventTests(ActionCase):
             ("/force-leave", {"prune": True}, "`node`"),
             ("/force-leave", {"node": ["n3"]}, "$.node"),
         ):
-            got = self.act(path, fields)
-            self.assertEqual(got.status, 400, (path, fields, got.body))
-            self.assertIn(told, got.json["error"])
+            response = self.post_and_wait(path, fields)
+            self.assertEqual(response.status, 400, (path, fields, response.body))
+            self.assertIn(told, response.json["error"])
 
-    def test_while_no_agent_is_there_it_waits_and_says_so_then(self) -> None:
+    def test_an_event_times_out_without_an_agent(self) -> None:
         self.nodes.fail("n1")
         self.nodes.fail("n2")
         self.run_for(1.0)
-        reader = self.post("/event", {"name": "deploy"})
+        client = self.post("/event", {"name": "deploy"})
         self.run_for(12.0)
-        self.assertEqual(reader.got.status, 504)
+        self.assertEqual(client.response.status, 504)
 
 
-def _load(name: str, query: QueryEvent) -> str:
+def _answer_load(name: str, query: QueryEvent) -> str:
     return f"{name}:{query.payload.decode()}"
 
 
@@ -104,15 +108,17 @@ class QueryTests(ActionCase):
     def setUp(self) -> None:
         super().setUp()
         for name, agent in self.nodes.agents.items():
-            agent.handle_query("load", partial(_load, name))
+            agent.handle_query("load", partial(_answer_load, name))
 
-    def test_acks_and_answers_come_and_then_the_result(self) -> None:
-        reader = self.post(
+    def test_acks_and_answers_precede_the_result(self) -> None:
+        client = self.post(
             "/query", {"name": "load", "payload": "x", "expect": "all", "timeout": 5}
         )
-        self.assertEqual(reader.got.headers["content-type"], "text/event-stream; charset=utf-8")
+        self.assertEqual(
+            client.response.headers["content-type"], "text/event-stream; charset=utf-8"
+        )
         self.run_for(1.0)
-        *records, (kind, result) = reader.events
+        *records, (kind, result) = client.events
         kinds = sorted((data["type"], data["node"]) for _, data in records)
         self.assertEqual(
             kinds, [(type, node) for type in ("ack", "answer") for node in ("n1", "n2", "n3")]
@@ -123,41 +129,41 @@ class QueryTests(ActionCase):
             (sorted(result["acks"]), result["complete"], result["missing"]),
             (["n1", "n2", "n3"], True, []),
         )
-        self.assertTrue(reader.transport.disconnecting)
+        self.assertTrue(client.transport.disconnecting)
 
-    def test_nodes_and_tags_choose_who_is_asked(self) -> None:
-        reader = self.post(
+    def test_only_the_given_nodes_are_queried(self) -> None:
+        client = self.post(
             "/query", {"name": "load", "nodes": ["n2"], "timeout": 0.5, "acks": False}
         )
         self.run_for(1.0)
-        self.assertEqual([data.get("node") for _, data in reader.events], ["n2", None])
+        self.assertEqual([data.get("node") for _, data in client.events], ["n2", None])
 
-    def test_an_error_is_an_event_of_its_own(self) -> None:
-        reader = self.post("/query", {"name": "load", "payload": "x" * 2000})
+    def test_a_failed_query_sends_an_error_event(self) -> None:
+        client = self.post("/query", {"name": "load", "payload": "x" * 2000})
         self.run_for(0.5)
-        ((kind, data),) = reader.events
+        ((kind, data),) = client.events
         self.assertEqual(kind, "error")
         self.assertIn("exceeds limit", data["error"])
 
-    def test_a_stop_ends_the_answer_with_an_event_that_says_so(self) -> None:
+    def test_closing_the_site_ends_a_query_with_an_error_event(self) -> None:
         log = Log(self)
-        reader = self.connect_reader()
+        client = self.new_client()
         body = json.dumps({"name": "load", "timeout": 60})
         head = "Host: localhost", f"Authorization: Bearer {TOKEN}", "Content-Type: application/json"
         lines = ["POST /query HTTP/1.1", *head, f"Content-Length: {len(body)}", "", body]
-        reader.send("\r\n".join(lines))
+        client.send("\r\n".join(lines))
         self.run_for(1.0)
         self.site.close()
         self.assertTrue(
-            reader.text.endswith(
+            client.text.endswith(
                 'event: error\ndata: {"error": "txserf is stopping"}\n\n\r\n0\r\n\r\n'
             ),
-            reader.text,
+            client.text,
         )
         self.assertIn("127.0.0.1 requested query 'load': interrupted", log.texts)
-        self.assertTrue(reader.transport.disconnecting)
+        self.assertTrue(client.transport.disconnecting)
 
-    def test_a_reader_that_leaves_ends_the_query(self) -> None:
+    def test_a_disconnect_cancels_the_query(self) -> None:
         asked: list[Query] = []
         ask = self.serf.query
 
@@ -166,41 +172,43 @@ class QueryTests(ActionCase):
             return asked[0]
 
         self.patch(self.serf, "query", kept)
-        reader = self.post("/query", {"name": "never", "timeout": 60})
+        client = self.post("/query", {"name": "never", "timeout": 60})
         self.run_for(0.5)
-        before = reader.text
+        before = client.text
         waiting = asked[0].when_done()
         self.assertNoResult(waiting)
-        reader.lose()
+        client.disconnect()
         self.failureResultOf(waiting, CancelledError)
-        self.assertEqual(reader.text, before)
+        self.assertEqual(client.text, before)
 
 
 class ForceLeaveTests(ActionCase):
     def test_a_failed_member_leaves(self) -> None:
         self.nodes.fail("n3")
         self.run_for(10.0)
-        self.assertEqual(self.act("/force-leave", {"node": "n3"}).status, 200)
+        self.assertEqual(self.post_and_wait("/force-leave", {"node": "n3"}).status, 200)
         self.run_for(3.0)
-        self.assertEqual(self.statuses_of(self.live.view)["n3"], "left")
-        self.assertEqual(self.act("/force-leave", {"node": "n3", "prune": True}).status, 200)
+        self.assertEqual(self.statuses_of(self.monitor.view)["n3"], "left")
+        self.assertEqual(
+            self.post_and_wait("/force-leave", {"node": "n3", "prune": True}).status, 200
+        )
         self.run_for(3.0)
-        self.assertEqual(self.names("/members"), ["n1", "n2"])
+        self.assertEqual(self.member_names("/members"), ["n1", "n2"])
 
-    def test_a_failed_member_leaves_by_the_name_that_is_shown(self) -> None:
+    def test_a_member_is_selected_by_its_escaped_name(self) -> None:
         self.nodes.add("w\udcff")
         self.run_for(5.0)
         self.nodes.fail("w\udcff")
         self.run_for(10.0)
-        self.assertEqual(self.act("/force-leave", {"node": r"w\xff"}).status, 200)
+        self.assertEqual(self.post_and_wait("/force-leave", {"node": r"w\xff"}).status, 200)
         self.run_for(3.0)
-        self.assertEqual(self.statuses_of(self.live.view)["w\udcff"], "left")
+        self.assertEqual(self.statuses_of(self.monitor.view)["w\udcff"], "left")
 
-    def test_one_that_is_unknown_or_alive_stays(self) -> None:
-        self.assertEqual(self.act("/force-leave", {"node": "n33"}).status, 404)
-        self.assertEqual(self.act("/force-leave", {"node": "n3"}).status, 409)
+    def test_an_unknown_or_alive_member_is_refused(self) -> None:
+        self.assertEqual(self.post_and_wait("/force-leave", {"node": "n33"}).status, 404)
+        self.assertEqual(self.post_and_wait("/force-leave", {"node": "n3"}).status, 409)
         self.run_for(3.0)
-        self.assertEqual(self.statuses_of(self.live.view)["n3"], "alive")
+        self.assertEqual(self.statuses_of(self.monitor.view)["n3"], "alive")
 
 
 class AuditTests(ActionCase):
@@ -208,12 +216,12 @@ class AuditTests(ActionCase):
         super().setUp()
         self.log = Log(self)
         for name, agent in self.nodes.agents.items():
-            agent.handle_query("load", partial(_load, name))
+            agent.handle_query("load", partial(_answer_load, name))
 
     def told(self, path: str, fields: object) -> str:
         """Send an act, and return the line that is logged of it."""
         self.log.events.clear()
-        self.act(path, fields)
+        self.post_and_wait(path, fields)
         self.run_for(12.0)
         (event,) = [event for event in self.log.events if "outcome" in event]
         self.assertEqual(event["log_level"], LogLevel.info)
@@ -221,7 +229,7 @@ class AuditTests(ActionCase):
             self.assertNotIn(secret, self.log.everything)
         return str(formatEvent(event))
 
-    def test_each_act_leaves_a_line_that_says_who_asked_for_what_and_how_it_went(self) -> None:
+    def test_every_action_is_logged_with_its_client_and_outcome(self) -> None:
         payload = {"payload": "p4yload"}
         for path, fields, line in (
             ("/event", {"name": "deploy", **payload}, "event 'deploy': done"),
@@ -230,7 +238,7 @@ class AuditTests(ActionCase):
         ):
             self.assertEqual(self.told(path, fields), f"127.0.0.1 requested {line}")
 
-    def test_so_does_one_that_is_refused_or_fails(self) -> None:
+    def test_a_failed_action_is_logged(self) -> None:
         self.assertIn("event 'x': ", self.told("/event", {"name": "x", "payload": "p4yload" * 100}))
         self.assertIn(
             "event 'x': ", self.told("/event", {"name": "x", "payload": "p4yload" * 1000})
@@ -239,31 +247,31 @@ class AuditTests(ActionCase):
             "query 'x': ", self.told("/query", {"name": "x", "payload": "p4yload" * 1000})
         )
 
-    def test_a_name_can_not_forge_a_line(self) -> None:
+    def test_a_name_cannot_forge_a_log_line(self) -> None:
         self.assertNotIn(
             "\n", self.told("/event", {"name": "x\n127.0.0.1 requested \x1b[2J\udcff"})
         )
 
-    def test_so_does_one_whose_reader_leaves(self) -> None:
+    def test_an_interrupted_action_is_logged(self) -> None:
         self.nodes.agents["n1"].pause()
         for path in ("/event", "/query"):
-            reader = self.post(path, {"name": "deploy"})
-            reader.lose()
+            client = self.post(path, {"name": "deploy"})
+            client.disconnect()
             (line,) = [text for text in self.log.texts if "requested" in text]
             self.assertEqual(line, f"127.0.0.1 requested {path[1:]} 'deploy': interrupted")
             self.log.events.clear()
 
 
-class GuardTests(ActionCase):
+class AuthorizationTests(ActionCase):
     def refused(self, status: int, **headers: str) -> None:
-        for path, fields in ACTS.items():
-            got = self.act(path, fields, **headers)
-            self.assertEqual(got.status, status, (path, headers))
-            self.assertNotIn(TOKEN, got.body)
+        for path, fields in ACTION_BODIES.items():
+            response = self.post_and_wait(path, fields, **headers)
+            self.assertEqual(response.status, status, (path, headers))
+            self.assertNotIn(TOKEN, response.body)
             if status == 401:
-                self.assertEqual(got.headers["www-authenticate"], "Bearer")
+                self.assertEqual(response.headers["www-authenticate"], "Bearer")
 
-    def test_without_the_token_nobody_may_act(self) -> None:
+    def test_actions_require_the_token(self) -> None:
         for authorization in (
             "",
             "Bearer",
@@ -275,50 +283,50 @@ class GuardTests(ActionCase):
             "Bearer \xff",
         ):
             self.refused(401, Authorization=authorization)
-        self.assertEqual(self.live.counts["user"] + self.live.counts["query"], 0)
+        self.assertEqual(self.monitor.event_counts["user"] + self.monitor.event_counts["query"], 0)
 
-    def test_a_token_that_has_changed_counts_from_the_next_request_on(self) -> None:
+    def test_a_new_token_applies_to_the_next_request(self) -> None:
         for token, status in ((b"new", 401), (None, 403), (TOKEN.encode(), 200)):
             self.token = token
-            self.assertEqual(self.act("/event", ACTS["/event"]).status, status)
+            self.assertEqual(self.post_and_wait("/event", ACTION_BODIES["/event"]).status, status)
 
-    def test_without_the_token_nothing_else_is_looked_at(self) -> None:
+    def test_the_token_is_checked_before_parameters_and_body(self) -> None:
         form = "application/x-www-form-urlencoded"
         for body, kind in (
             ("name=deploy", form),
             ("x", "multipart/form-data"),
             ("x" * messages.BODY_LIMIT * 2, form),
         ):
-            got = self.act("/event?x=1", body, Content_Type=kind, Authorization="")
-            self.assertEqual(got.status, 401, kind)
+            response = self.post_and_wait("/event?x=1", body, Content_Type=kind, Authorization="")
+            self.assertEqual(response.status, 401, kind)
 
-    def test_a_body_that_grows_beyond_the_limit_is_refused_and_nothing_is_done(self) -> None:
-        reader = self.connect_reader()
+    def test_an_oversized_chunked_body_is_refused(self) -> None:
+        client = self.new_client()
         body = json.dumps({"name": "deploy"})
         head = f"POST /event HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}\r\n"
-        reader.send(f"{head}Transfer-Encoding: chunked\r\n\r\n{len(body):x}\r\n{body}\r\n")
+        client.send(f"{head}Transfer-Encoding: chunked\r\n\r\n{len(body):x}\r\n{body}\r\n")
         for _ in range(5):
-            reader.send(f"8000\r\n{' ' * 0x8000}\r\n")
+            client.send(f"8000\r\n{' ' * 0x8000}\r\n")
         self.assertLess(
-            reader.protocol.requests[0].content.tell(), 2 * messages.BODY_LIMIT
+            client.protocol.requests[0].content.tell(), 2 * messages.BODY_LIMIT
         )  # it fills no disk
-        reader.send("0\r\n\r\n")
+        client.send("0\r\n\r\n")
         self.run_for(0.5)
-        self.assertEqual((reader.got.status, self.live.counts["user"]), (413, 0))
+        self.assertEqual((client.response.status, self.monitor.event_counts["user"]), (413, 0))
 
-    def test_the_token_is_in_no_repr(self) -> None:
+    def test_reprs_do_not_contain_the_token(self) -> None:
         self.assertNotIn(TOKEN, repr(self.site) + repr(self.site.resource))
 
     def test_a_request_with_parameters_is_refused(self) -> None:
-        self.assertEqual(self.act("/event?token=x", ACTS["/event"]).status, 400)
+        self.assertEqual(self.post_and_wait("/event?token=x", ACTION_BODIES["/event"]).status, 400)
 
 
-class OffTests(WebCase):
-    def test_without_a_token_file_they_are_off_and_say_how_they_are_turned_on(self) -> None:
-        for path in ACTS:
-            got = self.get(
+class DisabledActionTests(WebCase):
+    def test_actions_are_off_without_a_token_file(self) -> None:
+        for path in ACTION_BODIES:
+            response = self.get(
                 path, "POST", "{}", Content_Type="application/json", Authorization="Bearer "
             )
-            self.assertEqual(got.status, 403)
-            self.assertIn("--http-token-file", got.json["error"])
+            self.assertEqual(response.status, 403)
+            self.assertIn("--http-token-file", response.json["error"])
         self.assertFalse(self.get("/state").json["actions"])

@@ -16,21 +16,23 @@ from txserf.web.app import WebApp
 
 
 class MembersTests(WebCase):
-    def test_each_member_has_its_fields_and_they_are_sorted_by_name(self) -> None:
+    def test_members_are_listed_by_name_with_their_fields(self) -> None:
         self.set_tags("n2", role="web")
         self.run_for(3.0)
-        got = self.get("/members")
-        self.assertEqual((got.status, got.headers["content-type"]), (200, "application/json"))
-        self.assertEqual([member["name"] for member in got.json], ["n1", "n2", "n3"])
-        member = got.json[1]
+        response = self.get("/members")
+        self.assertEqual(
+            (response.status, response.headers["content-type"]), (200, "application/json")
+        )
+        self.assertEqual([member["name"] for member in response.json], ["n1", "n2", "n3"])
+        member = response.json[1]
         self.assertEqual(
             (member["address"], member["status"], member["tags"]),
             ("127.0.0.1", "alive", {"role": "web"}),
         )
-        self.assertEqual(member["port"], self.live.view.members["n2"].port)
+        self.assertEqual(member["port"], self.monitor.view.members["n2"].port)
         self.assertEqual(member["versions"]["protocol"], {"min": 1, "max": 5, "current": 2})
 
-    def test_they_match_all_parameters_each_by_any_of_its_values(self) -> None:
+    def test_a_member_must_match_one_value_of_every_parameter(self) -> None:
         self.set_tags("n1", role="db")
         self.set_tags("n2", role="web")
         self.nodes.fail("n3")
@@ -46,18 +48,18 @@ class MembersTests(WebCase):
             "name=n.": ["n1", "n2", "n3"],
             "status=failed&status=alive": ["n1", "n2", "n3"],
         }.items():
-            self.assertEqual(self.names(f"/members?{query}"), names, query)
+            self.assertEqual(self.member_names(f"/members?{query}"), names, query)
 
     def test_a_pattern_that_could_block_the_process_is_refused(self) -> None:
         for pattern in ("(a%2B)%2Bb", ".*.*.*x", "a{9}", "[", "|".join(["a.*b"] * 33)):
             for name in ("tag.role", "name", "status"):
-                got = self.get(f"/members?{name}={pattern}")
-                self.assertEqual(got.status, 400, pattern)
+                response = self.get(f"/members?{name}={pattern}")
+                self.assertEqual(response.status, 400, pattern)
         self.assertIn(
             "use alive", self.get("/members?status=live").json["error"].replace("none, ", "")
         )
 
-    def test_a_pattern_that_was_made_for_long_tags_takes_no_longer_than_others(self) -> None:
+    def test_a_hostile_pattern_for_long_tags_does_not_backtrack(self) -> None:
         values = [f"{number}{'b' * 470}" for number in range(10)]
         pattern = "|".join([f".*{'b' * 240}c"] * 32)
         for number, value in enumerate(values):
@@ -66,12 +68,12 @@ class MembersTests(WebCase):
         times = [time.thread_time()]
         self.assertEqual([re.fullmatch(pattern, value) for value in values], [None] * 10)
         times.append(time.thread_time())
-        self.assertEqual(self.names(f"/members?tag.x={pattern}"), [])
+        self.assertEqual(self.member_names(f"/members?tag.x={pattern}"), [])
         times.append(time.thread_time())
         self.assertLess(times[2] - times[1], (times[1] - times[0]) / 2)
-        self.assertEqual(self.names("/members?tag.x=a.*b|7.%2Bbb"), ["w7"])
+        self.assertEqual(self.member_names("/members?tag.x=a.*b|7.%2Bbb"), ["w7"])
 
-    def test_who_has_them_already_is_told_so_until_one_changes(self) -> None:
+    def test_the_etag_is_valid_until_a_member_changes(self) -> None:
         first = self.get("/members")
         etag = first.headers["etag"]
         self.assertEqual(
@@ -80,33 +82,35 @@ class MembersTests(WebCase):
         with mock.patch(
             "txserf.rpc.model.Member.as_dict", side_effect=AssertionError
         ):  # it costs nothing
-            got = self.get("/members", If_None_Match=etag)
+            response = self.get("/members", If_None_Match=etag)
             self.assertEqual(
                 self.get("/members"), first
             )  # as after a gap, when all pages read them at once
-        self.assertEqual((got.status, got.body, got.headers["etag"]), (304, "", etag))
+        self.assertEqual(
+            (response.status, response.body, response.headers["etag"]), (304, "", etag)
+        )
         self.set_tags("n2", role="web")
         self.run_for(3.0)
-        got = self.get("/members", If_None_Match=etag)
-        self.assertEqual((got.status, len(got.json)), (200, 3))
+        response = self.get("/members", If_None_Match=etag)
+        self.assertEqual((response.status, len(response.json)), (200, 3))
 
-    def test_texts_of_the_cluster_are_valid_json_whatever_they_are(self) -> None:
+    def test_hostile_names_and_tags_are_valid_json(self) -> None:
         tags = {"html": "<script>alert(1)</script>\u2028\n", "bytes": "\udcff"}
         self.nodes.add("<script>\udcff", tags)
         self.run_for(5.0)
-        got = self.get(r"/members?name=%3Cscript%3E\\xff")  # the name as it is shown
-        self.assertTrue(got.body.isascii())
-        self.assertEqual(got.json[0]["tags"], {**tags, "bytes": r"\xff"})
-        self.assertEqual(self.names("/members?tag.bytes=%ff"), [r"<script>\xff"])
+        response = self.get(r"/members?name=%3Cscript%3E\\xff")  # the name as it is shown
+        self.assertTrue(response.body.isascii())
+        self.assertEqual(response.json[0]["tags"], {**tags, "bytes": r"\xff"})
+        self.assertEqual(self.member_names("/members?tag.bytes=%ff"), [r"<script>\xff"])
 
 
-class UnreadTests(WebCase):
-    starts = False
+class StartupTests(WebCase):
+    starts_monitor = False
 
-    def test_before_the_members_are_known_the_answer_is_503_and_not_an_empty_list(self) -> None:
+    def test_requests_fail_with_503_until_the_members_are_known(self) -> None:
         for path in ("/members", "/sd?port=1", "/coordinates"):
-            got = self.get(path)
-            self.assertEqual((got.status, got.headers["retry-after"]), (503, "1"), path)
+            response = self.get(path)
+            self.assertEqual((response.status, response.headers["retry-after"]), (503, "1"), path)
 
 
 class TargetTests(WebCase):
@@ -119,23 +123,23 @@ class TargetTests(WebCase):
             "__meta_serf_tag_role": "web",
             "__meta_serf_tag_a_b_c": "x",
         }
-        got = self.get("/sd?port=9100&tag.role=web")
-        self.assertEqual(got.json, [{"targets": ["127.0.0.1:9100"], "labels": labels}])
+        response = self.get("/sd?port=9100&tag.role=web")
+        self.assertEqual(response.json, [{"targets": ["127.0.0.1:9100"], "labels": labels}])
 
-    def test_a_tag_may_name_the_port_and_members_without_one_are_left_out(self) -> None:
+    def test_members_without_a_valid_port_tag_are_omitted(self) -> None:
         for name, port in {"n1": "9100", "n2": "0x1", "n3": "65536"}.items():
             self.set_tags(name, metrics=port)
         self.run_for(3.0)
-        got = self.get("/sd?port_tag=metrics")
-        self.assertEqual([group["targets"] for group in got.json], [["127.0.0.1:9100"]])
+        response = self.get("/sd?port_tag=metrics")
+        self.assertEqual([group["targets"] for group in response.json], [["127.0.0.1:9100"]])
 
-    def test_only_members_that_are_alive_are_targets_unless_others_are_asked_for(self) -> None:
+    def test_only_alive_members_are_targets_by_default(self) -> None:
         self.nodes.fail("n3")
         self.run_for(10.0)
         self.assertEqual(len(self.get("/sd?port=1").json), 2)
         self.assertEqual(len(self.get("/sd?port=1&status=failed").json), 1)
 
-    def test_one_of_the_two_ways_to_name_a_port_is_needed(self) -> None:
+    def test_exactly_one_valid_port_or_port_tag_is_required(self) -> None:
         for query in (
             "",
             "?port=1&port_tag=x",
@@ -148,41 +152,41 @@ class TargetTests(WebCase):
 
 
 class CoordinatesTests(WebCase):
-    def places(self) -> Any:
-        reader = self.follow("/coordinates")
+    def coordinates(self) -> Any:
+        client = self.start_request("/coordinates")
         self.run_for(0.5)
-        return reader.got.json
+        return client.response.json
 
-    def test_each_member_that_has_a_coordinate_is_there(self) -> None:
+    def test_every_member_with_a_coordinate_is_listed(self) -> None:
         self.run_for(5.0)
-        places = self.places()
-        self.assertEqual([place["name"] for place in places], ["n1", "n2", "n3"])
-        self.assertEqual(set(places[0]), {"name", "vec", "height", "adjustment", "error"})
+        coordinates = self.coordinates()
+        self.assertEqual([place["name"] for place in coordinates], ["n1", "n2", "n3"])
+        self.assertEqual(set(coordinates[0]), {"name", "vec", "height", "adjustment", "error"})
 
-    def test_one_that_json_can_not_hold_is_left_out(self) -> None:
+    def test_a_coordinate_that_is_not_finite_is_omitted(self) -> None:
         odd = {
             "n1": Coordinate((math.nan,)),
             "n2": Coordinate((0.0,), error=math.inf),
             "n3": Coordinate((0.0,)),
         }
         self.patch(self.serf, "coordinate", lambda name: succeed(odd[name]))
-        self.assertEqual([place["name"] for place in self.places()], ["n3"])
+        self.assertEqual([place["name"] for place in self.coordinates()], ["n3"])
 
     def test_a_member_with_an_empty_name_is_left_out(self) -> None:
         self.nodes.add("")
         self.run_for(5.0)
-        self.assertEqual(self.names("/members"), ["", "n1", "n2", "n3"])
-        self.assertEqual([place["name"] for place in self.places()], ["n1", "n2", "n3"])
-        near = self.live.view.nearest("n1")
+        self.assertEqual(self.member_names("/members"), ["", "n1", "n2", "n3"])
+        self.assertEqual([place["name"] for place in self.coordinates()], ["n1", "n2", "n3"])
+        near = self.monitor.view.nearest("n1")
         self.run_for(0.5)
         self.assertEqual(len(self.successResultOf(near)), 3)
 
-    def test_a_failure_of_the_agent_is_told(self) -> None:
+    def test_an_unreachable_agent_causes_504(self) -> None:
         self.nodes.fail("n1")
         self.nodes.fail("n2")
-        reader = self.follow("/coordinates")
+        client = self.start_request("/coordinates")
         self.run_for(12.0)
-        self.assertEqual(reader.got.status, 504)
+        self.assertEqual(client.response.status, 504)
 
 
 class FakeMetrics:
@@ -205,21 +209,23 @@ class StateTests(WebCase):
         self.nodes.fail("n1")
         self.nodes.fail("n2")
         self.run_for(10.0)
-        got = self.get("/health")
-        self.assertEqual((got.status, got.json["healthy"], got.json["agent"]), (503, False, None))
-        self.assertIn("not connected", got.json["reason"])
-        self.assertIn("T00:01:00", got.json["since"])  # when it was last heard
+        response = self.get("/health")
+        self.assertEqual(
+            (response.status, response.json["healthy"], response.json["agent"]), (503, False, None)
+        )
+        self.assertIn("not connected", response.json["reason"])
+        self.assertIn("T00:01:00", response.json["since"])  # when it was last heard
         self.nodes.recover("n1")
         self.run_for(60.0)
         self.assertEqual(self.get("/health").status, 200)
 
     def test_health_is_503_while_handlers_may_miss_events(self) -> None:
         self.reason = "no stream: é"
-        got = self.get("/health")
-        self.assertEqual((got.status, got.json["reason"]), (503, "no stream: é"))
+        response = self.get("/health")
+        self.assertEqual((response.status, response.json["reason"]), (503, "no stream: é"))
 
-    def test_the_state_has_the_numbers_of_the_connection_the_view_and_the_readers(self) -> None:
-        self.follow()
+    def test_the_state_describes_the_connection_view_and_subscribers(self) -> None:
+        self.start_request()
         done = self.serf.event("deploy", coalesce=False)
         self.run_for(0.5)
         self.successResultOf(done)
@@ -247,15 +253,15 @@ class StateTests(WebCase):
         self.assertEqual({name: state[name] for name in expected}, expected)
         self.assertEqual(state["events"]["user"], 1)
 
-    def test_metrics_are_in_the_format_that_was_asked_for(self) -> None:
-        got = self.get("/metrics", Accept="x/\xff")
+    def test_metrics_follow_the_accept_header(self) -> None:
+        response = self.get("/metrics", Accept="x/\xff")
         self.assertEqual(
-            (got.status, got.headers["content-type"], got.body),
+            (response.status, response.headers["content-type"], response.body),
             (200, "text/x-metrics", "metrics as x/\xff"),
         )
 
-    def test_without_metrics_the_extra_is_named(self) -> None:
+    def test_missing_metrics_name_the_package_to_install(self) -> None:
         self.site = WebApp(self.serf).site
-        got = self.get("/metrics")
-        self.assertEqual(got.status, 501)
-        self.assertIn("pip install prometheus_client", got.json["error"])
+        response = self.get("/metrics")
+        self.assertEqual(response.status, 501)
+        self.assertIn("pip install prometheus_client", response.json["error"])

@@ -46,20 +46,20 @@ class HistoryTests(EventCase):
             (self.last("n4")["type"], self.last("n4")["before"]), ("member-join", None)
         )
 
-    def test_records_are_those_of_the_events_with_the_names_of_members(self) -> None:
-        reader = self.follow()
+    def test_the_history_matches_the_event_stream(self) -> None:
+        client = self.start_request()
         self.send("deploy", b"v2")
         self.nodes.fail("n3")
         self.run_for(10.0)
-        sent = [data for _, data in reader.events]
+        sent = [data for _, data in client.events]
         kept = self.history()["records"]
         self.assertEqual([each["id"] for each in kept], [each["id"] for each in sent])
-        self.assertIn(f"id: {kept[0]['id']}\n", reader.got.body)
+        self.assertIn(f"id: {kept[0]['id']}\n", client.response.body)
         self.assertEqual((kept[0]["name"], kept[0]["payload"]), ("deploy", "v2"))
         self.assertEqual((kept[1]["type"], kept[1]["members"]), ("member-failed", ["n3"]))
         self.assertIsInstance(kept[1]["time"], int)
 
-    def test_many_records_of_a_type_do_not_push_out_those_of_another(self) -> None:
+    def test_records_are_limited_per_type(self) -> None:
         self.nodes.fail("n3")
         self.run_for(10.0)
         for number in range(301):
@@ -71,7 +71,7 @@ class HistoryTests(EventCase):
     def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
         for name in ("n1", "n2"):
             self.nodes.agents[name].handle_query("load", lambda query: b"0.31")
-        reader = self.follow()
+        client = self.start_request()
         self.post("/query", {"name": "load", "expect": "all", "timeout": 2})
         self.run_for(1.0)
         (record,) = self.history()["records"]
@@ -93,24 +93,24 @@ class HistoryTests(EventCase):
             "done": True,
         }
         self.assertEqual(record, expected)
-        self.assertEqual({data["id"] for _, data in reader.events}, {id})
+        self.assertEqual({data["id"] for _, data in client.events}, {id})
         self.assertEqual(
-            [data["done"] for _, data in reader.events].index(True), len(reader.events) - 1
+            [data["done"] for _, data in client.events].index(True), len(client.events) - 1
         )
         self.serf.query("load", timeout=1.0)  # another one, of which only the event is known
         self.run_for(2.0)
         self.assertEqual(len(self.history()["records"]), 2)
 
-    def test_samples_are_the_worst_of_five_seconds_and_what_came_after_them(self) -> None:
+    def test_samples_keep_the_worst_and_the_final_counts_of_an_interval(self) -> None:
         now = 600.0
         history = History(lambda: now, on_record=lambda record: None)
         alive, failed = Member.new("n1", status="alive"), Member.new("n1", status="failed")
-        history.change(None, alive)
-        history.begin()
+        history.record_change(None, alive)
+        history.start()
         now = 611.0
-        history.change(alive, failed)
+        history.record_change(alive, failed)
         now = 612.0
-        history.change(failed, alive)
+        history.record_change(failed, alive)
         now = 620.0
         self.assertEqual(history.samples, [(600_000, 1, 0), (611_000, 0, 1), (615_000, 1, 0)])
 
@@ -118,13 +118,13 @@ class HistoryTests(EventCase):
 class PrivateAnswerTests(EventCase):
     def ask_for_secret(self) -> None:
         self.nodes.agents["n1"].handle_query("dsn", lambda query: b"hunter2")
-        self.assertIn("hunter2", self.act("/query", {"name": "dsn", "expect": 1}).body)
+        self.assertIn("hunter2", self.post_and_wait("/query", {"name": "dsn", "expect": 1}).body)
 
     def test_every_path_that_shows_answers_needs_the_token(self) -> None:
         for authorization in ("", "Bearer wrong", f"Bearer {TOKEN}"):
-            stream = self.follow(Authorization=authorization)
+            stream = self.start_request(Authorization=authorization)
             self.ask_for_secret()
-            replay = self.follow(Authorization=authorization, Last_Event_ID="0")
+            replay = self.start_request(Authorization=authorization, Last_Event_ID="0")
             history = self.get("/history", Authorization=authorization)
             for text in (stream.text, replay.text, history.body):
                 self.assertIn('"done": true', text)
@@ -132,7 +132,7 @@ class PrivateAnswerTests(EventCase):
 
     def test_an_open_stream_receives_no_answers_after_its_token_is_replaced(self) -> None:
         self.token = b"old"
-        stream = self.follow(Authorization="Bearer old")
+        stream = self.start_request(Authorization="Bearer old")
         self.token = TOKEN.encode()
         self.ask_for_secret()
         self.assertIn('"done": true', stream.text)
@@ -140,19 +140,21 @@ class PrivateAnswerTests(EventCase):
 
 
 class EventsTests(EventCase):
-    def test_each_record_is_an_object_of_json_in_an_event(self) -> None:
-        reader = self.follow()
-        self.assertEqual(reader.got.headers["content-type"], "text/event-stream; charset=utf-8")
-        self.assertEqual(reader.got.headers["cache-control"], "no-store")
-        self.assertEqual(reader.got.body, ":\n\n")
+    def test_a_record_is_sent_as_json(self) -> None:
+        client = self.start_request()
+        self.assertEqual(
+            client.response.headers["content-type"], "text/event-stream; charset=utf-8"
+        )
+        self.assertEqual(client.response.headers["cache-control"], "no-store")
+        self.assertEqual(client.response.body, ":\n\n")
         self.send("deploy", b"v2")
-        ((kind, data),) = reader.events
+        ((kind, data),) = client.events
         self.assertEqual((kind, data["type"], data["payload"]), ("message", "user", "v2"))
         self.assertRegex(data["time"], r"^1970-01-01T00:00:00\.[0-9]{6}\+00:00$")
 
-    def test_a_filter_lets_through_what_it_names(self) -> None:
-        readers = {
-            each: self.follow(f"/events?type={each}")
+    def test_the_type_parameter_filters_events(self) -> None:
+        clients = {
+            each: self.start_request(f"/events?type={each}")
             for each in ("user:deploy,query", "user&type=query")
         }
         self.send("deploy")
@@ -160,74 +162,74 @@ class EventsTests(EventCase):
         query = self.serf.query("load", timeout=0.5)
         self.run_for(10.0)
         self.successResultOf(query.when_done())
-        names = [[data["name"] for _, data in reader.events] for reader in readers.values()]
+        names = [[data["name"] for _, data in client.events] for client in clients.values()]
         self.assertEqual(names, [["deploy", "load"], ["deploy", "other", "load"]])
         for wrong in ("type=nonsense", "type=", "tipe=user"):
             self.assertEqual(self.get(f"/events?{wrong}").status, 400, wrong)
 
-    def test_a_gap_is_an_event_of_its_own_for_every_reader(self) -> None:
-        readers = [self.follow(), self.follow("/events?type=user:never")]
+    def test_every_subscriber_receives_a_gap(self) -> None:
+        clients = [self.start_request(), self.start_request("/events?type=user:never")]
         self.nodes.agents["n1"].drop_connections()
         self.run_for(2.0)
-        for reader in readers:
-            ((kind, data),) = reader.events
+        for client in clients:
+            ((kind, data),) = client.events
             self.assertEqual((kind, data["type"]), ("gap", "gap"))
 
-    def test_a_hundred_readers_are_one_stream_and_one_reading_of_the_members_for_the_agent(
+    def test_subscribers_cause_no_requests_to_the_agent(
         self,
     ) -> None:
         asked = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
         for name, method in asked.items():
             self.patch(self.serf, name, method)
-        readers = [self.follow() for _ in range(100)]
+        clients = [self.start_request() for _ in range(100)]
         for _ in range(12):
             for path in ("/members", "/sd?port=1", "/state", "/health"):
                 self.assertEqual(self.get(path).status, 200)
             self.run_for(50.0)
         self.send("deploy")
-        self.assertEqual({len(reader.events) for reader in readers}, {1})
+        self.assertEqual({len(client.events) for client in clients}, {1})
         self.assertEqual(asked["stream"].call_count, 0)
         self.assertLessEqual(asked["members"].call_count, 600 / 5)  # only the resync
 
-    def test_a_reader_that_comes_back_gets_what_it_has_missed_or_a_gap(self) -> None:
+    def test_a_reconnecting_client_receives_missed_events_or_a_gap(self) -> None:
         self.patch(sse, "BACKLOG_LIMIT", 500)
-        reader = self.follow()
+        client = self.start_request()
         self.send("one")
-        reader.lose()
+        client.disconnect()
         self.send("two")
         self.send("three")
-        (seen,) = (str(data["id"]) for _, data in reader.events)
-        back = self.follow("/events?type=user:three,query", Last_Event_ID=seen)
+        (seen,) = (str(data["id"]) for _, data in client.events)
+        back = self.start_request("/events?type=user:three,query", Last_Event_ID=seen)
         self.assertEqual([data["name"] for _, data in back.events], ["three"])
         for number in range(4):  # more than is kept
             self.send(f"e{number}")
-        ((kind, gap),) = self.follow(Last_Event_ID=seen).events
+        ((kind, gap),) = self.start_request(Last_Event_ID=seen).events
         self.assertEqual((kind, round(gap["seconds"])), ("gap", 3))
-        self.assertEqual(self.follow(Last_Event_ID=str(gap["id"])).events, [])
+        self.assertEqual(self.start_request(Last_Event_ID=str(gap["id"])).events, [])
 
-    def test_a_comment_comes_every_fifteen_seconds(self) -> None:
-        reader = self.follow()
+    def test_a_keepalive_is_sent_every_fifteen_seconds(self) -> None:
+        client = self.start_request()
         self.run_for(30.1)
-        self.assertEqual(reader.got.body, ":\n\n" * 3)
+        self.assertEqual(client.response.body, ":\n\n" * 3)
 
-    def test_more_readers_than_there_may_be_are_refused_and_leave_their_place_to_others(
+    def test_the_subscriber_limit_only_refuses_new_subscribers(
         self,
     ) -> None:
         self.patch(sse, "SUBSCRIBERS_LIMIT", 2)
-        readers = [self.follow() for _ in range(2)]
-        refused = self.connect_reader()
+        clients = [self.start_request() for _ in range(2)]
+        refused = self.new_client()
         refused.send("GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        self.assertEqual((refused.got.status, refused.transport.disconnecting), (503, True))
-        self.assertEqual(self.act("/query", {"name": "load", "timeout": 0.1}).status, 200)
+        self.assertEqual((refused.response.status, refused.transport.disconnecting), (503, True))
+        self.assertEqual(self.post_and_wait("/query", {"name": "load", "timeout": 0.1}).status, 200)
         for path in ("/health", "/sd?port=1"):
             self.assertEqual(self.get(path).status, 200)
-        readers[0].lose()
-        self.assertEqual(self.follow().got.status, 200)
+        clients[0].disconnect()
+        self.assertEqual(self.start_request().response.status, 200)
 
-    def test_a_reader_that_is_too_slow_is_cut_off_and_others_miss_nothing(self) -> None:
+    def test_a_slow_subscriber_is_disconnected_and_others_miss_nothing(self) -> None:
         self.patch(sse, "BACKLOG_LIMIT", 300)  # less than an event, as one of 5,000 members is
         log = Log(self)
-        slow, fast = self.follow(), self.follow()
+        slow, fast = self.start_request(), self.start_request()
         producer = slow.transport.producer
         assert producer is not None
         for _ in range(5):  # one that catches up may stay
@@ -240,7 +242,7 @@ class EventsTests(EventCase):
             self.send("deploy", b"x" * 300)
         self.assertTrue(slow.transport.aborted)
         self.assertEqual((len(fast.events), fast.transport.aborted), (10, False))
-        slow.lose()
+        slow.disconnect()
         self.assertIn("disconnected 127.0.0.1, because it reads events too slowly", log.texts)
         state = self.get("/state").json
         self.assertEqual((state["readers"], state["cut_off"]), (1, 1))

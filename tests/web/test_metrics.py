@@ -17,7 +17,7 @@ from txserf import Router, Serf, UserEvent
 from txserf.embedded import rpc
 from txserf.handlers import RouterService
 from txserf.web.app import WebApp
-from txserf.web.metrics import ROWS, HandlerMetrics, Metrics
+from txserf.web.metrics import METRICS, HandlerMetrics, Metrics
 from txserf.web.monitor import ClusterMonitor
 
 
@@ -30,19 +30,19 @@ class MetricsCase(RouterCase):
     def metrics_without_handlers(self, serf: Serf) -> Metrics:
         return Metrics(Router().bind(serf), HandlerMetrics(), self.monitor)
 
-    def observed(self, **options: Any) -> RouterService:
+    def start_router(self, **options: Any) -> RouterService:
         handler_metrics = HandlerMetrics()
         service = self.bind(observer=handler_metrics, **options)
         self.metrics = Metrics(service, handler_metrics, self.monitor)
         return service
 
-    def live(self) -> ClusterMonitor:
-        """Return the live cluster of these metrics, started."""
-        live = self.monitor
-        live.startService()
+    def start_monitor(self) -> ClusterMonitor:
+        """Return the monitor cluster of these metrics, started."""
+        monitor = self.monitor
+        monitor.startService()
         self.addCleanup(self.advance, 0.5)
-        self.addCleanup(live.stopService)
-        return live
+        self.addCleanup(monitor.stopService)
+        return monitor
 
     def scrape(self, accept: str = "") -> str:
         return self.metrics.exposition(accept)[0].decode()
@@ -56,7 +56,7 @@ class MetricsCase(RouterCase):
 
 
 class FormatTests(MetricsCase):
-    def test_what_no_format_is_asked_for_by_gets_the_default_one(self) -> None:
+    def test_an_invalid_accept_header_gets_the_default_format(self) -> None:
         default = self.metrics.exposition("")
         for type in ("text/plain", "application/openmetrics-text"):
             for version in ("a.b.c", "\xff", "\xb2", "9" * 5000):
@@ -65,7 +65,7 @@ class FormatTests(MetricsCase):
 
 
 class ConnectionTests(MetricsCase):
-    def test_it_tells_whether_there_is_a_connection(self) -> None:
+    def test_the_connected_gauge_follows_the_connection(self) -> None:
         self.advance(0.5)
         self.assertEqual(self.value("txserf_connected"), 1)
         self.cluster.agents["n1"].drop_connections()
@@ -73,7 +73,7 @@ class ConnectionTests(MetricsCase):
         self.advance(0.2)
         self.assertEqual(self.value("txserf_connected"), 0)
 
-    def test_another_host_than_before_is_a_failover_and_the_same_one_is_none(self) -> None:
+    def test_only_a_change_of_host_counts_as_a_failover(self) -> None:
         serf = Serf(self.cluster.endpoints(), reactor=self.clock)
         self.addCleanup(serf.close)
         self.metrics = self.metrics_without_handlers(serf)
@@ -98,7 +98,7 @@ class ConnectionTests(MetricsCase):
 class HandlerTests(MetricsCase):
     def test_events_are_counted_by_type_and_never_by_name(self) -> None:
         self.router.any(self.received.append)
-        self.observed()
+        self.start_router()
         self.send("secret-name", "b")
         self.query("load-name")
         self.assertEqual(self.value('txserf_events_total{type="user"}'), 2)
@@ -114,7 +114,7 @@ class HandlerTests(MetricsCase):
         def fails(event: UserEvent) -> None:
             raise ValueError
 
-        self.observed()
+        self.start_router()
         self.send("a")
         self.advance(0.5)
         self.flushLoggedErrors(ValueError)
@@ -132,24 +132,24 @@ class HandlerTests(MetricsCase):
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.1"}}'), 0)
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.5"}}'), 1)
 
-    def test_the_queue_is_as_deep_as_it_is_when_it_is_scraped(self) -> None:
-        going: list[Deferred[None]] = []
+    def test_queue_metrics_are_current_at_every_scrape(self) -> None:
+        pending: list[Deferred[None]] = []
 
         @self.router.user_event()
         def slow(event: UserEvent) -> Deferred[None]:
-            going.append(Deferred())
-            return going[-1]
+            pending.append(Deferred())
+            return pending[-1]
 
-        self.observed(buffer=2)
+        self.start_router(buffer=2)
         self.send("a", "b", "c", "d")
         self.assertEqual((self.value("txserf_working"), self.value("txserf_queued")), (1, 2))
         self.assertEqual(self.value("txserf_dropped_total"), 1)
-        going[0].callback(None)
+        pending[0].callback(None)
         self.assertEqual((self.value("txserf_working"), self.value("txserf_queued")), (1, 1))
 
-    def test_records_that_can_not_be_read_are_counted(self) -> None:
+    def test_unreadable_records_are_counted(self) -> None:
         self.router.any(self.received.append)
-        self.observed()
+        self.start_router()
         self.patch(
             rpc.RPCSession,
             "event_record",
@@ -158,9 +158,9 @@ class HandlerTests(MetricsCase):
         self.send("a", "b")
         self.assertEqual(self.value("txserf_unreadable_total"), 2)
 
-    def test_a_stream_that_came_back_is_a_gap(self) -> None:
+    def test_a_resumed_stream_counts_as_a_gap(self) -> None:
         self.router.any(self.received.append)
-        self.observed()
+        self.start_router()
         self.assertEqual(self.value("txserf_gaps_total"), 0)
         self.cluster.agents["n1"].drop_connections()
         self.advance(1.0)
@@ -168,7 +168,7 @@ class HandlerTests(MetricsCase):
 
     def test_duplicates_are_counted_by_type(self) -> None:
         self.router.any(self.received.append)
-        service = self.observed()
+        service = self.start_router()
         self.send("a")
         service._event_received(self.received[0])
         self.advance(0.1)
@@ -178,7 +178,7 @@ class HandlerTests(MetricsCase):
 
 class ClusterTests(MetricsCase):
     def test_members_are_counted_by_status(self) -> None:
-        self.live()
+        self.start_monitor()
         self.assertNotIn("serf_members{", self.scrape())  # none is known yet
         self.advance(0.5)
         alive = len(self.cluster.agents)
@@ -189,15 +189,15 @@ class ClusterTests(MetricsCase):
         self.assertEqual(self.value('serf_members{status="alive"}'), alive - 1)
         self.assertEqual(self.value('serf_members{status="failed"}'), 1)
 
-    def test_a_status_that_nobody_knows_is_another_one(self) -> None:
-        live = self.live()
+    def test_unknown_statuses_are_counted_as_other(self) -> None:
+        monitor = self.start_monitor()
         self.advance(0.5)
-        self.patch(live, "by_status", lambda: Counter({"alive": 1, "evil": 2, "odd": 3}))
+        self.patch(monitor, "count_by_status", lambda: Counter({"alive": 1, "evil": 2, "odd": 3}))
         self.assertEqual(self.value('serf_members{status="other"}'), 5)
         self.assertNotIn("evil", self.scrape())
 
     def test_events_of_the_agent_are_counted_by_type(self) -> None:
-        self.live()
+        self.start_monitor()
         self.advance(0.5)
         self.assertEqual(self.value('serf_events_total{type="user"}'), 0)
         self.send("secret-name", "b")
@@ -205,8 +205,8 @@ class ClusterTests(MetricsCase):
         self.assertEqual(self.value('serf_events_total{type="member-reap"}'), 0)
         self.assertNotIn("-name", self.scrape())
 
-    def test_the_agent_is_up_while_it_tells_of_events(self) -> None:
-        self.live()
+    def test_the_agent_is_up_while_its_stream_is_open(self) -> None:
+        self.start_monitor()
         self.assertEqual(self.value("serf_agent_up"), 0)
         self.advance(0.5)
         self.assertEqual(self.value("serf_agent_up"), 1)
@@ -217,27 +217,27 @@ class ClusterTests(MetricsCase):
 
 
 class ExpositionTests(MetricsCase):
-    def test_every_row_and_nothing_else_is_exposed(self) -> None:
+    def test_exactly_the_documented_metrics_are_exposed(self) -> None:
         self.router.any(self.received.append)
-        self.live()
-        service = self.observed()
+        self.start_monitor()
+        service = self.start_router()
         self.send("a")
         service._event_received(self.received[0])
         self.advance(0.5)
         told = dict(re.findall(r"^# TYPE (\S+) (\S+)$", self.scrape(), re.MULTILINE))
         told = {name: kind for name, kind in told.items() if not name.endswith("_created")}
-        self.assertEqual(told, {row.name: row.kind for row in ROWS})
-        for row in ROWS:
-            self.assertIn(f"# HELP {row.name} {row.help}\n", self.scrape())
+        self.assertEqual(told, {spec.name: spec.kind for spec in METRICS})
+        for spec in METRICS:
+            self.assertIn(f"# HELP {spec.name} {spec.help}\n", self.scrape())
 
-    def test_the_dashboard_asks_for_metrics_that_there_are(self) -> None:
+    def test_the_dashboard_only_uses_existing_metrics(self) -> None:
         text = (
             Path(__file__).parents[2] / "examples" / "prometheus" / "dashboard.json"
         ).read_text()
         named = {
             name.removesuffix("_bucket") for name in re.findall(r"\b(?:tx)?serf_[a-z_]+", text)
         }
-        self.assertEqual(named - {row.name for row in ROWS}, set())
+        self.assertEqual(named - {spec.name for spec in METRICS}, set())
         self.assertGreater(len(named), 8)
 
     def test_a_scraper_gets_the_format_that_it_asks_for(self) -> None:
@@ -246,7 +246,7 @@ class ExpositionTests(MetricsCase):
         self.assertIn("application/openmetrics-text", content_type)
         self.assertTrue(body.endswith(b"# EOF\n"))
 
-    def test_neither_txserf_nor_its_service_imports_the_client_library_unasked(self) -> None:
+    def test_importing_txserf_does_not_import_prometheus_client(self) -> None:
         check = "import sys, txserf, txserf.service; sys.exit('prometheus_client' in sys.modules)"
         root = Path(__file__).parents[2]
         subprocess.run([sys.executable, "-c", check], check=True, cwd=root)

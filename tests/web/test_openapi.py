@@ -66,20 +66,20 @@ class OpenAPITests(ActionCase):
             for name, value in prepared.headers.items()
             if name.lower() != "content-length"
         }
-        reader = self.connect_reader()
-        reader.request(
+        client = self.new_client()
+        client.request(
             f"{url.path}?{url.query}" if url.query else url.path,
             str(prepared.method),
             (body.encode() if isinstance(body, str) else bytes(body)).decode("latin-1"),
             **headers,
         )
         self.run_for(0.3)
-        got = reader.got
-        reader.lose()
-        kept = {name: [value] for name, value in got.headers.items()}
-        response = Response(got.status, kept, got.body.encode(), prepared, 0.1, False)
+        response = client.response
+        client.disconnect()
+        kept = {name: [value] for name, value in response.headers.items()}
+        response = Response(response.status, kept, response.body.encode(), prepared, 0.1, False)
         case.validate_response(response, checks=self.checks())
-        return got.status
+        return response.status
 
     def checks(self) -> list[Callable[..., Any]]:
         from schemathesis.specs.openapi import checks
@@ -103,7 +103,7 @@ class OpenAPITests(ActionCase):
         check()
         return statuses
 
-    def test_each_path_is_there_and_no_other_one(self) -> None:
+    def test_exactly_the_served_paths_are_documented(self) -> None:
         pages = self.site.resource
         served = {path.decode(): "GET" for path in pages.get_routes} | {
             path.decode(): "POST" for path in pages.post_routes
@@ -127,7 +127,7 @@ class OpenAPITests(ActionCase):
     def test_events(self) -> None:
         self.assertIn(200, self.hold("/events", "GET"))
 
-    def test_what_needs_no_parameters(self) -> None:
+    def test_paths_without_parameters(self) -> None:
         for path in ("/health", "/state", "/history", "/metrics"):
             self.assertEqual(self.hold(path, "GET"), {200})
 

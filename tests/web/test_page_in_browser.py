@@ -46,250 +46,234 @@ async def test_a_failure_changes_headline_title_and_icon(
     show: Any, cluster: EmbeddedCluster
 ) -> None:
     page = await show().open()
-    await page.until_text("#headline", "All 3 alive")
-    assert await page.run(_GLANCE) == ["All 3 alive", "icon-ok.svg", "All 3 alive"]
+    await page.wait_for_text("#headline", "All 3 alive")
+    assert await page.evaluate(_GLANCE) == ["All 3 alive", "icon-ok.svg", "All 3 alive"]
     cluster.fail("n3")
-    await page.until_text("#headline", "1 failed")
-    assert await page.run(_GLANCE) == ["1 failed", "icon-failed.svg", "1 failed 2 alive"]
+    await page.wait_for_text("#headline", "1 failed")
+    assert await page.evaluate(_GLANCE) == ["1 failed", "icon-failed.svg", "1 failed 2 alive"]
     await wait_for_status(page, "n3", "failed")
     cluster.recover("n3")
-    await page.until_text("#headline", "All 3 alive")
-    await page.until_text("#feed", "n3 is back after")
+    await page.wait_for_text("#headline", "All 3 alive")
+    await page.wait_for_text("#feed", "n3 is back after")
 
 
 @in_reactor
-async def test_a_tab_in_the_background_shows_a_failure_without_a_connection_for_events(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_a_hidden_tab_shows_a_failure_by_polling(show: Any, cluster: EmbeddedCluster) -> None:
     shown = show()
     page = await shown.open()
-    await page.until_text("#headline", "All 3 alive")
+    await page.wait_for_text("#headline", "All 3 alive")
     front = await shown.open()
-    await page.until("document.hidden")
-    await front.until_text("#state", "Open pages and readers1")
+    await page.wait_until("document.hidden")
+    await front.wait_for_text("#state", "Open pages and readers1")
     cluster.fail("n3")
-    await page.until("document.title.startsWith('1 failed')")
-    assert await page.run(_GLANCE) == ["1 failed", "icon-failed.svg", "1 failed 2 alive"]
+    await page.wait_until("document.title.startsWith('1 failed')")
+    assert await page.evaluate(_GLANCE) == ["1 failed", "icon-failed.svg", "1 failed 2 alive"]
 
 
 @in_reactor
-async def test_a_page_whose_events_have_stopped_reads_everything_again(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_the_page_recovers_from_a_stalled_stream(show: Any, cluster: EmbeddedCluster) -> None:
     shown = show()
     page = await shown.open()
-    await page.until_text("#headline", "All 3 alive")
-    for reader in shown.broadcaster.subscribers:
-        reader.write = lambda data: None  # as behind a proxy that hangs
+    await page.wait_for_text("#headline", "All 3 alive")
+    for client in shown.broadcaster.subscribers:
+        client.write = lambda data: None  # as behind a proxy that hangs
     cluster.fail("n3")
-    await page.until_text("#headline", "1 failed")
+    await page.wait_for_text("#headline", "1 failed")
 
 
 @in_reactor
-async def test_the_time_before_txserf_began_to_watch_is_not_shown(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_the_timeline_starts_when_txserf_started(show: Any, cluster: EmbeddedCluster) -> None:
     cluster.fail("n3")
     await later(3.0)
     began = time.strftime("%H:%M")
     page = await show().open()
-    await page.until_text("#chart-caption", f"Since {began}: up to 1 failed")
-    await page.until(
+    await page.wait_for_text("#chart-caption", f"Since {began}: up to 1 failed")
+    await page.wait_until(
         "document.querySelector('#timeline .failures').getAttribute('d').startsWith('M0 ')"
     )
 
 
 @in_reactor
-async def test_a_browser_with_a_wrong_clock_shows_the_time_of_txserf(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_a_wrong_browser_clock_is_ignored(show: Any, cluster: EmbeddedCluster) -> None:
     page = await show().open()
     wrong = "Date.now = ((right) => () => right() + 3 * 3_600_000)(Date.now)"
     await page.send("Page.addScriptToEvaluateOnNewDocument", source=wrong)
     await page.send("Page.reload")
-    await page.until_text("#headline", "All 3 alive")
+    await page.wait_for_text("#headline", "All 3 alive")
     cluster.fail("n3")
-    assert " s" in await page.until_text("[data-status=failed] .status", "failed for")
+    assert " s" in await page.wait_for_text("[data-status=failed] .status", "failed for")
 
 
 @in_reactor
-async def test_long_names_that_differ_in_few_letters_stay_different(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_long_names_are_not_truncated(show: Any, cluster: EmbeddedCluster) -> None:
     for name in ("payments-api-7f9c4-prod", "payments-api-7f9c5-prod"):
         cluster.add(name, {"role": "payments", "zone": "eu-west-1a", "version": "2.4.1"})
     page = await show().open()
     await wait_for_status(page, "payments-api-7f9c5-prod", "alive")
     parts = "[...document.querySelectorAll('.cell.name span')]"
-    assert await page.run(f"{parts}.every((part) => part.scrollWidth <= part.clientWidth)")
+    assert await page.evaluate(f"{parts}.every((part) => part.scrollWidth <= part.clientWidth)")
 
 
 @in_reactor
 async def test_a_double_click_sends_an_event_once(show: Any) -> None:
     page = await show().open()
-    await page.until_text("#headline", "All 3 alive")
+    await page.wait_for_text("#headline", "All 3 alive")
     await page.click("#send-event")
     await fill_in(page, name="deploy", payload="v2", token=TOKEN.decode(), clicks=2)
-    await page.until_text("#feed", "deploy v2")
-    await page.until("!document.querySelector('#action-dialog').open")
+    await page.wait_for_text("#feed", "deploy v2")
+    await page.wait_until("!document.querySelector('#action-dialog').open")
     await later(1.0)
-    assert "times" not in await page.run("document.querySelector('#feed').textContent")
+    assert "times" not in await page.evaluate("document.querySelector('#feed').textContent")
 
 
 @in_reactor
-async def test_a_page_that_is_opened_in_the_morning_tells_of_the_night(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_events_since_the_last_visit_are_shown(show: Any, cluster: EmbeddedCluster) -> None:
     for number in range(40):
         cluster.add(f"c-{number}", {"role": "web", "zone": "c"})
         cluster.add(f"a-{number}", {"role": "web", "zone": "a"})
     shown = show()
-    shown.live.history._now = lambda: time.time() - 5 * 3600
+    shown.monitor.history._now = lambda: time.time() - 5 * 3600
     page = await shown.open()
-    await page.until_text("#headline", "All 83 alive")
+    await page.wait_for_text("#headline", "All 83 alive")
     await shown.serf.event("firewall", b"apply 8841")
-    await page.until_text("#feed", "apply 8841")
+    await page.wait_for_text("#feed", "apply 8841")
     for number in range(40):
         cluster.fail(f"c-{number}")
-    await page.until_text("#headline", "40 failed")
+    await page.wait_for_text("#headline", "40 failed")
     seen = f"localStorage.setItem('txserf seen /', {time.time() * 1000 - 9 * 3_600_000})"
     await page.send("Page.addScriptToEvaluateOnNewDocument", source=seen)
     await page.send("Page.reload")
-    await page.until_text("#shared-tag", "All 40 with zone=c for 5 h")
-    await page.until_text("#feed", "40 members failed, all 40 with zone=c")
-    await page.until_text("#feed", "New since you last looked, 9 h ago")
-    await page.until_text("#timeline", "firewall apply 8841")
+    await page.wait_for_text("#shared-tag", "All 40 with zone=c for 5 h")
+    await page.wait_for_text("#feed", "40 members failed, all 40 with zone=c")
+    await page.wait_for_text("#feed", "New since you last looked, 9 h ago")
+    await page.wait_for_text("#timeline", "firewall apply 8841")
     await page.click("#shared-tag button")
-    await page.until_text("#row-container", "Failed · 40")
+    await page.wait_for_text("#row-container", "Failed · 40")
 
 
 @in_reactor
-async def test_a_lost_agent_is_told_from_failed_members(
+async def test_a_lost_agent_keeps_the_last_known_members(
     show: Any, cluster: EmbeddedCluster
 ) -> None:
     page = await show().open()
-    await page.until_text("#headline", "All 3 alive")
+    await page.wait_for_text("#headline", "All 3 alive")
     cluster.fail("n1")
-    await page.until_text("#headline", "Agent unreachable")
+    await page.wait_for_text("#headline", "Agent unreachable")
     await wait_for_status(page, "n2", "alive")  # the last known members stay
     cluster.fail("n3")  # which nobody tells
     cluster.recover("n1")
-    await page.until_text("#headline", "1 failed")
+    await page.wait_for_text("#headline", "1 failed")
     await wait_for_status(page, "n3", "failed")
-    await page.until_text("#feed", "No contact for")
+    await page.wait_for_text("#feed", "No contact for")
 
 
 @in_reactor
-async def test_an_agent_that_is_cut_off_does_not_make_the_others_failed(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_an_isolated_agent_makes_members_unknown(show: Any, cluster: EmbeddedCluster) -> None:
     page = await show().open()
-    await page.until_text("#headline", "All 3 alive")
+    await page.wait_for_text("#headline", "All 3 alive")
     cluster.partition(["n1"])
-    await page.until_text("#headline", "n1 reaches no other member")
+    await page.wait_for_text("#headline", "n1 reaches no other member")
     await wait_for_status(page, "n2", "unknown")
     await wait_for_status(page, "n3", "unknown")
-    await page.until_text("#feed", "n2 and n3 could not be reached by the agent")
-    await page.until_text("#chart-caption", "no known failures")
+    await page.wait_for_text("#feed", "n2 and n3 could not be reached by the agent")
+    await page.wait_for_text("#chart-caption", "no known failures")
     cluster.heal()
-    await page.until_text("#headline", "All 3 alive")
-    await page.until_text("#feed", "n2 and n3 could not be reached by the agent")
+    await page.wait_for_text("#headline", "All 3 alive")
+    await page.wait_for_text("#feed", "n2 and n3 could not be reached by the agent")
 
 
 @in_reactor
-async def test_a_page_that_has_lost_txserf_says_so_and_catches_up(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_the_page_catches_up_after_losing_txserf(show: Any, cluster: EmbeddedCluster) -> None:
     shown = show()
     page = await shown.open()
-    await page.until_text("#headline", "All 3 alive")
-    await shown.hang_up()
-    await page.until_text("#headline", "No response")
+    await page.wait_for_text("#headline", "All 3 alive")
+    await shown.stop_listening()
+    await page.wait_for_text("#headline", "No response")
     cluster.add("web-1")
     shown.listen()
-    await page.until_text("#headline", "All 4 alive")
-    await page.until_text("#feed", "web-1 joined")
+    await page.wait_for_text("#headline", "All 4 alive")
+    await page.wait_for_text("#feed", "web-1 joined")
 
 
 @in_reactor
 async def test_markup_from_the_cluster_stays_text(show: Any, cluster: EmbeddedCluster) -> None:
     shown = show()
     page = await shown.open()
-    elements = await page.run("document.querySelectorAll('script, img').length")
+    elements = await page.evaluate("document.querySelectorAll('script, img').length")
     for name in (_HOSTILE, _IMAGE):
         tags = {"role": _IMAGE, _IMAGE: _HOSTILE}
         cluster.add(name, tags).handle_query(_IMAGE, lambda query: _HOSTILE)
     await wait_for_status(page, _HOSTILE, "alive")
-    await page.until_text("#tiles", _IMAGE)
-    await page.until_text("#feed", _HOSTILE)
+    await page.wait_for_text("#tiles", _IMAGE)
+    await page.wait_for_text("#feed", _HOSTILE)
     await page.click("#send-query")
     await fill_in(page, name=_IMAGE, payload=_HOSTILE, token=TOKEN.decode())
-    await page.until_text("#feed", f"{_HOSTILE} · 2")
+    await page.wait_for_text("#feed", f"{_HOSTILE} · 2")
     await shown.serf.event(_IMAGE, _HOSTILE.encode())
-    await page.until_text("#timeline", _IMAGE[:20])
+    await page.wait_for_text("#timeline", _IMAGE[:20])
     await page.click("#view [data-view=map]")
-    await page.until_text("#map", _HOSTILE)
+    await page.wait_for_text("#map", _HOSTILE)
     await page.click("#view [data-view=list]")
     await choose(page, _HOSTILE)
-    await page.until_text("#details-facts", _IMAGE)
+    await page.wait_for_text("#details-facts", _IMAGE)
     cluster.fail(_HOSTILE)
-    await page.until_text("#health-detail", _HOSTILE)
-    assert await page.run("document.querySelectorAll('script, img').length") == elements
+    await page.wait_for_text("#health-detail", _HOSTILE)
+    assert await page.evaluate("document.querySelectorAll('script, img').length") == elements
 
 
 @in_reactor
-async def test_a_member_without_a_name_covers_nothing(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_an_empty_name_does_not_open_the_details(show: Any, cluster: EmbeddedCluster) -> None:
     cluster.add("")
     page = await show().open()
-    await page.until_text("#headline", "All 4 alive")
-    assert await page.run("document.querySelector('#details').hidden")
+    await page.wait_for_text("#headline", "All 4 alive")
+    assert await page.evaluate("document.querySelector('#details').hidden")
 
 
 @in_reactor
-async def test_thousands_of_members_are_few_elements(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_only_visible_rows_have_elements(show: Any, cluster: EmbeddedCluster) -> None:
     for number in range(5000):
         cluster.add(f"node-{number:04}", {"role": "web" if number % 2 else "db"})
     page = await show().open()
-    await page.until_text("#headline", "All 5,003 alive")
+    await page.wait_for_text("#headline", "All 5,003 alive")
     for top, name in ((1e9, "node-4999"), (0, "n1")):
-        await page.run(f"document.querySelector('#rows').scrollTop = {top}")
+        await page.evaluate(f"document.querySelector('#rows').scrollTop = {top}")
         await wait_for_status(page, name, "alive")
-    assert await page.run("document.querySelectorAll('#row-container .row').length") < 60
-    await page.write("#search", "role=web 499")
-    await page.until_text("#statuses [data-status=alive]", "alive 10")
-    await page.write("#search", "nobody is called so")
-    await page.until("!document.querySelector('#no-members').hidden")
+    assert await page.evaluate("document.querySelectorAll('#row-container .row').length") < 60
+    await page.fill("#search", "role=web 499")
+    await page.wait_for_text("#statuses [data-status=alive]", "alive 10")
+    await page.fill("#search", "nobody is called so")
+    await page.wait_until("!document.querySelector('#no-members').hidden")
 
 
 @in_reactor
-async def test_rows_stay_where_they_are_under_the_pointer(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_rows_do_not_move_under_the_pointer(show: Any, cluster: EmbeddedCluster) -> None:
     page = await show().open()
     await wait_for_status(page, "n2", "alive")
     place = f"{row_of('n2')}.getBoundingClientRect().top"
-    before = await page.run(place)
+    before = await page.evaluate(place)
     await page.send("Input.dispatchMouseEvent", type="mouseMoved", x=300, y=before + 5)
     cluster.fail("n3")
     await wait_for_status(page, "n3", "failed")
-    assert await page.run(place) == before
+    assert await page.evaluate(place) == before
     await page.send("Input.dispatchMouseEvent", type="mouseMoved", x=300, y=5)
-    await page.until(f"{place} > {before}")  # the failed member has gone to the top
+    await page.wait_until(f"{place} > {before}")  # the failed member has gone to the top
 
 
 @in_reactor
-async def test_the_keyboard_alone_is_enough(show: Any) -> None:
+async def test_the_list_works_with_the_keyboard(show: Any) -> None:
     page = await show().open()
     await wait_for_status(page, "n3", "alive")
     await page.press("Tab", "Enter")  # the first link skips to the list
     current = "document.getElementById(document.querySelector('#rows').getAttribute('aria-activedescendant'))"
     for key, name in (("ArrowDown", "n1"), ("End", "n3"), ("ArrowUp", "n2"), ("Home", "n1")):
         await page.press(key)
-        await page.until(f"{current}.querySelector('.name').textContent === {json.dumps(name)}")
+        await page.wait_until(
+            f"{current}.querySelector('.name').textContent === {json.dumps(name)}"
+        )
     await page.press("Enter")
-    await page.until_text("#details-name", "n1")
+    await page.wait_for_text("#details-name", "n1")
     await page.press("Escape")
-    await page.until(
+    await page.wait_until(
         "document.querySelector('#details').hidden && document.activeElement.id === 'rows'"
     )
 
@@ -297,25 +281,23 @@ async def test_the_keyboard_alone_is_enough(show: Any) -> None:
 @in_reactor
 async def test_the_answers_to_a_query_are_one_line(show: Any, cluster: EmbeddedCluster) -> None:
     for number, agent in enumerate(cluster.agents.values()):
-        agent.handle_query("load", partial(_load, number))
+        agent.handle_query("load", partial(_answer_load, number))
     page = await show().open()
-    await page.until_text("#headline", "All 3 alive")
+    await page.wait_for_text("#headline", "All 3 alive")
     await page.click("#send-query")
-    await page.until_text("#action-description", "Recipients: 3 living members.")
+    await page.wait_for_text("#action-description", "Recipients: 3 living members.")
     await fill_in(page, name="load", token=TOKEN.decode())
-    await page.until_text("#feed", "load 3 asked, all answered")
-    await page.until_text("#feed", "0.2 · 1")
-    assert await page.run("document.querySelectorAll('#feed .entry.query').length") == 1
+    await page.wait_for_text("#feed", "load 3 asked, all answered")
+    await page.wait_for_text("#feed", "0.2 · 1")
+    assert await page.evaluate("document.querySelectorAll('#feed .entry.query').length") == 1
 
 
-def _load(number: int, query: QueryEvent) -> str:
+def _answer_load(number: int, query: QueryEvent) -> str:
     return f"0.{number}"
 
 
 @in_reactor
-async def test_a_failed_member_is_forced_to_leave_after_a_wrong_token(
-    show: Any, cluster: EmbeddedCluster
-) -> None:
+async def test_force_leave_works_after_a_wrong_token(show: Any, cluster: EmbeddedCluster) -> None:
     shown = show()
     page = await shown.open()
     cluster.fail("n3")
@@ -323,21 +305,23 @@ async def test_a_failed_member_is_forced_to_leave_after_a_wrong_token(
     await choose(page, "n3")
     await page.click("#details-actions button")
     await fill_in(page, token="wrong")
-    await page.until_text("#action-status", "the token of --http-token-file")
-    shown.may_fail()  # the browser notes the answer 401
+    await page.wait_for_text("#action-status", "the token of --http-token-file")
+    shown.allow_console_errors()  # the browser notes the answer 401
     await fill_in(page, token=TOKEN.decode())
-    await page.until_text("#headline", "All 2 alive")
+    await page.wait_for_text("#headline", "All 2 alive")
     kept = (
         "JSON.stringify([{...localStorage}, {...sessionStorage}, document.cookie, location.href])"
     )
-    assert TOKEN.decode() not in await page.run(kept)
+    assert TOKEN.decode() not in await page.evaluate(kept)
 
 
 @in_reactor
-async def test_without_a_token_of_the_site_nobody_can_act(show: Any) -> None:
+async def test_action_buttons_are_hidden_without_a_token_file(show: Any) -> None:
     page = await show(token=None).open()
-    await page.until_text("#headline", "All 3 alive")
-    assert await page.run("[...document.querySelectorAll('.action')].every((each) => each.hidden)")
+    await page.wait_for_text("#headline", "All 3 alive")
+    assert await page.evaluate(
+        "[...document.querySelectorAll('.action')].every((each) => each.hidden)"
+    )
 
 
 @in_reactor
@@ -345,21 +329,21 @@ async def test_nothing_is_wider_than_a_phone(show: Any, cluster: EmbeddedCluster
     for letter in "abc":
         cluster.add(letter * 2000, {"role": "x" * 200})
     page = await show().open(width=390, height=844)
-    await page.until_text("#headline", "All 6 alive")
+    await page.wait_for_text("#headline", "All 6 alive")
     for letter in "abc":
         cluster.fail(letter * 2000)
-    await page.until_text("#shared-tag", "xxx")
+    await page.wait_for_text("#shared-tag", "xxx")
     await page.click("#shared-tag button")
-    assert await page.run("document.querySelector('#overview').clientHeight") < 400
+    assert await page.evaluate("document.querySelector('#overview').clientHeight") < 400
     for part in ("events", "members"):
         await page.click(f"[data-part={part}]")
-        assert await page.run("document.documentElement.scrollWidth") == 390
+        assert await page.evaluate("document.documentElement.scrollWidth") == 390
 
 
 async def choose(page: Page, name: str) -> None:
     """Click on a member."""
-    await page.run(f"{row_of(name)}.click()")
-    await page.until_text("#details-name", name)
+    await page.evaluate(f"{row_of(name)}.click()")
+    await page.wait_for_text("#details-name", name)
 
 
 async def later(seconds: float) -> None:
@@ -371,5 +355,7 @@ async def fill_in(page: Page, *, clicks: int = 1, **values: str) -> None:
     """Fill in the dialog, and submit it by this many clicks."""
     form = "document.querySelector('#action-form')"
     for name, value in values.items():
-        await page.run(f"{form}.elements.namedItem({json.dumps(name)}).value = {json.dumps(value)}")
-    await page.run("document.querySelector('#action-submit').click();" * clicks)
+        await page.evaluate(
+            f"{form}.elements.namedItem({json.dumps(name)}).value = {json.dumps(value)}"
+        )
+    await page.evaluate("document.querySelector('#action-submit').click();" * clicks)

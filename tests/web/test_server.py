@@ -5,13 +5,13 @@ from __future__ import annotations
 import resource
 
 from tests.web.test_actions import ActionCase
-from tests.web.web_case import Reader
+from tests.web.web_case import MemoryClient
 from txserf.web import api, server
 
 MEMBERS = "GET /members HTTP/1.1\r\n\r\n"
 
 
-def count_responses(client: Reader) -> int:
+def count_responses(client: MemoryClient) -> int:
     return client.text.count("HTTP/1.1 200 ")
 
 
@@ -20,8 +20,8 @@ class ConnectionLimitTests(ActionCase):
         super().setUp()
         self.patch(resource, "getrlimit", lambda limit: (5, 5))  # three connections
 
-    def test_a_new_connection_replaces_the_one_that_is_idle_for_the_longest_time(self) -> None:
-        clients = [self.follow(), self.connect_reader(), self.connect_reader()]
+    def test_a_new_connection_replaces_the_longest_idle_one(self) -> None:
+        clients = [self.start_request(), self.new_client(), self.new_client()]
         self.run_for(1.0)
         clients[1].send(MEMBERS)
         self.assertEqual(self.get("/health").status, 200)
@@ -29,19 +29,23 @@ class ConnectionLimitTests(ActionCase):
 
     def test_the_limit_also_holds_if_there_are_files_for_more_connections(self) -> None:
         self.patch(server, "CONNECTIONS_LIMIT", 1)
-        clients = [self.connect_reader(), self.connect_reader()]
+        clients = [self.new_client(), self.new_client()]
         self.assertEqual([client.transport.aborted for client in clients], [True, False])
 
-    def test_readers_of_events_do_not_displace_an_action(self) -> None:
-        clients = [self.post("/query", {"name": "load"}), self.follow(), self.follow()]
-        self.follow()
+    def test_subscribers_do_not_displace_an_action(self) -> None:
+        clients = [
+            self.post("/query", {"name": "load"}),
+            self.start_request(),
+            self.start_request(),
+        ]
+        self.start_request()
         self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
 
 
 class InputTests(ActionCase):
-    def test_a_request_that_trickles_in_is_ended_like_an_idle_connection(self) -> None:
+    def test_a_slow_request_times_out(self) -> None:
         for start in ("GET / HTTP/1.1\r\nX: ", "POST / HTTP/1.1\r\nContent-Length: 999\r\n\r\n"):
-            client = self.connect_reader()
+            client = self.new_client()
             client.send(start)
             for _ in range(int(server.IDLE_TIMEOUT) + 3):
                 client.send("x")
@@ -49,30 +53,30 @@ class InputTests(ActionCase):
             self.assertTrue(client.transport.aborted)
 
     def test_a_body_without_the_token_takes_no_file_and_no_memory(self) -> None:
-        client = self.connect_reader()
+        client = self.new_client()
         client.send("POST /event HTTP/1.1\r\nContent-Length: 1000000\r\n\r\nxxx")
         self.assertEqual(client.protocol.requests[0].content.getvalue(), b"")
 
-    def test_a_chunked_body_without_the_token_is_neither_read_nor_taken_for_a_request(self) -> None:
-        client = self.connect_reader()
+    def test_a_chunked_body_without_the_token_is_skipped(self) -> None:
+        client = self.new_client()
         client.send(f"POST /event HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{MEMBERS}")
-        self.assertEqual(client.got.status, 401)
+        self.assertEqual(client.response.status, 401)
         self.assertEqual(count_responses(client), 0)
         self.assertTrue(client.transport.disconnecting)
 
     def test_huge_numbers_in_headers_cause_no_traceback(self) -> None:
-        self.assertEqual(self.follow(Last_Event_ID="9" * 5000).got.body, ":\n\n")
+        self.assertEqual(self.start_request(Last_Event_ID="9" * 5000).response.body, ":\n\n")
         self.assertEqual(self.get("/state").json["readers"], 1)
-        self.assertTrue(self.follow(Content_Length="9" * 5000).transport.disconnecting)
+        self.assertTrue(self.start_request(Content_Length="9" * 5000).transport.disconnecting)
 
     def test_a_request_cannot_have_many_lines(self) -> None:
         for line in ("a: b\r\n", " \r\n"):
-            client = self.connect_reader()
+            client = self.new_client()
             client.send("GET / HTTP/1.1\r\na: b\r\n" + line * 100)
             self.assertTrue(client.transport.disconnecting)
 
     def test_a_long_pipeline_is_cut_short(self) -> None:
-        client = self.connect_reader()
+        client = self.new_client()
         client.protocol.pauseProducing()
         client.send(MEMBERS * 1000)
         client.protocol.resumeProducing()
@@ -82,15 +86,15 @@ class InputTests(ActionCase):
 
 
 class OutputTests(ActionCase):
-    def stalled_subscriber(self) -> Reader:
-        client = self.follow()
+    def stalled_subscriber(self) -> MemoryClient:
+        client = self.start_request()
         client.protocol.pauseProducing()
         self.serf.event("deploy", "x" * 300)
         self.run_for(0.5)
         return client
 
     def test_pipelined_requests_wait_until_the_client_reads(self) -> None:
-        client = self.connect_reader()
+        client = self.new_client()
         client.protocol.pauseProducing()
         client.send(MEMBERS * 300)
         self.run_for(1.0)
@@ -103,16 +107,16 @@ class OutputTests(ActionCase):
         self.patch(server, "OUTPUT_HIGH_WATER_MARK", 100)
         stalled = self.stalled_subscriber()
         self.stalled_subscriber()
-        waiting = self.follow("/members")
+        waiting = self.start_request("/members")
         self.assertEqual(waiting.text, "")
         self.assertEqual(self.get("/health").status, 200)
         self.run_for(3.0)
         self.assertTrue(stalled.transport.aborted)
-        self.assertEqual(waiting.got.status, 200)
+        self.assertEqual(waiting.response.status, 200)
 
     def test_at_the_limit_the_client_that_is_furthest_behind_is_disconnected(self) -> None:
         self.patch(server, "OUTPUT_LIMIT", 100)
-        clients = [self.follow(), self.stalled_subscriber(), self.stalled_subscriber()]
+        clients = [self.start_request(), self.stalled_subscriber(), self.stalled_subscriber()]
         self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
 
     def test_a_single_response_may_be_larger_than_the_limit(self) -> None:
@@ -126,8 +130,8 @@ class OutputTests(ActionCase):
             self.clock.rightNow += 0.1
             return {}
 
-        self.patch(self.live, "by_status", slow_count)
-        client = self.connect_reader()
+        self.patch(self.monitor, "count_by_status", slow_count)
+        client = self.new_client()
         client.send("GET /state HTTP/1.1\r\n\r\n" * 3)
         self.assertEqual(count_responses(client), 1)
         self.run_for(0.1)
@@ -135,7 +139,7 @@ class OutputTests(ActionCase):
 
     def test_only_a_few_requests_may_wait_for_coordinates(self) -> None:
         for _ in range(api.COORDINATE_REQUESTS_LIMIT):
-            self.follow("/coordinates")
+            self.start_request("/coordinates")
         self.assertEqual(self.get("/coordinates").status, 503)
         self.run_for(1.0)
         self.assertEqual(self.get("/coordinates").status, 200)

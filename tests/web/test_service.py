@@ -27,12 +27,12 @@ class EndpointTests(SynchronousTestCase):
         ((port, _, _, interface),) = reactor.tcpServers
         self.assertEqual((port, interface), (9100, "127.0.0.1"))
 
-    def test_anything_else_is_a_server_endpoint_of_twisted(self) -> None:
+    def test_twisted_endpoint_strings_are_accepted(self) -> None:
         reactor = MemoryReactorClock()
         parse_endpoint(reactor, "unix:/run/txserf").listen(None)  # type: ignore[arg-type]  # nobody connects
         self.assertEqual(reactor.unixServers[0][0], "/run/txserf")
 
-    def test_what_is_neither_is_refused_by_name(self) -> None:
+    def test_an_invalid_endpoint_is_named_in_the_error(self) -> None:
         for text in (
             "0",
             "65536",
@@ -49,7 +49,7 @@ class EndpointTests(SynchronousTestCase):
 
 
 @implementer(IStreamServerEndpoint)
-class Failing:
+class FailingEndpoint:
     def listen(self, protocolFactory: IProtocolFactory) -> Deferred[IListeningPort]:
         return fail(error.CannotListenError("127.0.0.1", 80, OSError("in use")))
 
@@ -60,7 +60,7 @@ class ServiceTests(SynchronousTestCase):
         self.reactor = MemoryReactorClock()
         self.site = WebApp(Serf("127.0.0.1", reactor=self.reactor)).site
 
-    def test_it_listens_before_privileges_are_given_up_and_not_twice(self) -> None:
+    def test_the_service_listens_once_before_privileges_are_dropped(self) -> None:
         service = WebService(parse_endpoint(self.reactor, "80"), self.site, self.failures.append)
         service.privilegedStartService()
         self.assertEqual(len(self.reactor.tcpServers), 1)
@@ -68,23 +68,23 @@ class ServiceTests(SynchronousTestCase):
         self.assertEqual(len(self.reactor.tcpServers), 1)
         self.successResultOf(service.stopService())
 
-    def test_where_it_can_not_listen_it_says_so_and_tells(self) -> None:
-        service = WebService(Failing(), self.site, self.failures.append)
+    def test_a_failure_to_listen_is_reported(self) -> None:
+        service = WebService(FailingEndpoint(), self.site, self.failures.append)
         service.startService()
         self.assertEqual([type(failure) for failure in self.failures], [error.CannotListenError])
         self.successResultOf(service.stopService())
 
 
-class SenderTests(WebCase):
+class RequestValidationTests(WebCase):
     def test_the_host_must_be_an_ip_address_localhost_or_allowed(self) -> None:
         self.allowed_hosts = ("Ops.example",)
         for address in ("127.0.0.1", "10.0.0.1"):
             for host in ("LOCALHOST:9100", "10.0.0.2", "[::1]:9100", "ops.example.:443"):
                 self.assertEqual(self.get("/health", Host=host, address=address).status, 200, host)
             for host in ("evil.ops.example", "localhost.evil.example", "", "\xff", "a@127.0.0.1"):
-                got = self.get("/members", Host=host, address=address)
-                self.assertEqual(got.status, 403, host)
-                self.assertIn("--http-allowed-host", got.json["error"])
+                response = self.get("/members", Host=host, address=address)
+                self.assertEqual(response.status, 403, host)
+                self.assertIn("--http-allowed-host", response.json["error"])
 
     def test_a_page_of_another_site_may_only_link_to_the_page(self) -> None:
         def status(path: str, site: str, mode: str) -> int:
@@ -96,7 +96,7 @@ class SenderTests(WebCase):
         self.assertEqual(status("/?tag.role=web", "cross-site", "navigate"), 200)
         self.assertEqual(status("/members", "same-origin", "cors"), 200)
 
-    def test_an_unknown_path_is_404_and_those_that_are_there_get_named(self) -> None:
+    def test_a_404_lists_the_known_paths(self) -> None:
         for path in (
             "/x",
             "/health/",
@@ -105,11 +105,11 @@ class SenderTests(WebCase):
             "/page/../members",
             "/index.html%00",
         ):
-            got = self.get(path)
+            response = self.get(path)
             self.assertEqual(
-                (got.status, got.headers["content-type"]), (404, "application/json"), path
+                (response.status, response.headers["content-type"]), (404, "application/json"), path
             )
-            self.assertIn("/health", got.json["error"])
+            self.assertIn("/health", response.json["error"])
 
     def test_only_the_methods_of_a_path_are_allowed(self) -> None:
         for path, method, allowed in (
@@ -117,10 +117,10 @@ class SenderTests(WebCase):
             ("/", "NONSENSE", "GET, HEAD"),
             ("/event", "GET", "POST"),
         ):
-            got = self.get(path, method)
-            self.assertEqual((got.status, got.headers["allow"]), (405, allowed), path)
+            response = self.get(path, method)
+            self.assertEqual((response.status, response.headers["allow"]), (405, allowed), path)
 
-    def test_a_parameter_that_is_not_understood_is_refused_by_name(self) -> None:
+    def test_an_invalid_parameter_is_named_in_the_error(self) -> None:
         for path, told in {
             "/members?statos=alive": "'statos' (did you mean status?)",
             "/members?status=alve": "unknown status; use",
@@ -128,9 +128,9 @@ class SenderTests(WebCase):
             "/health?x=1": "this path has none",
             "/members?status=alive&tag.role": "NAME=VALUE",
         }.items():
-            got = self.get(path)
-            self.assertEqual(got.status, 400, path)
-            self.assertIn(told, got.json["error"])
+            response = self.get(path)
+            self.assertEqual(response.status, 400, path)
+            self.assertIn(told, response.json["error"])
 
     def test_many_parameters_or_filters_are_refused(self) -> None:
         tags = [f"tag.{number}=1" for number in range(33)]
@@ -140,8 +140,8 @@ class SenderTests(WebCase):
         self.assertEqual(self.get("/events?type=" + ",".join(["user"] * 33)).status, 400)
 
 
-class AnswerTests(WebCase):
-    def test_a_head_request_gets_the_head_alone(self) -> None:
+class ResponseTests(WebCase):
+    def test_a_head_request_gets_no_body(self) -> None:
         log = Log(self)
         for path in ("/health", "/members", "/nowhere", "/"):
             whole, head = self.get(path), self.get(path, "HEAD")
@@ -152,7 +152,7 @@ class AnswerTests(WebCase):
         )
         self.assertEqual(log.texts, [])  # Twisted would warn about a body for HEAD
 
-    def test_every_answer_forbids_a_browser_all_that_the_page_does_not_need(self) -> None:
+    def test_every_response_has_the_security_headers(self) -> None:
         for path in ("/", "/health", "/nowhere", "/events", "/members"):
             headers = self.get(path).headers
             self.assertIn(
@@ -163,34 +163,34 @@ class AnswerTests(WebCase):
             self.assertEqual(headers["cross-origin-resource-policy"], "same-origin")
             self.assertNotIn("access-control-allow-origin", headers)
 
-    def test_a_mistake_of_ours_is_500_without_its_text_and_the_log_has_it(self) -> None:
-        self.patch(self.live, "by_status", mock.Mock(side_effect=KeyError("s3cret")))
-        got = self.get("/state")
-        self.assertEqual(got.status, 500)
-        self.assertNotIn("s3cret", got.body)
+    def test_an_internal_error_is_logged_but_not_revealed(self) -> None:
+        self.patch(self.monitor, "count_by_status", mock.Mock(side_effect=KeyError("s3cret")))
+        response = self.get("/state")
+        self.assertEqual(response.status, 500)
+        self.assertNotIn("s3cret", response.body)
         self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
 
 
 class ConnectionTests(WebCase):
-    def test_what_is_not_a_request_is_refused(self) -> None:
+    def test_a_malformed_request_is_refused(self) -> None:
         for data in (
             "nonsense\r\n\r\n",
             "GET / HTTP/1.1\r\nContent-Length: x\r\n\r\n",
         ):
-            reader = self.connect_reader()
-            reader.send(data)
-            self.assertTrue(reader.text.startswith("HTTP/1.1 400 "), data)
-            self.assertTrue(reader.transport.disconnecting)
+            client = self.new_client()
+            client.send(data)
+            self.assertTrue(client.text.startswith("HTTP/1.1 400 "), data)
+            self.assertTrue(client.transport.disconnecting)
 
-    def test_an_idle_connection_is_closed_and_a_reader_of_events_may_stay(self) -> None:
-        idle, reader = self.connect_reader(), self.follow()
+    def test_the_idle_timeout_does_not_apply_to_subscribers(self) -> None:
+        idle, client = self.new_client(), self.start_request()
         self.run_for(server.IDLE_TIMEOUT + 1.0)
         self.assertEqual(
-            (idle.transport.disconnecting, reader.transport.disconnecting), (True, False)
+            (idle.transport.disconnecting, client.transport.disconnecting), (True, False)
         )
 
-    def test_the_end_of_the_site_ends_answers_and_connections(self) -> None:
-        readers = [self.connect_reader(), self.follow()]
+    def test_closing_the_site_ends_responses_and_connections(self) -> None:
+        clients = [self.new_client(), self.start_request()]
         self.site.close()
-        self.assertEqual([reader.transport.disconnecting for reader in readers], [True, True])
+        self.assertEqual([client.transport.disconnecting for client in clients], [True, True])
         self.assertEqual(self.app.broadcaster.subscribers, [])

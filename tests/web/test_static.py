@@ -24,27 +24,29 @@ _NODE = (20, 19)
 class PageTests(WebCase):
     def test_the_root_is_the_page(self) -> None:
         for path in ("/", "/index.html"):
-            got = self.get(path)
-            self.assertEqual((got.status, got.body), (200, _INDEX))
-            self.assertEqual(got.headers["content-type"], "text/html; charset=utf-8")
+            response = self.get(path)
+            self.assertEqual((response.status, response.body), (200, _INDEX))
+            self.assertEqual(response.headers["content-type"], "text/html; charset=utf-8")
 
     def test_the_page_works_in_a_folder_of_a_proxy(self) -> None:
         loaded = re.findall(r'(?:src|href)="([^"#]+)"', _INDEX)
         self.assertEqual(loaded, ["icon-starting.svg", "page.css", "main.js", "members"])
-        asked = re.findall(r'(?:fetchJson|fetch|EventSource)\([`"]([^`"]*)', "".join(_MODULES.values()))
+        asked = re.findall(
+            r'(?:fetchJson|fetch|EventSource)\([`"]([^`"]*)', "".join(_MODULES.values())
+        )
         self.assertIn("events", asked)
         self.assertEqual([path for path in asked if path.startswith("/")], [])
 
-    def test_a_browser_that_has_a_file_gets_it_once(self) -> None:
+    def test_static_files_have_an_etag(self) -> None:
         tag = self.get("/main.js").headers["etag"]
         self.assertEqual(self.get("/main.js", If_None_Match=tag).status, 304)
 
-    def test_a_browser_lets_no_text_become_markup(self) -> None:
+    def test_the_page_requires_trusted_types(self) -> None:
         policy = self.get("/").headers["content-security-policy"]
         self.assertIn("require-trusted-types-for 'script'", policy)
 
 
-def test_the_modules_ask_for_elements_that_there_are() -> None:
+def test_the_modules_only_use_existing_element_ids() -> None:
     ids = set(re.findall(r'\bid="([^"]+)"', _INDEX))
     for name, module in _MODULES.items():
         assert set(re.findall(r'byId\("([^"]+)"\)', module)) <= ids, name

@@ -15,7 +15,7 @@ from txserf.web.app import WebApp
 from txserf.web.server import LimitedSite
 
 
-class Got(NamedTuple):
+class Response(NamedTuple):
     """An answer: its status, its headers by their names in lower case, and its body."""
 
     status: int
@@ -27,9 +27,9 @@ class Got(NamedTuple):
         return json.loads(self.body)
 
 
-class ReaderTransport(StringTransport):
+class AbortableTransport(StringTransport):
     """
-    The connection of a reader.
+    The connection of a client.
 
     :ivar aborted: whether it was cut off.
     """
@@ -44,11 +44,11 @@ class ReaderTransport(StringTransport):
         self.aborted = True
 
 
-class Reader:
+class MemoryClient:
     """A connection to a site, by the address that the site listens on."""
 
     def __init__(self, site: LimitedSite, address: str = "127.0.0.1") -> None:
-        self.transport = ReaderTransport(address)
+        self.transport = AbortableTransport(address)
         self.protocol: Any = site.buildProtocol(None)
         self.protocol.makeConnection(self.transport)
         self.is_open = True
@@ -69,17 +69,19 @@ class Reader:
         return str(self.transport.value().decode())
 
     @property
-    def got(self) -> Got:
+    def response(self) -> Response:
         head, _, body = self.text.partition("\r\n\r\n")
         status, *rest = head.split("\r\n")
         pairs = (line.split(": ", 1) for line in rest)
-        return Got(int(status.split()[1]), {name.lower(): value for name, value in pairs}, body)
+        return Response(
+            int(status.split()[1]), {name.lower(): value for name, value in pairs}, body
+        )
 
     @property
     def events(self) -> list[tuple[str, Any]]:
         """The server-sent events: their types, ``message`` for plain ones, and their data."""
         found = []
-        for block in self.got.body.split("\n\n"):
+        for block in self.response.body.split("\n\n"):
             fields = dict(
                 line.split(": ", 1)
                 for line in block.split("\n")
@@ -89,7 +91,7 @@ class Reader:
                 found.append((fields.get("event", "message"), json.loads(fields["data"])))
         return found
 
-    def lose(self) -> None:
+    def disconnect(self) -> None:
         if self.is_open:
             self.is_open = False
             self.protocol.connectionLost(Failure(ConnectionDone()))
@@ -102,19 +104,19 @@ class WebCase(ViewCase):
     :ivar live: the view and the stream of the site.
     """
 
-    starts = True
+    starts_monitor = True
     token: bytes | None = None
     allowed_hosts: tuple[str, ...] = ()
 
     def setUp(self) -> None:
         super().setUp()
-        self.readers: list[Reader] = []
+        self.clients: list[MemoryClient] = []
         self.app = self.make_app()
-        self.live = self.app.monitor
-        self.views.append(self.live.view)
+        self.monitor = self.app.monitor
+        self.views.append(self.monitor.view)
         self.site = self.app.site
-        if self.starts:
-            self.live.startService()
+        if self.starts_monitor:
+            self.monitor.startService()
             self.run_for(0.5)
 
     def make_app(self, **options: Any) -> WebApp:
@@ -123,22 +125,22 @@ class WebCase(ViewCase):
         )
 
     def close_and_check_timers(self, serf: Any) -> None:
-        if self.live.running:
-            self.live.stopService()
+        if self.monitor.running:
+            self.monitor.stopService()
         self.site.close()
-        for reader in self.readers:
-            reader.lose()
+        for client in self.clients:
+            client.disconnect()
         super().close_and_check_timers(serf)
 
-    def connect_reader(self, address: str = "127.0.0.1") -> Reader:
-        self.readers.append(Reader(self.site, address))
-        return self.readers[-1]
+    def new_client(self, address: str = "127.0.0.1") -> MemoryClient:
+        self.clients.append(MemoryClient(self.site, address))
+        return self.clients[-1]
 
-    def follow(self, path: str = "/events", **headers: str) -> Reader:
+    def start_request(self, path: str = "/events", **headers: str) -> MemoryClient:
         """Begin to read server-sent events."""
-        reader = self.connect_reader()
-        reader.request(path, **headers)
-        return reader
+        client = self.new_client()
+        client.request(path, **headers)
+        return client
 
     def get(
         self,
@@ -148,13 +150,13 @@ class WebCase(ViewCase):
         *,
         address: str = "127.0.0.1",
         **headers: str,
-    ) -> Got:
+    ) -> Response:
         """Send a request, and return its answer, which has to come at once."""
-        reader = self.connect_reader(address)
-        reader.request(path, method, body, **headers)
-        return reader.got
+        client = self.new_client(address)
+        client.request(path, method, body, **headers)
+        return client.response
 
-    def names(self, path: str) -> list[str]:
-        got = self.get(path)
-        self.assertEqual(got.status, 200, got.body)
-        return [member["name"] for member in got.json]
+    def member_names(self, path: str) -> list[str]:
+        response = self.get(path)
+        self.assertEqual(response.status, 200, response.body)
+        return [member["name"] for member in response.json]

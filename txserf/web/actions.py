@@ -53,27 +53,27 @@ class ForceLeaveBody(Struct, frozen=True, forbid_unknown_fields=True):
 class Actions:
     """The handlers of POST requests. The caller has checked the token."""
 
-    def __init__(self, live: ClusterMonitor, broadcaster: SSEBroadcaster) -> None:
-        self._live = live
+    def __init__(self, monitor: ClusterMonitor, broadcaster: SSEBroadcaster) -> None:
+        self._monitor = monitor
         self._broadcaster = broadcaster
 
     async def event(self, request: Request) -> object:
         body = parse_body(request, EventBody)
         payload = _encode_payload(body.payload)
         with _audit_log(request, body.name):
-            await self._live.serf.event(body.name, payload, coalesce=body.coalesce)
+            await self._monitor.serf.event(body.name, payload, coalesce=body.coalesce)
         return {}
 
     async def force_leave(self, request: Request) -> object:
         body = parse_body(request, ForceLeaveBody)
         with _audit_log(request, body.node):
-            members = select_members(self._live, {"name": [re.escape(body.node)]})
+            members = select_members(self._monitor, {"name": [re.escape(body.node)]})
             if not members:
                 raise HTTPError(http.NOT_FOUND, f"there is no member {body.node!r}")
             if members[0].status == MemberStatus.ALIVE:
                 reason = f"{body.node!r} is alive and would join again; stop its agent first"
                 raise HTTPError(http.CONFLICT, reason)
-            await self._live.serf.force_leave(members[0].name, prune=body.prune)
+            await self._monitor.serf.force_leave(members[0].name, prune=body.prune)
         return {}
 
     async def query(self, request: Request) -> None:
@@ -83,7 +83,7 @@ class Actions:
         if body.nodes is not UNSET:
             nodes = body.nodes
         with _audit_log(request, body.name):
-            query = self._live.serf.query(
+            query = self._monitor.serf.query(
                 body.name,
                 payload,
                 nodes=nodes,
@@ -105,9 +105,9 @@ class Actions:
                     raise
 
     async def _send_answers(self, query: Query, payload: bytes, subscriber: SSESubscriber) -> None:
-        with self._live.history.asking(query.name, payload) as add_to_history:
+        with self._monitor.history.record_query(query.name, payload) as add_to_history:
             async for record in query:
-                now = time_of_day(self._live.serf.clock)
+                now = time_of_day(self._monitor.serf.clock)
                 subscriber.write(encode_sse(record_fields(record, now)))
                 add_to_history(record)
             result = await query

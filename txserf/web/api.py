@@ -52,7 +52,7 @@ class APIResource(Resource):
     """
     All paths.
 
-    :param live: the members and events.
+    :param monitor: the members and events.
     :param unready: returns the reason why handlers may miss events at the moment, or None.
     :param metrics: the metrics, or None if ``prometheus_client`` is missing.
     """
@@ -61,7 +61,7 @@ class APIResource(Resource):
 
     def __init__(
         self,
-        live: ClusterMonitor,
+        monitor: ClusterMonitor,
         access: AccessControl,
         broadcaster: SSEBroadcaster,
         actions: Actions,
@@ -70,11 +70,11 @@ class APIResource(Resource):
     ) -> None:
         super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
         self._broadcaster = broadcaster
-        self._live = live
+        self._monitor = monitor
         self._access = access
         self._unready = unready
         self._metrics = metrics
-        self._started = time_of_day(live.serf.clock)
+        self._started = time_of_day(monitor.serf.clock)
         self._responses: set[Deferred[None]] = set()
         self._coordinate_requests = DeferredSemaphore(COORDINATE_REQUESTS_LIMIT)
         self._members_cache: dict[tuple[int, bytes], bytes] = {}
@@ -156,13 +156,13 @@ class APIResource(Resource):
     # -- members
 
     def _get_members(self, request: Request) -> bytes:
-        members = select_members(self._live, parse_parameters(request, *SELECTORS))
-        if self._is_cached(request, self._live.version):
+        members = select_members(self._monitor, parse_parameters(request, *SELECTORS))
+        if self._is_cached(request, self._monitor.version):
             return b""
         # After a gap, all open pages ask at once. For 50,000 members, one answer takes 0.6 s.
-        key = (self._live.version, request.uri)
+        key = (self._monitor.version, request.uri)
         if key not in self._members_cache:
-            last = self._live.history.last
+            last = self._monitor.history.last_changes
             fields = [{**member.as_dict(), "last": last.get(member.name)} for member in members]
             self._members_cache = {key: encode_json(fields)}
         return self._members_cache[key]
@@ -175,7 +175,7 @@ class APIResource(Resource):
             reason = "missing port of the targets; add either port=NUMBER or port_tag=TAG"
             raise HTTPError(http.BAD_REQUEST, reason)
         targets = []
-        for member in select_members(self._live, {"status": ["alive"], **parameters}):
+        for member in select_members(self._monitor, {"status": ["alive"], **parameters}):
             if ports:
                 port = ports[0]
             else:
@@ -189,9 +189,9 @@ class APIResource(Resource):
             reason = "too many requests wait for coordinates; try again later"
             raise HTTPError(http.SERVICE_UNAVAILABLE, reason, retry_after="1")
         parameters = parse_parameters(request, *SELECTORS)
-        members = select_members(self._live, {"status": ["alive"], **parameters})
+        members = select_members(self._monitor, {"status": ["alive"], **parameters})
         async with self._coordinate_requests:
-            coordinates = await self._live.coordinates.fetch(member.name for member in members)
+            coordinates = await self._monitor.coordinates.fetch(member.name for member in members)
         return [
             {"name": name, **msgspec.structs.asdict(coordinate)}
             for name, coordinate in coordinates.items()
@@ -202,7 +202,7 @@ class APIResource(Resource):
 
     def _get_history(self, request: Request) -> object:
         parse_parameters(request)
-        history = self._live.history
+        history = self._monitor.history
         records = history.records
         if not self._access.is_authorized(request):
             records = [without_answers(record) for record in records]
@@ -225,10 +225,10 @@ class APIResource(Resource):
     # -- the state of txserf
 
     def _health(self) -> dict[str, Any]:
-        live = self._live
-        reason = self._unready() or live.unready
-        since = iso_date(time_of_day(live.serf.clock, live.since))
-        return {"healthy": reason is None, "agent": live.agent, "since": since, "reason": reason}
+        monitor = self._monitor
+        reason = self._unready() or monitor.unready
+        since = iso_date(time_of_day(monitor.serf.clock, monitor.since))
+        return {"healthy": reason is None, "agent": monitor.agent, "since": since, "reason": reason}
 
     def _get_health(self, request: Request) -> object:
         parse_parameters(request)
@@ -239,34 +239,34 @@ class APIResource(Resource):
 
     def _get_state(self, request: Request) -> object:
         parse_parameters(request)
-        live = self._live
-        factory = live.serf.factory
+        monitor = self._monitor
+        factory = monitor.serf.factory
         state = {
             **self._health(),
-            "since": int(time_of_day(live.serf.clock, live.since) * 1000),
-            "node": live.node,
+            "since": int(time_of_day(monitor.serf.clock, monitor.since) * 1000),
+            "node": monitor.node,
             "agents": [host.label for host in factory.hosts],
             "txserf": import_module("txserf").__version__,  # a layer above this one
-            "started": int(time_of_day(live.serf.clock, live.started_at) * 1000),
+            "started": int(time_of_day(monitor.serf.clock, monitor.started_at) * 1000),
             "connections": factory.connections,
             "failovers": factory.failovers,
-            "gaps": live.gaps,
+            "gaps": monitor.gaps,
             "dropped": 0,
             "unreadable": 0,
-            "now": int(time_of_day(live.serf.clock) * 1000),
-            "stale": live.view.stale,
-            "isolated": live.view.isolated,
-            "isolations": live.isolations(),
-            "repairs": live.view.repairs,
-            "members": live.by_status(),
-            "events": live.counts,
+            "now": int(time_of_day(monitor.serf.clock) * 1000),
+            "stale": monitor.view.stale,
+            "isolated": monitor.view.isolated,
+            "isolations": monitor.isolations(),
+            "repairs": monitor.view.repairs,
+            "members": monitor.count_by_status(),
+            "events": monitor.event_counts,
             "readers": len(self._broadcaster.subscribers),
             "cut_off": self._broadcaster.cut_off,
             "actions": self._access.actions_enabled,
         }
-        if live.view.stream is not None:
-            state["dropped"] = live.view.stream.dropped
-            state["unreadable"] = live.view.stream.unreadable
+        if monitor.view.stream is not None:
+            state["dropped"] = monitor.view.stream.dropped
+            state["unreadable"] = monitor.view.stream.unreadable
         return state
 
     def _get_metrics(self, request: Request) -> bytes:

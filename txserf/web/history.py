@@ -59,7 +59,7 @@ class History:
         self, now: Callable[[], float], on_record: Callable[[dict[str, Any]], None]
     ) -> None:
         self.began: int | None = None
-        self.last: dict[str, dict[str, Any]] = {}
+        self.last_changes: dict[str, dict[str, Any]] = {}
         self.by_status: Counter[str] = Counter()
         self._on_record = on_record
         self._now = now
@@ -82,7 +82,7 @@ class History:
         self._last_id = max(self._last_id + 1, int(self._now() * 1000))
         return self._last_id
 
-    def take(self, item: Event | Gap) -> None:
+    def record_event(self, item: Event | Gap) -> None:
         """Record an event or a gap."""
         if isinstance(item, QueryEvent) and (item.name, item.payload) in self._echoes:
             return
@@ -95,7 +95,7 @@ class History:
         self._on_record(record)
 
     @contextmanager
-    def asking(
+    def record_query(
         self, name: str, payload: bytes
     ) -> Iterator[Callable[[Ack | Answer | list[str]], None]]:
         """
@@ -142,19 +142,19 @@ class History:
 
     # -- members
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Record all later changes. Call this when all members are known."""
         self.began = int(self._now() * 1000)
         self._sample(self.began)
 
-    def change(self, old: Member | None, new: Member | None) -> None:
+    def record_change(self, old: Member | None, new: Member | None) -> None:
         """Record a change of a member."""
         is_news = self.began is not None
         now = int(self._now() * 1000)
         self._close_step(now)
         if old is not None:
             self.by_status[str(old.status)] -= 1
-            self.last.pop(old.name, None)
+            self.last_changes.pop(old.name, None)
         if new is not None:
             self.by_status[str(new.status)] += 1
             if is_news:
@@ -164,7 +164,7 @@ class History:
                     if before == new.status
                     else _CHANGES.get(new.status, "member-join")
                 )
-                self.last[new.name] = {"type": kind, "time": now, "before": before}
+                self.last_changes[new.name] = {"type": kind, "time": now, "before": before}
         if is_news:
             self._sample(now)
 

@@ -21,7 +21,7 @@ from txserf.web.monitor import ClusterMonitor
 
 
 @attrs.frozen
-class Row:
+class MetricSpec:
     """A metric: its kind as Prometheus calls it, and the names of its labels."""
 
     name: str
@@ -30,63 +30,69 @@ class Row:
     labels: tuple[str, ...] = ()
 
 
-CONNECTED = Row("txserf_connected", "gauge", "Whether txserf is connected to an agent.")
-CONNECTIONS = Row("txserf_connections_total", "counter", "Connections to agents since the start.")
-FAILOVERS = Row(
+CONNECTED = MetricSpec("txserf_connected", "gauge", "Whether txserf is connected to an agent.")
+CONNECTIONS = MetricSpec(
+    "txserf_connections_total", "counter", "Connections to agents since the start."
+)
+FAILOVERS = MetricSpec(
     "txserf_failovers_total",
     "counter",
     "Switches to another agent after a connection was lost.",
 )
-GAPS = Row(
+GAPS = MetricSpec(
     "txserf_gaps_total",
     "counter",
     "Interruptions of the event stream, during which events may have been missed.",
 )
-EVENTS = Row("txserf_events_total", "counter", "Events that arrived and have a handler.", ("type",))
-DUPLICATES = Row(
+EVENTS = MetricSpec(
+    "txserf_events_total", "counter", "Events that arrived and have a handler.", ("type",)
+)
+DUPLICATES = MetricSpec(
     "txserf_duplicates_total",
     "counter",
     "Events that arrived again and were not handled again.",
     ("type",),
 )
-DROPPED = Row(
+DROPPED = MetricSpec(
     "txserf_dropped_total",
     "counter",
     "Events that were discarded because the queue was full or the service stopped.",
 )
-UNREADABLE = Row(
+UNREADABLE = MetricSpec(
     "txserf_unreadable_total",
     "counter",
     "Events that txserf could not read and skipped.",
 )
-QUEUED = Row("txserf_queued", "gauge", "Events that are waiting for their handlers.")
-WORKING = Row("txserf_working", "gauge", "Events whose handlers are running.")
-SECONDS = Row(
+QUEUED = MetricSpec("txserf_queued", "gauge", "Events that are waiting for their handlers.")
+WORKING = MetricSpec("txserf_working", "gauge", "Events whose handlers are running.")
+DURATION = MetricSpec(
     "txserf_handler_seconds", "histogram", "Duration of handlers in seconds.", ("handler",)
 )
-RESULTS = Row(
+RESULTS = MetricSpec(
     "txserf_handler_results_total",
     "counter",
     "Finished handlers by result: ok, failed, timeout or cancelled.",
     ("handler", "result"),
 )
-AGENT_UP = Row("serf_agent_up", "gauge", "Whether the agent is connected and sends events.")
-MEMBERS = Row("serf_members", "gauge", "Members by status, as the agent sees them.", ("status",))
-SERF_EVENTS = Row(
+AGENT_UP = MetricSpec("serf_agent_up", "gauge", "Whether the agent is connected and sends events.")
+MEMBERS = MetricSpec(
+    "serf_members", "gauge", "Members by status, as the agent sees them.", ("status",)
+)
+SERF_EVENTS = MetricSpec(
     "serf_events_total", "counter", "Events that the agent reported, by type.", ("type",)
 )
 
-ROWS = (
+METRICS = (
     AGENT_UP, MEMBERS, SERF_EVENTS,
-    CONNECTED, CONNECTIONS, FAILOVERS, GAPS, EVENTS, DUPLICATES, DROPPED, UNREADABLE, QUEUED, WORKING, SECONDS, RESULTS,
+    CONNECTED, CONNECTIONS, FAILOVERS, GAPS, EVENTS, DUPLICATES, DROPPED, UNREADABLE, QUEUED, WORKING, DURATION, RESULTS,
 )  # fmt: skip
 
 # The limits of the buckets for the duration of handlers, in seconds. A deploy can take minutes.
-_SECONDS = (0.01, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800)
+_DURATION_BUCKETS = (0.01, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800)
 
 
-def _counter(row: Row, registry: CollectorRegistry) -> Counter:
-    return Counter(row.name, row.help, row.labels, registry=registry)
+def _register_counter(spec: MetricSpec, registry: CollectorRegistry) -> Counter:
+    return Counter(spec.name, spec.help, spec.labels, registry=registry)
 
 
 class HandlerMetrics(Observer):
@@ -98,12 +104,16 @@ class HandlerMetrics(Observer):
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
-        self._gaps = _counter(GAPS, self.registry)
-        self._events = _counter(EVENTS, self.registry)
-        self._duplicates = _counter(DUPLICATES, self.registry)
-        self._results = _counter(RESULTS, self.registry)
+        self._gaps = _register_counter(GAPS, self.registry)
+        self._events = _register_counter(EVENTS, self.registry)
+        self._duplicates = _register_counter(DUPLICATES, self.registry)
+        self._results = _register_counter(RESULTS, self.registry)
         self._seconds = Histogram(
-            SECONDS.name, SECONDS.help, SECONDS.labels, registry=self.registry, buckets=_SECONDS
+            DURATION.name,
+            DURATION.help,
+            DURATION.labels,
+            registry=self.registry,
+            buckets=_DURATION_BUCKETS,
         )
 
     def arrived(self, type: str) -> None:
@@ -151,23 +161,23 @@ class Metrics(Collector):
 
     def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
         """Return the metrics of the cluster, the connection and the service."""
-        yield _gauge(AGENT_UP, self._monitor.unready is None)
-        if self._monitor.is_read:
+        yield _gauge_family(AGENT_UP, self._monitor.unready is None)
+        if self._monitor.has_members:
             yield self._members_by_status()
         yield self._events_by_type()
 
         serf = self._service.serf
-        yield _gauge(CONNECTED, serf.why_disconnected is None)
-        yield _count(CONNECTIONS, serf.factory.connections)
-        yield _count(FAILOVERS, serf.factory.failovers)
+        yield _gauge_family(CONNECTED, serf.why_disconnected is None)
+        yield _counter_family(CONNECTIONS, serf.factory.connections)
+        yield _counter_family(FAILOVERS, serf.factory.failovers)
 
-        yield _count(DROPPED, self._service.dropped)
-        yield _count(UNREADABLE, self._service.unreadable)
-        yield _gauge(QUEUED, self._service.queued)
-        yield _gauge(WORKING, self._service.working)
+        yield _counter_family(DROPPED, self._service.dropped)
+        yield _counter_family(UNREADABLE, self._service.unreadable)
+        yield _gauge_family(QUEUED, self._service.queued)
+        yield _gauge_family(WORKING, self._service.working)
 
     def _members_by_status(self) -> GaugeMetricFamily:
-        counts = self._monitor.by_status()
+        counts = self._monitor.count_by_status()
         family = GaugeMetricFamily(MEMBERS.name, MEMBERS.help, labels=MEMBERS.labels)
         for status in MemberStatus:
             family.add_metric([str(status)], counts.pop(str(status), 0))
@@ -177,14 +187,14 @@ class Metrics(Collector):
 
     def _events_by_type(self) -> CounterMetricFamily:
         family = CounterMetricFamily(SERF_EVENTS.name, SERF_EVENTS.help, labels=SERF_EVENTS.labels)
-        for event_type, count in self._monitor.counts.items():
+        for event_type, count in self._monitor.event_counts.items():
             family.add_metric([event_type], count)
         return family
 
 
-def _gauge(row: Row, value: float) -> GaugeMetricFamily:
-    return GaugeMetricFamily(row.name, row.help, value)
+def _gauge_family(spec: MetricSpec, value: float) -> GaugeMetricFamily:
+    return GaugeMetricFamily(spec.name, spec.help, value)
 
 
-def _count(row: Row, value: float) -> CounterMetricFamily:
-    return CounterMetricFamily(row.name, row.help, value)
+def _counter_family(spec: MetricSpec, value: float) -> CounterMetricFamily:
+    return CounterMetricFamily(spec.name, spec.help, value)

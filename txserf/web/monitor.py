@@ -25,12 +25,12 @@ class ClusterMonitor(Service):
     :param serf: the connection. Its owner starts and stops it.
     :param resync: see `ClusterView`.
     :ivar view: the members.
-    :ivar is_read: whether the members have been read at least once.
+    :ivar has_members: whether the members have been read at least once.
     :ivar coordinates: the coordinates of members.
     :ivar history: the recent events.
     :ivar node: the name of the agent's own node, or None while it is unknown.
     :ivar version: a number that grows with every change of a member.
-    :ivar counts: the number of events, for every event type.
+    :ivar event_counts: the number of events, for every event type.
     :ivar gaps: the number of gaps in the stream.
     :ivar started_at: when the service started, in seconds of the reactor's clock.
     """
@@ -39,21 +39,21 @@ class ClusterMonitor(Service):
         self, serf: Serf, history: History, resync: float | Literal["auto"] = "auto"
     ) -> None:
         self.serf = serf
-        self.view = ClusterView(serf, resync=resync, on_event=self._take)
-        self.is_read = False
+        self.view = ClusterView(serf, resync=resync, on_event=self._event_received)
+        self.has_members = False
         self.coordinates = CoordinateCache(serf)
         self.history = history
         self.node: str | None = None
         self.version = 0
-        self.counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
+        self.event_counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
         self.gaps = 0
-        self.view.on_change(self._changed)
+        self.view.on_change(self._member_changed)
 
     def startService(self) -> None:
         """Start to follow the cluster."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         self.started_at = self._since = self.serf.clock.seconds()
-        self.view.when_ready(math.inf).addCallbacks(self._was_ready, _unneeded)
+        self.view.when_ready(math.inf).addCallbacks(self._view_ready, _ignore_failure)
 
     def stopService(self) -> Deferred[None]:
         """Stop. The Deferred fires when the agent has ended the stream."""
@@ -71,7 +71,7 @@ class ClusterMonitor(Service):
             return "not running"
         if not (self.view.stream and self.view.stream.is_active):
             return "not subscribed"
-        return None if self.is_read else "the members are not read yet"
+        return None if self.has_members else "the members are not read yet"
 
     @property
     def since(self) -> float:
@@ -92,48 +92,48 @@ class ClusterMonitor(Service):
 
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""
-        found = []
+        periods = []
         for period in self.view.isolation.periods:
             # The start is rounded down, so that it is before the sample of the first failure.
             start = int(time_of_day(self.serf.clock, period.start)) * 1000
             end = None
             if period.end is not None:
                 end = int(time_of_day(self.serf.clock, period.end) * 1000)
-            found.append((start, end))
-        return found
+            periods.append((start, end))
+        return periods
 
-    def by_status(self) -> Counter[str]:
+    def count_by_status(self) -> Counter[str]:
         """Return the number of members for every status that occurs."""
         return +self.history.by_status  # the plus removes zeros
 
     # -- events
 
-    def _was_ready(self, view: ClusterView) -> None:
-        self.is_read, self._since = True, self.serf.clock.seconds()
-        self._ask_name()
+    def _view_ready(self, view: ClusterView) -> None:
+        self.has_members, self._since = True, self.serf.clock.seconds()
+        self._request_node_name()
 
-    def _ask_name(self) -> None:
-        def named(stats: dict[str, dict[str, str]]) -> None:
+    def _request_node_name(self) -> None:
+        def stats_received(stats: dict[str, dict[str, str]]) -> None:
             self.node = stats.get("agent", {}).get("name")
 
         self.node = None
-        self.serf.stats().addCallbacks(named, _unneeded)
+        self.serf.stats().addCallbacks(stats_received, _ignore_failure)
 
-    def _changed(self, old: Member | None, new: Member | None) -> None:
+    def _member_changed(self, old: Member | None, new: Member | None) -> None:
         self.version += 1
-        self.history.change(old, new)
+        self.history.record_change(old, new)
         if self.history.began is None and self.history.by_status.total() == len(self.view.members):
-            self.history.begin()
+            self.history.start()
 
-    def _take(self, item: Event | Gap) -> None:
-        if isinstance(item, Gap):
+    def _event_received(self, event: Event | Gap) -> None:
+        if isinstance(event, Gap):
             self.gaps += 1
-            self._since = item.resumed_at
-            self._ask_name()
+            self._since = event.resumed_at
+            self._request_node_name()
         else:
-            self.counts[item.type] += 1
-        self.history.take(item)
+            self.event_counts[event.type] += 1
+        self.history.record_event(event)
 
 
-def _unneeded(failure: Failure) -> None:
+def _ignore_failure(failure: Failure) -> None:
     """Ignore the failure, because the view has already logged it."""

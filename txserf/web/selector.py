@@ -24,10 +24,12 @@ _SAFE_PATTERN = re.compile(rf"{_TEXT}(?:{_WILDCARD})?(?:\|{_TEXT}(?:{_WILDCARD})
 _CACHEABLE_LENGTH = 1024
 
 
-def select_members(live: ClusterMonitor, parameters: Mapping[str, Collection[str]]) -> list[Member]:
+def select_members(
+    monitor: ClusterMonitor, parameters: Mapping[str, Collection[str]]
+) -> list[Member]:
     """Return the members that match one pattern of every parameter."""
-    if not live.is_read:
-        reason = f"the members are not known yet: {live.unready}"
+    if not monitor.has_members:
+        reason = f"the members are not known yet: {monitor.unready}"
         raise HTTPError(http.SERVICE_UNAVAILABLE, reason, retry_after="1")
     patterns = {key: _safe_pattern(key, "|".join(values)) for key, values in parameters.items()}
     if any(len(pattern) > _CACHEABLE_LENGTH for pattern in patterns.values()):
@@ -38,7 +40,7 @@ def select_members(live: ClusterMonitor, parameters: Mapping[str, Collection[str
     if not any(re.fullmatch(status, each) for each in MemberStatus):
         raise HTTPError(http.BAD_REQUEST, f"unknown status; use {', '.join(MemberStatus)}")
     tags = {key.removeprefix("tag."): pattern for key, pattern in patterns.items()}
-    members = live.view.select(status=status, tags=tags)
+    members = monitor.view.select(status=status, tags=tags)
     return [member for member in members if name.fullmatch(codec.readable(member.name))]
 
 

@@ -60,7 +60,7 @@ class WebService(Service):
     def privilegedStartService(self) -> None:
         super().privilegedStartService()  # type: ignore[no-untyped-call]  # Twisted's own
         self._listening = maybeDeferred(self._endpoint.listen, self._site)
-        self._listening.addCallbacks(self._opened, self._not_opened)
+        self._listening.addCallbacks(self._listen_succeeded, self._listen_failed)
 
     def startService(self) -> None:
         """Start to listen, unless `privilegedStartService` was called."""
@@ -77,7 +77,7 @@ class WebService(Service):
         self._site.close()
         return listening.addCallback(lambda port: port and port.stopListening())
 
-    def _opened(self, port: IListeningPort) -> IListeningPort:
+    def _listen_succeeded(self, port: IListeningPort) -> IListeningPort:
         host: Any = port.getHost()
         self.address = (
             f"http://{address_label(host.host, host.port)}/" if hasattr(host, "port") else str(host)
@@ -85,7 +85,7 @@ class WebService(Service):
         _log.info("serving the cluster on {address}", address=self.address)
         return port
 
-    def _not_opened(self, failure: Failure) -> None:
+    def _listen_failed(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
             _log.error("--http: {reason}", reason=failure.getErrorMessage())
             self._failed(failure.value or AssertionError())
