@@ -82,6 +82,7 @@ class Actions:
         nodes = None
         if body.nodes is not UNSET:
             nodes = body.nodes
+
         with _audit_log(request, body.name):
             query = self._monitor.serf.query(
                 body.name,
@@ -105,15 +106,17 @@ class Actions:
                     raise
 
     async def _send_answers(self, query: Query, payload: bytes, subscriber: SSESubscriber) -> None:
-        with self._monitor.history.record_query(query.name, payload) as add_to_history:
-            async for record in query:
+        with self._monitor.history.record_query(query.name, payload) as recorder:
+            async for response in query:
                 now = time_of_day(self._monitor.serf.clock)
-                subscriber.write(encode_sse(record_fields(record, now)))
-                add_to_history(record)
+                subscriber.write(encode_sse(record_fields(response, now)))
+                recorder.add_response(response)
             result = await query
-            add_to_history(result.missing)
+            recorder.add_missing(result.missing)
+
         responses = {node: codec.readable(answer) for node, answer in result.responses.items()}
-        subscriber.write(encode_sse({**attrs.asdict(result), "responses": responses}, "result"))
+        fields = {**attrs.asdict(result), "responses": responses}
+        subscriber.write(encode_sse(fields, "result"))
 
 
 def _encode_payload(text: str) -> bytes:

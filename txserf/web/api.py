@@ -50,7 +50,7 @@ _RequestHandler = Callable[[Request], object]
 
 class APIResource(Resource):
     """
-    All paths.
+    The root resource, which routes all requests.
 
     :param monitor: the members and events.
     :param unready: returns the reason why handlers may miss events at the moment, or None.
@@ -115,7 +115,8 @@ class APIResource(Resource):
         request.setHeader("content-type", "application/json")  # Prometheus accepts no charset
         try:
             self._access.check_origin(request)
-            body = self._route(request)(request)
+            handler = self._route(request)
+            body = handler(request)
             if isinstance(body, Awaitable):
                 body = await body
             if body is not None:
@@ -132,9 +133,13 @@ class APIResource(Resource):
             _check_method(request, "POST")
             self._access.check_token(request)
             return self.post_routes[request.path]
-        if request.path in self.get_routes or request.path in self._static_files:
+        if request.path in self.get_routes:
             _check_method(request, "GET", "HEAD")
-            return self.get_routes.get(request.path, self._get_static_file)
+            return self.get_routes[request.path]
+        if request.path in self._static_files:
+            _check_method(request, "GET", "HEAD")
+            return self._get_static_file
+
         known = b", ".join(sorted(self.get_routes | self.post_routes)).decode()
         raise HTTPError(http.NOT_FOUND, f"there is no such path; use {known}")
 
@@ -142,10 +147,13 @@ class APIResource(Resource):
         """Return whether the client already has this version of a response."""
         request.setHeader("cache-control", "no-cache")  # store it, but revalidate every time
         # The ETag is weak, because proxies that compress a response require this.
-        return request.setETag(f'W/"{self._started:.3f}-{version}"'.encode()) is http.CACHED
+        etag = f'W/"{self._started:.3f}-{version}"'
+        return request.setETag(etag.encode()) is http.CACHED
 
     def _get_static_file(self, request: Request) -> bytes:
-        content_type = mimetypes.guess_type(request.path.decode())[0] or "text/html"
+        content_type, _ = mimetypes.guess_type(request.path.decode())
+        if content_type is None:  # the path is "/"
+            content_type = "text/html"
         if content_type.startswith("text/"):
             content_type += "; charset=utf-8"
         request.setHeader("content-type", content_type)
@@ -159,7 +167,8 @@ class APIResource(Resource):
         members = select_members(self._monitor, parse_parameters(request, *SELECTORS))
         if self._is_cached(request, self._monitor.version):
             return b""
-        # After a gap, all open pages ask at once. For 50,000 members, one answer takes 0.6 s.
+
+        # After a gap, all open pages ask together. For 50,000 members, one response takes 0.6 s.
         key = (self._monitor.version, request.uri)
         if key not in self._members_cache:
             last = self._monitor.history.last_changes
@@ -171,23 +180,27 @@ class APIResource(Resource):
         parameters = parse_parameters(request, "port", "port_tag", *SELECTORS)
         ports = [port_number(text) for text in parameters.pop("port", [])]
         port_tags = parameters.pop("port_tag", [])
-        if len(ports) + len(port_tags) != 1 or None in ports:
+        has_one_port = len(ports) + len(port_tags) == 1
+        if not has_one_port or None in ports:
             reason = "missing port of the targets; add either port=NUMBER or port_tag=TAG"
             raise HTTPError(http.BAD_REQUEST, reason)
+
         targets = []
         for member in select_members(self._monitor, {"status": ["alive"], **parameters}):
             if ports:
                 port = ports[0]
             else:
                 port = port_number(member.tags.get(port_tags[0], ""))
-            if entry := prometheus_target(member, port):
-                targets.append(entry)
+            target = prometheus_target(member, port)
+            if target is not None:
+                targets.append(target)
         return targets
 
     async def _get_coordinates(self, request: Request) -> object:
         if self._coordinate_requests.tokens == 0:
             reason = "too many requests wait for coordinates; try again later"
             raise HTTPError(http.SERVICE_UNAVAILABLE, reason, retry_after="1")
+
         parameters = parse_parameters(request, *SELECTORS)
         members = select_members(self._monitor, {"status": ["alive"], **parameters})
         async with self._coordinate_requests:
@@ -216,6 +229,7 @@ class APIResource(Resource):
             raise HTTPError(http.BAD_REQUEST, f"type: {error}") from None
         if len(filters) > PARAMETERS_LIMIT:
             raise HTTPError(http.BAD_REQUEST, f"type: use at most {PARAMETERS_LIMIT} filters")
+
         self._broadcaster.check_capacity(request)
         with self._broadcaster.subscribe(request, [*filters, EventFilter("gap")]) as subscriber:
             if request.method == b"GET":
@@ -243,17 +257,17 @@ class APIResource(Resource):
         factory = monitor.serf.factory
         state = {
             **self._health(),
-            "since": int(time_of_day(monitor.serf.clock, monitor.since) * 1000),
+            "since": self._timestamp(monitor.since),
             "node": monitor.node,
             "agents": [host.label for host in factory.hosts],
             "txserf": import_module("txserf").__version__,  # a layer above this one
-            "started": int(time_of_day(monitor.serf.clock, monitor.started_at) * 1000),
+            "started": self._timestamp(monitor.started_at),
             "connections": factory.connections,
             "failovers": factory.failovers,
             "gaps": monitor.gaps,
             "dropped": 0,
             "unreadable": 0,
-            "now": int(time_of_day(monitor.serf.clock) * 1000),
+            "now": self._timestamp(),
             "stale": monitor.view.stale,
             "isolated": monitor.view.isolated,
             "isolations": monitor.isolations(),
@@ -268,6 +282,10 @@ class APIResource(Resource):
             state["dropped"] = monitor.view.stream.dropped
             state["unreadable"] = monitor.view.stream.unreadable
         return state
+
+    def _timestamp(self, clock_time: float | None = None) -> int:
+        """Return a time of the reactor's clock, by default now, in milliseconds since 1970."""
+        return int(time_of_day(self._monitor.serf.clock, clock_time) * 1000)
 
     def _get_metrics(self, request: Request) -> bytes:
         if self._metrics is None:
@@ -298,4 +316,4 @@ def _check_method(request: Request, *methods: str) -> None:
 def _is_finite(coordinate: Coordinate) -> bool:
     """Return whether JSON can hold a coordinate. A faulty agent can send infinite numbers."""
     numbers = (*coordinate.vec, coordinate.height, coordinate.adjustment, coordinate.error)
-    return all(map(math.isfinite, numbers))
+    return all(math.isfinite(number) for number in numbers)

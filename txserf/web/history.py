@@ -1,48 +1,65 @@
 """
 The recent events of the cluster, for the paths of ``--http``.
 
-When the web page opens, it reads ``/members``, ``/history`` and ``/state``. Then it applies the records of ``/events``:
+When the web page opens, it reads ``/members``, ``/history`` and ``/state``. Then it applies the
+records of ``/events``:
 
-- ``/members``, ``/history`` and ``/state`` contain times in milliseconds since 1970. ``/events`` and ``/health`` contain ISO
-  8601 dates, which other programs rely on.
+- ``/members``, ``/history`` and ``/state`` contain times in milliseconds since 1970. ``/events``
+  and ``/health`` contain ISO 8601 dates, which other programs rely on.
 - Every record has a higher id than the one before, even after a restart of txserf.
-- A record with a known id replaces the earlier record. txserf sends its own queries again while answers arrive, until
-  they are ``done``. Queries from other programs have no ``asked``.
+- A record with a known id replaces the earlier record. txserf sends its own queries again while
+  answers arrive, until they are ``done``. Queries from other programs have no ``asked``.
 - Only clients with the token receive ``answers``.
 - ``members`` contains names in ``/history``. In ``/events``, it contains members without ``last``.
 - ``last.before`` is null for a new member.
-- Some changes cause no event, because txserf finds them only when it reads all members again. Read ``/members`` again when
-  ``gaps`` or ``repairs`` in ``/state`` has grown and ``stale`` is false. With ``If-None-Match``, this costs little.
+- Some changes cause no event, because txserf finds them only when it reads all members again. Read
+  ``/members`` again when ``gaps`` or ``repairs`` in ``/state`` has grown and ``stale`` is false.
+  With ``If-None-Match``, this costs little.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections import Counter, defaultdict, deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from txserf.formatting.records import iso_date, record_fields
 from txserf.rpc import codec
 from txserf.rpc.model import Ack, Answer, Event, Gap, Member, MemberEvent, MemberStatus, QueryEvent
 
-_KEPT = (
-    300  # records of each type, so that many restarts do not displace the deploy that caused them
-)
-_STEP = 5000  # ms; there is one sample for each step with changes
-_DAY = 24 * 3_600_000 // _STEP
+# The limit is per type, so that many restarts do not displace the deploy that caused them.
+_RECORDS_PER_TYPE = 300
 
-_CHANGES = {
-    MemberStatus.FAILED: "member-failed",
-    MemberStatus.LEFT: "member-leave",
-    MemberStatus.LEAVING: "member-leave",
-}
+_SAMPLE_INTERVAL_MS = 5000
+_SAMPLES_PER_DAY = 24 * 3_600_000 // _SAMPLE_INTERVAL_MS
+
+#: An event, a gap or a query, ready to be encoded as JSON.
+Record = dict[str, Any]
 
 
-def without_answers(record: dict[str, Any]) -> dict[str, Any]:
+def without_answers(record: Record) -> Record:
     """Return what a client without the token may see of a record."""
     return {field: value for field, value in record.items() if field != "answers"}
+
+
+class Sample(NamedTuple):
+    """The numbers of members at a time, which is in milliseconds since 1970."""
+
+    time: int
+    alive: int
+    failed: int
+
+    @property
+    def interval_end(self) -> int:
+        """The time at which the next sampling interval starts."""
+        return (self.time // _SAMPLE_INTERVAL_MS + 1) * _SAMPLE_INTERVAL_MS
+
+    def is_worse_than(self, other: Sample) -> bool:
+        if self.failed == other.failed:
+            return self.alive < other.alive
+        return self.failed > other.failed
 
 
 class History:
@@ -50,142 +67,191 @@ class History:
     The last events and changes, and the number of members over time.
 
     :param now: returns the time in seconds since 1970.
-    :ivar began: when all members were known, in milliseconds since 1970. Only later changes are recorded.
-    :ivar last: the last change of every member that has changed, by name.
+    :param on_record: called with every new record, and with a query's record when it changes.
+    :ivar began: when `start` was called, in milliseconds since 1970.
+    :ivar last_changes: the last change of every member that has changed since then, by name.
     :ivar by_status: the number of members by status.
     """
 
-    def __init__(
-        self, now: Callable[[], float], on_record: Callable[[dict[str, Any]], None]
-    ) -> None:
+    def __init__(self, now: Callable[[], float], on_record: Callable[[Record], None]) -> None:
         self.began: int | None = None
         self.last_changes: dict[str, dict[str, Any]] = {}
         self.by_status: Counter[str] = Counter()
-        self._on_record = on_record
         self._now = now
+        self._on_record = on_record
         self._last_id = 0
-        self._records: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=_KEPT))
-        self._samples: deque[tuple[int, int, int]] = deque(maxlen=_DAY)
-        self._echoes: list[
-            tuple[str, bytes]
-        ] = []  # our own queries, which the agent also reports as events
+        self._records: dict[str, deque[Record]] = {}  # by type
+        self._samples: deque[Sample] = deque(maxlen=_SAMPLES_PER_DAY)
+        self._own_queries: list[tuple[str, bytes]] = []  # their names and payloads
+
+    def _now_ms(self) -> int:
+        return int(self._now() * 1000)
 
     # -- records
 
     @property
-    def records(self) -> list[dict[str, Any]]:
+    def records(self) -> list[Record]:
         """The last records of every type, the oldest first."""
-        return sorted(itertools.chain(*self._records.values()), key=lambda record: record["id"])
+        records = itertools.chain(*self._records.values())
+        return sorted(records, key=lambda record: record["id"])
 
-    def _next_id(self) -> int:
-        """Return the time in milliseconds, or more, so that ids also grow after a restart."""
-        self._last_id = max(self._last_id + 1, int(self._now() * 1000))
-        return self._last_id
+    def record_event(self, event: Event | Gap) -> None:
+        """Store and publish an event or a gap."""
+        if isinstance(event, QueryEvent) and (event.name, event.payload) in self._own_queries:
+            return  # record_query has already recorded it
 
-    def record_event(self, item: Event | Gap) -> None:
-        """Record an event or a gap."""
-        if isinstance(item, QueryEvent) and (item.name, item.payload) in self._echoes:
-            return
         now = self._now()
-        record = {**record_fields(item, now), "id": self._next_id()}
-        kept = {**record, "time": int(now * 1000)}
-        if isinstance(item, MemberEvent):
-            kept["members"] = [member["name"] for member in record["members"]]
-        self._records[record["type"]].append(kept)
+        record = {**record_fields(event, now), "id": self._next_id()}
+
+        stored = {**record, "time": int(now * 1000)}
+        if isinstance(event, MemberEvent):
+            stored["members"] = [member["name"] for member in record["members"]]
+        self._store(stored)
         self._on_record(record)
 
     @contextmanager
-    def record_query(
-        self, name: str, payload: bytes
-    ) -> Iterator[Callable[[Ack | Answer | list[str]], None]]:
-        """
-        Record a query of txserf itself. Send it inside the ``with`` block.
-
-        :returns: a function for you to call with every ack and answer, and finally with the names of missing nodes.
-        """
-        answers: dict[str, list[str]] = {}
-        silent: dict[str, None] = {}  # nodes that have not answered yet
-        received = reported = 0
+    def record_query(self, name: str, payload: bytes) -> Iterator[QueryRecorder]:
+        """Record a query of txserf itself. Send it inside the ``with`` block."""
         now = self._now()
-        record: dict[str, Any] = {"type": "query", "id": self._next_id(), "name": name}
-        record |= {"payload": codec.readable(payload), "time": int(now * 1000)}
+        record = {
+            "type": "query",
+            "id": self._next_id(),
+            "name": name,
+            "payload": codec.readable(payload),
+            "time": int(now * 1000),
+        }
+        recorder = QueryRecorder(record, iso_date(now), self._on_record)
+        recorder.publish(done=False)
+        self._store(record)
 
-        def tell(done: bool) -> None:
-            answered = sum(map(len, answers.values()))
-            record.update(
-                asked=answered + len(silent), answers=answers, missing=list(silent), done=done
-            )
-            self._on_record({**record, "time": iso_date(now)})
-
-        def take(item: Ack | Answer | list[str]) -> None:
-            nonlocal received, reported
-            if isinstance(item, Answer):
-                silent.pop(item.node, None)
-                answers.setdefault(codec.readable(item.payload), []).append(item.node)
-            else:
-                silent.update(dict.fromkeys([item.node] if isinstance(item, Ack) else item))
-            received += 1
-            if (
-                received > 1.1 * reported
-            ):  # because 2,000 answers with a record for each would need 80 MB
-                reported = received
-                tell(done=False)
-
-        tell(done=False)
-        self._records["query"].append(record)
-        self._echoes.append((name, payload))
+        self._own_queries.append((name, payload))
         try:
-            yield take
+            yield recorder
         finally:
-            self._echoes.remove((name, payload))
-            tell(done=True)
+            self._own_queries.remove((name, payload))
+            recorder.publish(done=True)
+
+    def _next_id(self) -> int:
+        """Return the time in milliseconds, or more, so that ids also grow after a restart."""
+        self._last_id = max(self._last_id + 1, self._now_ms())
+        return self._last_id
+
+    def _store(self, record: Record) -> None:
+        record_type = record["type"]
+        if record_type not in self._records:
+            self._records[record_type] = deque(maxlen=_RECORDS_PER_TYPE)
+        self._records[record_type].append(record)
 
     # -- members
 
     def start(self) -> None:
         """Record all later changes. Call this when all members are known."""
-        self.began = int(self._now() * 1000)
-        self._sample(self.began)
+        self.began = self._now_ms()
+        self._samples.append(self._current_sample(self.began))
 
     def record_change(self, old: Member | None, new: Member | None) -> None:
-        """Record a change of a member."""
-        is_news = self.began is not None
-        now = int(self._now() * 1000)
-        self._close_step(now)
+        """Record a change of a member. Before `start`, only count the member."""
+        now = self._now_ms()
+        self._close_interval(now)
+
+        old_status = None
         if old is not None:
-            self.by_status[str(old.status)] -= 1
+            old_status = str(old.status)
+            self.by_status[old_status] -= 1
             self.last_changes.pop(old.name, None)
         if new is not None:
             self.by_status[str(new.status)] += 1
-            if is_news:
-                before = None if old is None else str(old.status)
-                kind = (
-                    "member-update"
-                    if before == new.status
-                    else _CHANGES.get(new.status, "member-join")
-                )
-                self.last_changes[new.name] = {"type": kind, "time": now, "before": before}
-        if is_news:
-            self._sample(now)
+
+        if self.began is None:
+            return
+        if new is not None:
+            event_type = _event_type(old_status, new.status)
+            self.last_changes[new.name] = {"type": event_type, "time": now, "before": old_status}
+        self._add_sample(now)
 
     @property
-    def samples(self) -> list[tuple[int, int, int]]:
-        """Tuples of time, alive and failed: the worst of every five seconds with changes."""
-        self._close_step(int(self._now() * 1000))
+    def samples(self) -> list[Sample]:
+        """The worst sample of every interval with changes."""
+        self._close_interval(self._now_ms())
         return list(self._samples)
 
-    def _sample(self, now: int) -> None:
-        alive, failed = self.by_status["alive"], self.by_status["failed"]
-        at, were_alive, were_failed = self._samples[-1] if self._samples else (-1, -1, 0)
-        if at // _STEP < now // _STEP:
-            if (alive, failed) != (were_alive, were_failed):
-                self._samples.append((now, alive, failed))
-        elif (failed, -alive) > (were_failed, -were_alive):
-            self._samples[-1] = (now, alive, failed)
+    def _current_sample(self, time: int) -> Sample:
+        return Sample(time, self.by_status["alive"], self.by_status["failed"])
 
-    def _close_step(self, now: int) -> None:
-        """Add the values after the last sample, which has the worst values of its step."""
-        if self._samples:
-            after = (self._samples[-1][0] // _STEP + 1) * _STEP
-            if after <= now:
-                self._sample(after)
+    def _add_sample(self, time: int) -> None:
+        sample = self._current_sample(time)
+        last = self._samples[-1]
+        if time < last.interval_end:
+            if sample.is_worse_than(last):
+                self._samples[-1] = sample
+        elif sample.alive != last.alive or sample.failed != last.failed:
+            self._samples.append(sample)
+
+    def _close_interval(self, now: int) -> None:
+        """Add the final numbers of the last interval, because its sample has the worst ones."""
+        if not self._samples:
+            return
+        end = self._samples[-1].interval_end
+        if end <= now:
+            self._add_sample(end)
+
+
+class QueryRecorder:
+    """
+    The acks and answers of a query that txserf has sent.
+
+    :param record: the query's record in the history, which is updated in place.
+    :param date: when the query was sent, in ISO 8601.
+    :param on_record: called with the updated record.
+    """
+
+    def __init__(self, record: Record, date: str, on_record: Callable[[Record], None]) -> None:
+        self._record = record
+        self._date = date
+        self._on_record = on_record
+        self._nodes_by_answer: dict[str, list[str]] = {}
+        self._missing: dict[str, None] = {}  # an ordered set
+        self._updates = 0
+        self._published_updates = 0
+
+    def add_response(self, response: Ack | Answer) -> None:
+        """Add an ack or an answer. A node that has only sent an ack counts as missing."""
+        if isinstance(response, Ack):
+            self._missing[response.node] = None
+        else:
+            self._missing.pop(response.node, None)
+            answer = codec.readable(response.payload)
+            self._nodes_by_answer.setdefault(answer, []).append(response.node)
+        self._publish_throttled()
+
+    def add_missing(self, nodes: list[str]) -> None:
+        """Add the nodes that never answered."""
+        self._missing.update(dict.fromkeys(nodes))
+        self._publish_throttled()
+
+    def publish(self, done: bool) -> None:
+        """Update the record, and publish it."""
+        answered = sum(len(nodes) for nodes in self._nodes_by_answer.values())
+        self._record["asked"] = answered + len(self._missing)
+        self._record["answers"] = self._nodes_by_answer
+        self._record["missing"] = list(self._missing)
+        self._record["done"] = done
+        self._on_record({**self._record, "time": self._date})
+
+    def _publish_throttled(self) -> None:
+        # Wait for 10 % more updates, because a record for each of 2,000 answers would need 80 MB.
+        self._updates += 1
+        if self._updates > 1.1 * self._published_updates:
+            self._published_updates = self._updates
+            self.publish(done=False)
+
+
+def _event_type(old_status: str | None, new_status: str) -> str:
+    """Return the type of the member event that corresponds to a change."""
+    if new_status == old_status:
+        return "member-update"
+    if new_status == MemberStatus.FAILED:
+        return "member-failed"
+    if new_status in (MemberStatus.LEAVING, MemberStatus.LEFT):
+        return "member-leave"
+    return "member-join"

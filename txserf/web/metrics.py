@@ -1,8 +1,8 @@
 """
 The metrics of ``twistd txserf`` for Prometheus.
 
-This module needs ``prometheus_client``, which you install with ``pip install prometheus_client``. Labels never contain text
-from the network.
+This module needs ``prometheus_client``, which you install with ``pip install prometheus_client``.
+Labels never contain text from the network.
 """
 
 from __future__ import annotations
@@ -83,9 +83,22 @@ SERF_EVENTS = MetricSpec(
 )
 
 METRICS = (
-    AGENT_UP, MEMBERS, SERF_EVENTS,
-    CONNECTED, CONNECTIONS, FAILOVERS, GAPS, EVENTS, DUPLICATES, DROPPED, UNREADABLE, QUEUED, WORKING, DURATION, RESULTS,
-)  # fmt: skip
+    AGENT_UP,
+    MEMBERS,
+    SERF_EVENTS,
+    CONNECTED,
+    CONNECTIONS,
+    FAILOVERS,
+    GAPS,
+    EVENTS,
+    DUPLICATES,
+    DROPPED,
+    UNREADABLE,
+    QUEUED,
+    WORKING,
+    DURATION,
+    RESULTS,
+)
 
 # The limits of the buckets for the duration of handlers, in seconds. A deploy can take minutes.
 _DURATION_BUCKETS = (0.01, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800)
@@ -151,7 +164,7 @@ class Metrics(Collector):
         """
         Return all metrics, and their content type.
 
-        :param accept: the ``Accept`` header of the request, which chooses the format. If it is invalid, the default applies.
+        :param accept: the ``Accept`` header, which chooses the format. An invalid one is ignored.
         """
         try:
             encoder, content_type = choose_encoder(accept)

@@ -1,4 +1,4 @@
-"""The members and events that all readers of ``--http`` share."""
+"""The members and events that all clients of ``--http`` share."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from txserf.web.history import History
 
 class ClusterMonitor(Service):
     """
-    A service that shares one live view and one stream among all readers.
+    A service that shares one live view and one stream among all clients.
 
     :param serf: the connection. Its owner starts and stops it.
+    :param history: records the events and changes.
     :param resync: see `ClusterView`.
     :ivar view: the members.
     :ivar has_members: whether the members have been read at least once.
     :ivar coordinates: the coordinates of members.
-    :ivar history: the recent events.
     :ivar node: the name of the agent's own node, or None while it is unknown.
     :ivar version: a number that grows with every change of a member.
     :ivar event_counts: the number of events, for every event type.
@@ -52,7 +52,8 @@ class ClusterMonitor(Service):
     def startService(self) -> None:
         """Start to follow the cluster."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self.started_at = self._since = self.serf.clock.seconds()
+        self.started_at = self.serf.clock.seconds()
+        self._since = self.started_at
         self.view.when_ready(math.inf).addCallbacks(self._view_ready, _ignore_failure)
 
     def stopService(self) -> Deferred[None]:
@@ -69,26 +70,32 @@ class ClusterMonitor(Service):
             return self.serf.why_disconnected
         if not self.running:
             return "not running"
-        if not (self.view.stream and self.view.stream.is_active):
+        if self.view.stream is None or not self.view.stream.is_active:
             return "not subscribed"
-        return None if self.has_members else "the members are not read yet"
+        if not self.has_members:
+            return "the members are not read yet"
+        return None
 
     @property
     def since(self) -> float:
         """
         The time of the last change of state, in seconds of the reactor's clock.
 
-        While the agent is connected, this is when events began to arrive. While it is unreachable, this is when it last
-        answered. Before the first connection, it is the start of the service.
+        While the agent is connected, this is when events began to arrive. While it is unreachable,
+        this is when it last answered. Before the first connection, it is the start of the service.
         """
-        lost_at = self.view.stream.lost_at if self.view.stream else None
-        return self._since if lost_at is None else lost_at
+        stream = self.view.stream
+        if stream is not None and stream.lost_at is not None:
+            return stream.lost_at
+        return self._since
 
     @property
     def agent(self) -> str | None:
         """The connected agent without its key, or None while no agent is connected."""
         connection = self.serf.factory.open_connection
-        return None if connection is None else str(connection.host)
+        if connection is None:
+            return None
+        return str(connection.host)
 
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""
@@ -109,7 +116,8 @@ class ClusterMonitor(Service):
     # -- events
 
     def _view_ready(self, view: ClusterView) -> None:
-        self.has_members, self._since = True, self.serf.clock.seconds()
+        self.has_members = True
+        self._since = self.serf.clock.seconds()
         self._request_node_name()
 
     def _request_node_name(self) -> None:
@@ -122,8 +130,12 @@ class ClusterMonitor(Service):
     def _member_changed(self, old: Member | None, new: Member | None) -> None:
         self.version += 1
         self.history.record_change(old, new)
-        if self.history.began is None and self.history.by_status.total() == len(self.view.members):
-            self.history.start()
+
+        if self.history.began is None:
+            # The view reports its first members one by one, but they are not news.
+            all_counted = self.history.by_status.total() == len(self.view.members)
+            if all_counted:
+                self.history.start()
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):

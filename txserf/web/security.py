@@ -48,8 +48,10 @@ class AccessControl:
 
     def check_origin(self, request: http.Request) -> None:
         """Refuse requests that another website sends through a user's browser."""
-        is_visit = request.path == b"/" and request.getHeader(b"sec-fetch-mode") == b"navigate"
-        if request.getHeader(b"sec-fetch-site") == b"cross-site" and not is_visit:
+        is_cross_site = request.getHeader(b"sec-fetch-site") == b"cross-site"
+        is_navigation = request.getHeader(b"sec-fetch-mode") == b"navigate"
+        is_link_to_page = is_navigation and request.path == b"/"
+        if is_cross_site and not is_link_to_page:
             raise HTTPError(http.FORBIDDEN, "requests from other websites are not allowed")
 
         # A website can let its own name resolve to our address (DNS rebinding).
@@ -66,7 +68,8 @@ class AccessControl:
         expected = self._token()
         if expected is None:
             return False
-        scheme, _, token = (request.getHeader(b"authorization") or b"").partition(b" ")
+        header = request.getHeader(b"authorization") or b""
+        scheme, _, token = header.partition(b" ")
         return scheme.lower() == b"bearer" and hmac.compare_digest(token.strip(), expected)
 
     def check_token(self, request: http.Request) -> None:

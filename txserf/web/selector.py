@@ -31,21 +31,24 @@ def select_members(
     if not monitor.has_members:
         reason = f"the members are not known yet: {monitor.unready}"
         raise HTTPError(http.SERVICE_UNAVAILABLE, reason, retry_after="1")
+
     patterns = {key: _safe_pattern(key, "|".join(values)) for key, values in parameters.items()}
     if any(len(pattern) > _CACHEABLE_LENGTH for pattern in patterns.values()):
         re.purge()
 
     name = re.compile(patterns.pop("name", ".*"), re.DOTALL)
     status = patterns.pop("status", ".*")
-    if not any(re.fullmatch(status, each) for each in MemberStatus):
+    if not any(re.fullmatch(status, known) for known in MemberStatus):
         raise HTTPError(http.BAD_REQUEST, f"unknown status; use {', '.join(MemberStatus)}")
     tags = {key.removeprefix("tag."): pattern for key, pattern in patterns.items()}
+
     members = monitor.view.select(status=status, tags=tags)
     return [member for member in members if name.fullmatch(codec.readable(member.name))]
 
 
 def _safe_pattern(parameter: str, pattern: str) -> str:
-    if pattern.count("|") >= PARAMETERS_LIMIT or not _SAFE_PATTERN.fullmatch(pattern):
+    too_many_parts = pattern.count("|") >= PARAMETERS_LIMIT
+    if too_many_parts or not _SAFE_PATTERN.fullmatch(pattern):
         reason = (
             f"{parameter}: this pattern is too complex; "
             "use plain text, '|' and '.', and '.*' once in each part"
@@ -60,9 +63,13 @@ def _without_backtracking(wildcard: re.Match[str]) -> str:
 
     ``.*`` alone would try that text at every position: 1,000 long, hostile tags took 30 s.
     """
-    suffix = wildcard[2]
-    min_length = len(re.sub(r"\\(.)", r"\1", suffix, flags=re.DOTALL))
-    if wildcard[1] == "+":
+    quantifier, suffix = wildcard.groups()
+    unescaped_suffix = re.sub(r"\\(.)", r"\1", suffix, flags=re.DOTALL)
+    min_length = len(unescaped_suffix)
+    if quantifier == "+":
         min_length += 1
+
+    # A lookahead with a backreference acts as an atomic group, which Python 3.10 does not have.
     group = f"_{wildcard.start()}"
-    return rf"(?=(?P<{group}>.{{{min_length},}}))(?P={group})(?<={suffix})"
+    skip_to_end = rf"(?=(?P<{group}>.{{{min_length},}}))(?P={group})"
+    return rf"{skip_to_end}(?<={suffix})"

@@ -40,6 +40,9 @@ _STALL_TIMEOUT = 2.0
 # Bytes that are read at once, that a client may pipeline, and that count as a full output buffer.
 _BUFFER_SIZE = 8192
 
+# Headers with longer names are ignored, because Twisted caches 10,000 names of any length.
+_HEADER_NAME_LIMIT = 100
+
 # Seconds of work on requests, after which the reactor attends to everything else.
 _TIME_SLICE = 0.02
 
@@ -107,10 +110,13 @@ class LimitedChannel(HTTPChannel):
         while isinstance(connection, ProtocolWrapper):  # such as TLS
             connection = connection.transport
         connection.bufferSize = _BUFFER_SIZE
-        if port := getattr(connection, "server", None):
+
+        port = getattr(connection, "server", None)
+        if port is not None:
             # Aborted connections are closed in the reactor's next turn. During a flood, a port
             # would accept ever more connections before that.
             port.numberAccepts = 10
+
         super().connectionMade()  # type: ignore[no-untyped-call]  # Twisted's own
         self.site.add_channel(self)
 
@@ -135,8 +141,8 @@ class LimitedChannel(HTTPChannel):
             super().lineReceived(line)  # type: ignore[no-untyped-call]  # Twisted's own
 
     def headerReceived(self, line: bytes) -> Any:
-        if line.find(b":") > 100:
-            return True  # ignore the header, because Twisted caches 10,000 names of any length
+        if line.find(b":") > _HEADER_NAME_LIMIT:
+            return True
         try:
             return super().headerReceived(line)  # type: ignore[no-untyped-call]  # Twisted's own
         except ValueError:  # a Content-Length with thousands of digits
@@ -251,7 +257,8 @@ class LimitedSite(Site):
     def add_channel(self, channel: LimitedChannel) -> None:
         # Refusing the new connection instead would let silent clients lock everybody else out.
         if len(self._channels) >= _max_connections():
-            min(self._channels, key=_importance).abort()
+            least_important = min(self._channels, key=_importance)
+            least_important.abort()
         self._channels.append(channel)
         if not self._timeouts.running:
             self._timeouts.start(1.0, now=False)
@@ -287,7 +294,8 @@ class LimitedSite(Site):
             return
         self._unchecked_output = 0
         while self._output_size() > OUTPUT_LIMIT:
-            max(self._channels, key=lambda channel: channel.buffered).abort()
+            slowest = max(self._channels, key=lambda channel: channel.buffered)
+            slowest.abort()
 
     def _output_size(self) -> int:
         sizes = [channel.buffered for channel in self._channels]
@@ -306,7 +314,7 @@ class LimitedSite(Site):
         self._dispatch()
 
     def schedule_dispatch(self) -> None:
-        """Look at the waiting requests in the reactor's next turn."""
+        """Answer the waiting requests in the reactor's next turn."""
         has_requests = self._priority_queue or self._queue
         if has_requests and self._next_dispatch is None:
             self._next_dispatch = self.reactor.callLater(0, self._start_time_slice)
@@ -351,7 +359,8 @@ def _has_passed(start: float | None, seconds: float, now: float) -> bool:
 def _importance(channel: LimitedChannel) -> tuple[bool, bool, float]:
     """Return a key that sorts the longest idle connection first, and actions last."""
     has_token = any(request.has_token for request in channel.requests)
-    return has_token, channel.idle_since is None, channel.idle_since or 0.0
+    is_busy = channel.idle_since is None
+    return has_token, is_busy, channel.idle_since or 0.0
 
 
 def _max_connections() -> int:

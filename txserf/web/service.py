@@ -42,7 +42,7 @@ class WebService(Service):
     A service that serves a site, and listens before ``twistd`` drops privileges.
 
     :param failed: called with the reason if it cannot listen.
-    :ivar address: the address such as ``http://127.0.0.1:9100/``, or None while the service does not listen.
+    :ivar address: such as ``http://127.0.0.1:9100/``, or None until the service listens.
     """
 
     def __init__(
@@ -71,21 +71,31 @@ class WebService(Service):
     def stopService(self) -> Deferred[None]:
         """Stop listening, and close all connections."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
-        listening, self._listening = self._listening, None
+        listening = self._listening
+        self._listening = None
         assert listening is not None
+
         listening.cancel()
         self._site.close()
-        return listening.addCallback(lambda port: port and port.stopListening())
+        return listening.addCallback(_stop_listening)
 
     def _listen_succeeded(self, port: IListeningPort) -> IListeningPort:
         host: Any = port.getHost()
-        self.address = (
-            f"http://{address_label(host.host, host.port)}/" if hasattr(host, "port") else str(host)
-        )
+        if hasattr(host, "port"):
+            self.address = f"http://{address_label(host.host, host.port)}/"
+        else:
+            self.address = str(host)
         _log.info("serving the cluster on {address}", address=self.address)
         return port
 
     def _listen_failed(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
             _log.error("--http: {reason}", reason=failure.getErrorMessage())
-            self._failed(failure.value or AssertionError())
+            assert failure.value is not None
+            self._failed(failure.value)
+
+
+def _stop_listening(port: IListeningPort | None) -> Deferred[None] | None:
+    if port is None:  # listening has failed or was cancelled
+        return None
+    return port.stopListening()

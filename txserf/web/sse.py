@@ -7,7 +7,6 @@ import re
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
@@ -20,7 +19,7 @@ from txserf.log import Logger
 from txserf.rpc.filters import EventFilter
 from txserf.rpc.model import Gap
 from txserf.system.reactors import time_of_day
-from txserf.web.history import without_answers
+from txserf.web.history import Record, without_answers
 from txserf.web.messages import HTTPError, client_address
 from txserf.web.security import AccessControl
 from txserf.web.server import LimitedChannel
@@ -45,7 +44,7 @@ def encode_sse(data: object, event_type: str = "message") -> bytes:
     return text.encode("ascii")
 
 
-def _encode_record(record: dict[str, Any], event_id: int) -> bytes:
+def _encode_record(record: Record, event_id: int) -> bytes:
     id_line = f"id: {event_id}\n".encode()
     if record["type"] == "gap":
         return id_line + encode_sse(record, "gap")
@@ -88,7 +87,7 @@ class SSESubscriber:
         assert isinstance(request.channel, LimitedChannel)
         self.request = request
         self._channel = request.channel
-        self._filters = {(each.type, each.name) for each in filters}
+        self._filters = {(event_filter.type, event_filter.name) for event_filter in filters}
         request.setHeader("content-type", "text/event-stream; charset=utf-8")
         request.setHeader("x-accel-buffering", "no")  # otherwise nginx delays events
         # The first comment tells the client that it will receive all later events.
@@ -101,9 +100,10 @@ class SSESubscriber:
         """Whether the client was disconnected because it was too slow."""
         return self._channel.is_aborted and self._channel.buffered > 0
 
-    def wants(self, event_type: str, name: str | None) -> bool:
+    def matches(self, event_type: str, name: str | None) -> bool:
         # A lookup, so that a client cannot make every event expensive by sending many filters.
-        return not self._filters.isdisjoint([("*", None), (event_type, None), (event_type, name)])
+        matching_filters = [("*", None), (event_type, None), (event_type, name)]
+        return not self._filters.isdisjoint(matching_filters)
 
     def write(self, data: bytes) -> None:
         """Write an event, unless the client is too slow. A single event may exceed the limit."""
@@ -165,8 +165,8 @@ class SSEBroadcaster:
                 self.cut_off += 1
             subscriber.finish()
 
-    def publish(self, record: dict[str, Any]) -> None:
-        """Send a record of the history to the subscribers that want it."""
+    def publish(self, record: Record) -> None:
+        """Send a record of the history to the subscribers whose filters match it."""
         # All records of a query have the same id, but each event needs one of its own.
         self._last_id = max(record["id"], self._last_id + 1)
         public = _encode_record(without_answers(record), self._last_id)
@@ -183,7 +183,8 @@ class SSEBroadcaster:
             self._last_discarded_id = discarded.id
 
         for subscriber in list(self.subscribers):
-            if data := self._data_for(subscriber, event):
+            data = self._data_for(subscriber, event)
+            if data:
                 subscriber.write(data)
 
     def replay(self, subscriber: SSESubscriber) -> None:
@@ -191,6 +192,7 @@ class SSEBroadcaster:
         header = subscriber.request.getHeader(b"last-event-id") or b""
         if not re.fullmatch(rb"\d{1,20}", header):
             return
+
         seen_id = int(header)
         if self._last_discarded_id <= seen_id <= self._last_id:
             missed = [event for event in self._backlog if event.id > seen_id]
@@ -202,7 +204,7 @@ class SSEBroadcaster:
             subscriber.write(_encode_record(record, self._last_id))
 
     def _data_for(self, subscriber: SSESubscriber, event: _EncodedEvent) -> bytes:
-        if not subscriber.wants(event.type, event.name):
+        if not subscriber.matches(event.type, event.name):
             return b""
         # The token is checked for every event, because a reload can revoke it.
         if event.private and self._access.is_authorized(subscriber.request):
