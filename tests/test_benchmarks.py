@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def test_the_benchmarks_compare_the_events_of_txserf_with_msgpack() -> None:
-    little = ("--only=events", "--worker", "--values=1", "--warmups=0", "--loops=10")
-    argv = [sys.executable, "-m", "benchmarks", *little]
-    printed = subprocess.check_output(argv, cwd=Path(__file__).parents[1], text=True)
-    assert printed.count(" times as fast as msgpack alone") == 3, printed
+    options = ("--only=events", "--worker", "--values=1", "--warmups=0", "--loops=10")
+    argv = [sys.executable, "-m", "benchmarks", *options]
+    output = subprocess.check_output(argv, cwd=Path(__file__).parents[1], text=True)
+    assert output.count(" times as fast as msgpack alone") == 3, output

@@ -1,4 +1,4 @@
-"""The blocks of the docs and the README run, their links are known, and the reference has all public names."""
+"""The examples in the docs and the README run, their links work, and the reference is complete."""
 
 from __future__ import annotations
 
@@ -29,17 +29,21 @@ ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.rst", *sorted(DOCS.rglob("*.rst"))]
 
-# A block with its indented code, the comment in front of it, and behind it what it prints, if these are there.
 _BLOCK = re.compile(
-    r"(?:^(?P<margin> *)\.\. (?P<how>(?:run|not run): [^\n]+)\n\n?)?"
-    r"^(?P<indent> *)\.\. code-block:: (?P<language>python|shell)\n(?P<options>(?:(?P=indent)   :.*\n)*)\n"
+    # The marker, such as ".. run: real".
+    r"(?:^ *\.\. (?P<marker>(?:run|not run): [^\n]+)\n\n?)?"
+    # The directive, its options and its code.
+    r"^(?P<indent> *)\.\. code-block:: (?P<language>python|shell)\n"
+    r"(?:(?P=indent)   :.*\n)*\n"
     r"(?P<code>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+)"
-    r"(?:(?:[^ \n.][^\n]*\n+){0,3}(?P=indent)\.\. prints\n\n?(?P=indent)\.\. code-block:: text\n\n"
-    r"(?P<prints>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+))?",
+    # Optionally, up to three lines of text, ".. prints", and a block with the output.
+    r"(?:(?:[^ \n.][^\n]*\n+){0,3}"
+    r"(?P=indent)\.\. prints\n\n?(?P=indent)\.\. code-block:: text\n\n"
+    r"(?P<output>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+))?",
     re.MULTILINE,
 )
 
-# A block of Python that says ``run: body`` stands in this function, beside two real agents.
+# Blocks that are marked ``run: body`` become part of this function, and use two real agents.
 _BODY = """\
 from pprint import pprint
 from twisted.internet.task import react
@@ -50,7 +54,7 @@ async def main(reactor):
 """
 _BODY_BLOCK = """\
 
-    # {place}
+    # {location}
     client = txserf.Client(hosts)
     async with txserf.Serf(hosts) as serf:
 {code}
@@ -60,76 +64,94 @@ _BODY_BLOCK = """\
 
 @attrs.frozen
 class Block:
-    place: str
-    how: str
+    """A code block in the docs."""
+
+    location: str
+    marker: str
     language: str
     code: str
-    prints: str
+    expected_output: str
 
     @property
-    def real(self) -> bool:
-        """Whether it needs agents."""
-        return self.how in ("run: real", "run: body", "run: shell, real")
+    def needs_agents(self) -> bool:
+        return self.marker in ("run: real", "run: body", "run: shell, real")
 
 
 def blocks() -> Iterator[Block]:
     for page in PAGES:
         text = page.read_text()
-        found = list(_BLOCK.finditer(text))
-        written = sum(
-            text.count(f".. code-block:: {language}\n") for language in ("python", "shell")
-        )
-        assert len(found) == written, f"{page}: a block is not found"
-        assert text.count(".. prints\n") == sum(match["prints"] is not None for match in found), (
-            page
-        )
-        for match in found:
+        matches = list(_BLOCK.finditer(text))
+        directives = re.findall(r"\.\. code-block:: (?:python|shell)\n", text)
+        outputs = [match for match in matches if match["output"] is not None]
+        assert len(matches) == len(directives), f"{page}: a block was not recognized"
+        assert len(outputs) == text.count(".. prints\n"), f"{page}: an output was not recognized"
+
+        for match in matches:
             line = text.count("\n", 0, match.start("indent")) + 1
-            code = textwrap.dedent(match["code"]).strip("\n") + "\n"
-            prints = textwrap.dedent(match["prints"] or "").strip("\n") + "\n"
-            place = f"{page.relative_to(ROOT)}:{line}"
-            yield Block(place, match["how"] or "unmarked", match["language"], code, prints)
+            yield Block(
+                location=f"{page.relative_to(ROOT)}:{line}",
+                marker=match["marker"] or "unmarked",
+                language=match["language"],
+                code=dedent(match["code"]),
+                expected_output=dedent(match["output"] or ""),
+            )
 
 
-def output(argv: list[str], folder: Path, environ: dict[str, str], until: str | None = None) -> str:
-    """Run a command, and return what it prints. It has to succeed; once it has printed *until*, it is interrupted."""
-    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    lines = []
+def dedent(text: str) -> str:
+    return textwrap.dedent(text).strip("\n") + "\n"
+
+
+def run_command(argv: list[str], folder: Path, environ: dict[str, str], until: str = "") -> str:
+    """
+    Run a command that must succeed, and return its output.
+
+    :param until: interrupt the command when it has printed this text.
+    """
+    output = ""
     with subprocess.Popen(
-        argv, cwd=folder, env=environ, text=True, start_new_session=True, **streams
-    ) as process:  # type: ignore[call-overload]
+        argv,
+        cwd=folder,
+        env=environ,
+        text=True,
+        start_new_session=True,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    ) as process:
+        assert process.stdout is not None
         try:
             for line in process.stdout:
-                lines.append(line)
-                if until is not None and until in line:
-                    until = ""
+                output += line
+                if until and until in line:
                     os.killpg(process.pid, signal.SIGINT)
                     break
-            lines += process.stdout
-            code = process.wait()
+            output += process.stdout.read()
+            process.wait()
         finally:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
-    printed = "".join(lines)
-    assert code == 0 or until == "", printed
-    assert not until, f"it never printed {until!r}: {printed}"
-    assert "Traceback" not in printed, printed
-    return printed
+
+    if until:
+        assert until in output, output
+    else:
+        assert process.returncode == 0, output
+    assert "Traceback" not in output, output
+    return output
 
 
 def run_python(code: str, folder: Path, environ: dict[str, str]) -> str:
     script = folder / "example.py"
     script.write_text(code)
-    # Not -X dev, with which asyncio would complain of a slow machine.
+    # Not -X dev, with which asyncio would complain about a slow machine.
     argv = [sys.executable, "-W", "default", "-W", "error::ResourceWarning", str(script)]
-    return output(argv, folder, environ)
+    return run_command(argv, folder, environ)
 
 
-def prints(block: Block, printed: str) -> bool:
-    """Return whether a block printed what the page says. There, ``...`` stands for any text."""
-    return not block.prints.strip() or doctest.OutputChecker().check_output(
-        block.prints, printed, doctest.ELLIPSIS
-    )
+def check_output(block: Block, output: str) -> None:
+    """Check the output if the page shows one. There, ``...`` matches any text."""
+    if block.expected_output.strip():
+        checker = doctest.OutputChecker()
+        assert checker.check_output(block.expected_output, output, doctest.ELLIPSIS), output
 
 
 def environment() -> dict[str, str]:
@@ -139,85 +161,96 @@ def environment() -> dict[str, str]:
     return environ
 
 
-def beside(agents: list[Agent], code: str) -> str:
+def with_addresses(agents: list[Agent], code: str) -> str:
     """Put the agents' addresses into a program."""
-    for shown, agent in zip(("127.0.0.1:7373", "127.0.0.1:7374"), agents, strict=True):
-        code = code.replace(shown, agent.rpc)
+    for documented, agent in zip(("127.0.0.1:7373", "127.0.0.1:7374"), agents, strict=True):
+        code = code.replace(documented, agent.rpc)
     return code
 
 
 def environment_and_code(
     block: Block, request: pytest.FixtureRequest
 ) -> tuple[dict[str, str], str]:
-    """Return the variables of a block, and its code; if it needs agents, both have their addresses."""
-    environ, code = environment(), block.code
-    if block.real:
+    """Return a block's environment and code, with the addresses of agents if it needs them."""
+    environ = environment()
+    code = block.code
+    if block.needs_agents:
         agents: list[Agent] = request.getfixturevalue("shared_cluster")
         environ["SERF_RPC_ADDR"] = ",".join(agent.rpc for agent in agents)
-        code = beside(agents, code)
+        code = with_addresses(agents, code)
     return environ, code
 
 
 _SEPARATORS = "\n;&|<>()"
 
 
+def split_commands(script: str) -> list[list[str]]:
+    """Return the words of every command in a shell script."""
+    script = re.sub(r" +#.*", "", script).replace("\\\n", " ")
+    lexer = shlex.shlex(script, posix=True, punctuation_chars=_SEPARATORS)
+    lexer.whitespace = " \t"
+    lexer.whitespace_split = True
+
+    commands: list[list[str]] = [[]]
+    for word in lexer:
+        is_separator = set(word) <= set(_SEPARATORS)
+        if is_separator:
+            commands.append([])
+        else:
+            commands[-1].append(word)
+    return commands
+
+
 def command_lines() -> Iterator[tuple[str, list[str]]]:
-    """Give the arguments of each ``txserf`` that a block of shell runs, and its place."""
+    """Yield the location and the arguments of every call of ``txserf`` in a shell block."""
     for block in blocks():
         if block.language != "shell":
             continue
-        code = re.sub(r" +#.*", "", block.code).replace("\\\n", " ")
-        lexer = shlex.shlex(code, posix=True, punctuation_chars=_SEPARATORS)
-        lexer.whitespace, lexer.whitespace_split = " \t", True
-        before = "\n"
-        argv: list[str] | None = None
-        for word in [*lexer, "\n"]:
-            begins = before == "exec" or "=" in before or set(before) <= set(_SEPARATORS)
-            if argv is None:
-                argv = [] if word == "txserf" and begins else None
-            elif set(word) <= set(_SEPARATORS):
-                yield block.place, argv
-                argv = None
-            else:
-                argv.append(word)
-            before = word
+        for words in split_commands(block.code):
+            is_program_name = True
+            for index, word in enumerate(words):
+                if word == "txserf" and is_program_name:
+                    yield block.location, words[index + 1 :]
+                    break
+                is_program_name = word == "exec" or "=" in word
 
 
-def runnable(*hows: str) -> list[object]:
-    found: list[object] = []
+def blocks_marked(*markers: str) -> Iterator[object]:
+    """Yield the blocks with these markers as parameters for pytest."""
     for block in blocks():
-        if block.how.partition(",")[0] in hows:
-            found.append(
-                pytest.param(block, id=block.place, marks=[pytest.mark.real] if block.real else [])
-            )
-    return found
+        marker, _, _ = block.marker.partition(",")
+        if marker not in markers:
+            continue
+        marks = []
+        if block.needs_agents:
+            marks.append(pytest.mark.real)
+        yield pytest.param(block, id=block.location, marks=marks)
 
 
 def pages_with_bodies() -> list[str]:
-    return sorted({block.place.partition(":")[0] for block in blocks() if block.how == "run: body"})
+    bodies = [block for block in blocks() if block.marker == "run: body"]
+    return sorted({block.location.partition(":")[0] for block in bodies})
 
 
-def referenced() -> set[str]:
-    """Return the names that the docs have a reference for."""
-    pages = "".join(page.read_text() for page in DOCS.rglob("*.rst"))
-    return set(
-        re.findall(r"^\.\. auto(?:class|exception|function|module):: ([\w.]+)", pages, re.MULTILINE)
-    )
+def documented_names() -> set[str]:
+    """Return the names in the reference."""
+    directive = re.compile(r"^\.\. auto(?:class|exception|function|module):: ([\w.]+)", re.M)
+    text = "".join(page.read_text() for page in DOCS.rglob("*.rst"))
+    return set(directive.findall(text))
 
 
 def test_every_public_name_has_a_reference_under_that_name() -> None:
     public = {f"txserf.{name}" for name in txserf.__all__}
     public |= {f"txserf.embedded.{name}" for name in embedded.__all__}
-    assert public - referenced() == set()
+    assert public - documented_names() == set()
 
 
 def test_classes_described_by_hand_have_exactly_those_attributes() -> None:
     """`Reply` and `Request` are not public names, so the reference describes them by hand."""
+    class_directive = re.compile(r"^\.\. py:class:: (\w+)\n((?:   .*\n|\n)+)", re.MULTILINE)
     described = {}
     for page in DOCS.rglob("*.rst"):
-        for name, text in re.findall(
-            r"^\.\. py:class:: (\w+)\n((?:   .*\n|\n)+)", page.read_text(), re.MULTILINE
-        ):
+        for name, text in class_directive.findall(page.read_text()):
             described[name] = re.findall(r"^   \.\. py:attribute:: (\w+)", text, re.MULTILINE)
     assert described == {"Reply": [*Reply._fields], "Request": [*Request.__struct_fields__]}
 
@@ -232,24 +265,20 @@ def test_the_architecture_page_only_names_existing_files() -> None:
     page = (ROOT / "docs" / "architecture.rst").read_text()
     named = re.findall(r"``((?:[\w]+/)*[\w]+(?:\.py|/))``", page)
     assert len(named) > 30
-    assert [
-        name
-        for name in named
-        if not (ROOT / name).exists() and not (ROOT / "txserf" / name).exists()
-    ] == []
+    for name in named:
+        assert (ROOT / name).exists() or (ROOT / "txserf" / name).exists(), name
 
 
 def test_every_block_has_a_run_marker() -> None:
     python = re.compile(r"run: (real|alone|body)|not run: .+")
     shell = re.compile(r"run: shell(, real|, until .+)?|not run: .+")
     known = {"python": python, "shell": shell}
-    assert [
-        block.place for block in blocks() if not known[block.language].fullmatch(block.how)
-    ] == []
+    for block in blocks():
+        assert known[block.language].fullmatch(block.marker), block.location
 
 
 def test_every_block_has_a_language() -> None:
-    # The README is read by tools that know no directives of Sphinx.
+    # The README is read by tools that do not know Sphinx's directives.
     for page in PAGES[1:]:
         plain = re.findall(r"^(?!\s*\.\. ).*::$", page.read_text(), re.MULTILINE)
         assert plain == [], (
@@ -274,7 +303,7 @@ def test_txserf_is_never_installed_by_name() -> None:
 
 
 def readme_program(containing: str) -> str:
-    programs = [block.code for block in blocks() if block.place.startswith("README.rst:")]
+    programs = [block.code for block in blocks() if block.location.startswith("README.rst:")]
     (program,) = [program for program in programs if containing in program]
     return program
 
@@ -294,60 +323,64 @@ def test_the_tac_file_of_the_readme_receives_an_event(tmp_path: Path, agent: Age
 
 def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
     (tmp_path / "test_failover.py").write_text(readme_program("TestCase"))
-    printed = output(["trial", "./test_failover.py"], tmp_path, environment())
-    assert "PASSED (successes=1)" in printed
+    output = run_command(["trial", "./test_failover.py"], tmp_path, environment())
+    assert "PASSED (successes=1)" in output
 
 
-@pytest.mark.parametrize("block", runnable("run: real", "run: alone"))
+@pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))
 def test_an_example_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     environ, code = environment_and_code(block, request)
-    printed = run_python(code, tmp_path, environ)
-    assert prints(block, printed), printed
+    output = run_python(code, tmp_path, environ)
+    check_output(block, output)
 
 
 @pytest.mark.parametrize("page", pages_with_bodies())
 def test_the_snippets_of_a_page_run(page: str, tmp_path: Path, two_agents: list[Agent]) -> None:
     code = _BODY
     for block in blocks():
-        if block.how == "run: body" and block.place.startswith(f"{page}:"):
-            code += _BODY_BLOCK.format(place=block.place, code=textwrap.indent(block.code, " " * 8))
+        if block.marker == "run: body" and block.location.startswith(f"{page}:"):
+            code += _BODY_BLOCK.format(
+                location=block.location, code=textwrap.indent(block.code, " " * 8)
+            )
     environ = environment()
-    run_python(beside(two_agents, code + "\nreact(main)\n"), tmp_path, environ)
+    run_python(with_addresses(two_agents, code + "\nreact(main)\n"), tmp_path, environ)
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("block", runnable("run: shell"))
+@pytest.mark.parametrize("block", list(blocks_marked("run: shell")))
 def test_a_command_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    _, _, until = block.how.partition(", until ")
+    _, _, until = block.marker.partition(", until ")
     environ, code = environment_and_code(block, request)
-    command = tmp_path / "bin" / "txserf"  # that of this tree, whether it is installed or not
+    command = tmp_path / "bin" / "txserf"  # runs this checkout, even if it is not installed
     command.parent.mkdir()
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m txserf "$@"\n')
     command.chmod(0o755)
     environ["PATH"] = os.pathsep.join((str(command.parent), environ["PATH"]))
-    printed = output(["bash", "-ec", code], tmp_path, environ, until.strip() or None)
-    assert prints(block, printed), printed
+    output = run_command(["bash", "-ec", code], tmp_path, environ, until.strip())
+    check_output(block, output)
 
 
 def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also of blocks that are not run."""
+    """This includes blocks that are not run."""
     lines = list(command_lines())
     assert len(lines) > 10
     table = re.findall(r"``txserf (\w+ .+?)``", (DOCS / "from-serf.rst").read_text())
     lines += [("docs/from-serf.rst", shlex.split(command)) for command in table]
     for command in PROGRAM.commands.values():
         monkeypatch.setattr(command, "invoke", lambda context: None)
-    for place, argv in lines:
+    for location, argv in lines:
         try:
             PROGRAM.main([word for word in argv if word != "$@"], standalone_mode=False)
         except click.UsageError as error:
-            raise AssertionError(f"{place}: {' '.join(argv)}: {error}") from error
+            raise AssertionError(f"{location}: {' '.join(argv)}: {error}") from error
 
 
 def test_the_service_of_the_first_steps_passes_its_test(tmp_path: Path) -> None:
-    page = [block for block in blocks() if block.place.startswith("docs/start.rst:")]
-    for name, holds in (("ops.py", "@router"), ("test_ops.py", "TestCase")):
-        (source,) = [block.code for block in page if holds in block.code]
+    page = [block for block in blocks() if block.location.startswith("docs/start.rst:")]
+    for name, keyword in (("ops.py", "@router"), ("test_ops.py", "TestCase")):
+        (source,) = [block.code for block in page if keyword in block.code]
         (tmp_path / name).write_text(source)
-    printed = output([sys.executable, "-m", "twisted.trial", "test_ops"], tmp_path, environment())
-    assert "PASSED (successes=1)" in printed
+    output = run_command(
+        [sys.executable, "-m", "twisted.trial", "test_ops"], tmp_path, environment()
+    )
+    assert "PASSED (successes=1)" in output

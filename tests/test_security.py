@@ -1,4 +1,4 @@
-"""SECURITY.rst: the limits that it tells are those of the code."""
+"""The limits in SECURITY.rst match the code."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from txserf.rpc import codec
 PAGE = (Path(__file__).parents[1] / "SECURITY.rst").read_text()
 
 
-def limits() -> dict[str, float]:
+def documented_limits() -> dict[str, float]:
     """Return the rows of the table: the full name of each limit, and its value."""
     rows = re.findall(r"^``(txserf\.[\w.]+)``\s+([\d,]+) ", PAGE, re.MULTILINE)
     return {name: float(value.replace(",", "")) for name, value in rows}
@@ -23,7 +23,7 @@ def limits() -> dict[str, float]:
 
 class LimitTests(SynchronousTestCase):
     def test_documented_limits_match_the_code(self) -> None:
-        for name, value in limits().items():
+        for name, value in documented_limits().items():
             module, _, attribute = name.rpartition(".")
             self.assertEqual(getattr(import_module(module), attribute), value, name)
 
@@ -33,11 +33,11 @@ class LimitTests(SynchronousTestCase):
         self.assertLess(len(codec.pack(member)), int(recommended.replace(",", "")))
 
     def test_every_configurable_limit_is_documented(self) -> None:
-        numbers = {
-            name
-            for name, value in vars(constant).items()
-            if name.isupper() and name != "DEFAULT_PORT"
-        }
-        numbers = {name for name in numbers if isinstance(getattr(constant, name), (int, float))}
-        told = {name.rpartition(".")[2] for name in limits() if name.startswith("txserf.constant.")}
-        self.assertEqual(numbers, told)
+        defined = set()
+        for name, value in vars(constant).items():
+            is_number = name.isupper() and isinstance(value, (int, float))
+            if is_number and name != "DEFAULT_PORT":
+                defined.add(f"txserf.constant.{name}")
+
+        documented = {name for name in documented_limits() if name.startswith("txserf.constant.")}
+        self.assertEqual(defined, documented)

@@ -1,4 +1,4 @@
-"""The two sample tests of the page "Testing your application" pass with the command that each of them names."""
+"""The samples of the page "Testing your application" pass with their documented commands."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 
-_DOCUMENTED = re.compile(r"Run it with ``(.+?)``")
+_COMMAND = re.compile(r"Run it with ``(.+?)``")
 
 
 def run_as_documented(sample: str, folder: Path) -> str:
-    """Copy a sample into *folder*, run the command of its docstring there, and return what that printed."""
+    """Copy a sample into *folder*, run the command in its docstring, and return the output."""
     copy = Path(shutil.copy(ROOT / "examples" / "testing" / sample, folder))
-    documented = _DOCUMENTED.search(copy.read_text())
-    assert documented is not None, f"{sample} does not say how to run it"
-    programs = os.pathsep.join(
-        (str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath))
-    )
-    done = subprocess.run(
-        shlex.split(documented[1]),
+    command = _COMMAND.search(copy.read_text())
+    assert command is not None, f"{sample} does not say how to run it"
+
+    scripts = str(Path(sys.executable).parent)
+    search_path = os.pathsep.join([scripts, *os.get_exec_path()])
+    result = subprocess.run(
+        shlex.split(command[1]),
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": str(ROOT), "PATH": programs},
+        env={**os.environ, "PYTHONPATH": str(ROOT), "PATH": search_path},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 def test_the_sample_for_trial_passes(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.agents import Agent
-from tests.test_docs import beside, blocks, environment
+from tests.test_docs import blocks, environment, with_addresses
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 SIGNALS = [signal.SIGINT, signal.SIGTERM]
@@ -71,9 +71,9 @@ WAITS = {
 def programs() -> list[object]:
     """Return the programs of the docs that print something, except for the one that logs to standard error."""
     return [
-        pytest.param(block.code, id=block.place)
+        pytest.param(block.code, id=block.location)
         for block in blocks()
-        if block.how == "run: real"
+        if block.marker == "run: real"
         and "react(" in block.code
         and "print" in block.code
         and "basicConfig" not in block.code
@@ -95,7 +95,7 @@ def ended(path: Path, *arguments: str, agents: list[Agent]) -> None:
 def test_a_program_of_the_docs_ends_in_silence(
     code: str, shared_cluster: list[Agent], tmp_path: Path
 ) -> None:
-    (tmp_path / "program.py").write_text(beside(shared_cluster, code))
+    (tmp_path / "program.py").write_text(with_addresses(shared_cluster, code))
     ended(tmp_path / "program.py", agents=shared_cluster)
 
 

@@ -1,7 +1,7 @@
 """
 A headless Chromium, for tests of the page.
 
-It is driven by the DevTools protocol over two pipes, in the reactor: no driver program, no port and no thread are needed.
+The reactor controls it with the DevTools protocol over two pipes, so it needs no driver program.
 """
 
 from __future__ import annotations
@@ -21,14 +21,15 @@ from twisted.python.failure import Failure
 
 from tests.in_reactor import reactor
 
-# The pipes, as the browser numbers them.
-_COMMANDS, _ANSWERS = 3, 4
+# The file descriptors of --remote-debugging-pipe.
+_COMMAND_FD = 3
+_RESPONSE_FD = 4
 
 _OPTIONS = (
     "--headless",
     "--remote-debugging-pipe",
     "--no-first-run",
-    # It is to ask nobody anything but the page that is tested.
+    # The browser must not contact any other host.
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
@@ -37,7 +38,7 @@ _OPTIONS = (
     "--disable-dev-shm-usage",
 )
 
-_KEYS = {
+_KEY_CODES = {
     "Enter": 13,
     "Tab": 9,
     "Escape": 27,
@@ -49,17 +50,18 @@ _KEYS = {
 }
 
 
-class BrowserMissing(SkipTest):
-    """There is no Chromium here. pytest skips the test and says why."""
-
-
 def find_chromium() -> str:
-    """Return the path of the program. ``CHROMIUM`` names another one."""
+    """Return the path of the browser, or skip the test. ``CHROMIUM`` overrides the name."""
     for name in (os.environ.get("CHROMIUM", ""), "chromium", "chromium-browser", "google-chrome"):
-        found = shutil.which(name)
-        if found is not None:
-            return found
-    raise BrowserMissing("no chromium: apt-get install chromium, or name it in $CHROMIUM")
+        path = shutil.which(name)
+        if path is not None:
+            return path
+    raise SkipTest("no chromium: apt-get install chromium, or name it in $CHROMIUM")
+
+
+def element(selector: str) -> str:
+    """Return a JavaScript expression for the first element that matches a selector."""
+    return f"document.querySelector({json.dumps(selector)})"
 
 
 class Browser(ProcessProtocol):
@@ -71,39 +73,37 @@ class Browser(ProcessProtocol):
 
     def __init__(self, folder: Path) -> None:
         self._buffer = b""
-        self._number = 0
-        self._waiting: dict[int, Deferred[Any]] = {}
+        self._last_id = 0
+        self._pending: dict[int, Deferred[Any]] = {}
         self._pages: dict[str, Page] = {}
         self._ended: Deferred[None] = Deferred()
         options = list(_OPTIONS)
         if os.geteuid() == 0:
-            options.append("--no-sandbox")  # root can't have one
+            options.append("--no-sandbox")  # the sandbox does not work for root
         command = [find_chromium(), *options, f"--user-data-dir={folder}"]
-        pipes: Any = {0: "w", 1: "r", 2: "r", _COMMANDS: "w", _ANSWERS: "r"}
+        pipes: Any = {0: "w", 1: "r", 2: "r", _COMMAND_FD: "w", _RESPONSE_FD: "r"}
         self._process: Any = reactor.spawnProcess(
             self, command[0], command, env={**os.environ, "HOME": str(folder)}, childFDs=pipes
         )
 
-    async def open(self, url: str, **look: Any) -> Page:
-        """
-        Open a page.
+    async def open(self, url: str, **device: Any) -> Page:
+        """Open a page. The keyword arguments are those of `Page.emulate`."""
+        target = await self.send("Target.createTarget", url="about:blank")
+        target_id = target["targetId"]
+        attached = await self.send("Target.attachToTarget", targetId=target_id, flatten=True)
+        session = attached["sessionId"]
+        page = Page(self, session)
+        self._pages[session] = page
 
-        :param look: arguments of `Page.look`.
-        """
-        target = (await self.send("Target.createTarget", url="about:blank"))["targetId"]
-        session = (await self.send("Target.attachToTarget", targetId=target, flatten=True))[
-            "sessionId"
-        ]
-        page = self._pages[session] = Page(self, session)
         for domain in ("Page", "Runtime", "Log", "Network"):
             await page.send(f"{domain}.enable")
-        await page.look(**look)
+        await page.emulate(**device)
         await page.send("Page.navigate", url=url)
         await page.wait_until("document.readyState === 'complete'")
         return page
 
     async def close(self) -> None:
-        """End the browser."""
+        """Quit the browser."""
         self.send("Browser.close").addErrback(lambda _: None)
         await self._ended
 
@@ -111,40 +111,42 @@ class Browser(ProcessProtocol):
 
     def send(self, method: str, session: str | None = None, **parameters: Any) -> Deferred[Any]:
         """Send a command; the Deferred fires with its result, or fails with `AssertionError`."""
-        self._number += 1
-        message = {"id": self._number, "method": method, "params": parameters}
+        self._last_id += 1
+        message = {"id": self._last_id, "method": method, "params": parameters}
         if session is not None:
             message["sessionId"] = session
-        self._process.writeToChild(_COMMANDS, json.dumps(message).encode() + b"\0")
-        waiting = self._waiting[self._number] = Deferred()
-        return waiting
+        self._process.writeToChild(_COMMAND_FD, json.dumps(message).encode() + b"\0")
+        result: Deferred[Any] = Deferred()
+        self._pending[self._last_id] = result
+        return result
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
-        if childFD != _ANSWERS:
+        if childFD != _RESPONSE_FD:
             return
         *messages, self._buffer = (self._buffer + data).split(b"\0")
-        for each in messages:
-            self._take(json.loads(each))
+        for message in messages:
+            self._message_received(json.loads(message))
 
-    def _take(self, message: Mapping[str, Any]) -> None:
+    def _message_received(self, message: Mapping[str, Any]) -> None:
         if "id" not in message:
             page = self._pages.get(message.get("sessionId", ""))
             if page is not None:
-                page.note(message["method"], message["params"])
+                page.event_received(message["method"], message["params"])
             return
-        waiting = self._waiting.pop(message["id"])
-        if waiting.called:  # its test ran out of time
+        result = self._pending.pop(message["id"])
+        if result.called:  # its test ran out of time
             return
         if "error" in message:
-            waiting.errback(AssertionError(message["error"]["message"]))
+            result.errback(AssertionError(message["error"]["message"]))
         else:
-            waiting.callback(message["result"])
+            result.callback(message["result"])
 
     def processEnded(self, reason: Failure = connectionDone) -> None:
-        waiting, self._waiting = self._waiting, {}
-        for each in waiting.values():
-            if not each.called:
-                each.errback(AssertionError(f"the browser has ended: {reason.getErrorMessage()}"))
+        pending = self._pending
+        self._pending = {}
+        for result in pending.values():
+            if not result.called:
+                result.errback(AssertionError(f"the browser has ended: {reason.getErrorMessage()}"))
         self._ended.callback(None)
 
 
@@ -152,8 +154,8 @@ class Page:
     """
     A page in the browser.
 
-    :ivar errors: what its console has of errors and warnings.
-    :ivar requests: the URLs that it asked for.
+    :ivar errors: the errors and warnings in its console.
+    :ivar requests: the URLs that it has requested.
     """
 
     def __init__(self, browser: Browser, session: str) -> None:
@@ -166,8 +168,8 @@ class Page:
         """Send a command of the DevTools protocol."""
         return self._browser.send(method, self._session, **parameters)
 
-    def note(self, method: str, event: Mapping[str, Any]) -> None:
-        """Take an event of the DevTools protocol."""
+    def event_received(self, method: str, event: Mapping[str, Any]) -> None:
+        """Handle an event of the DevTools protocol."""
         match method:
             case "Network.requestWillBeSent":
                 self.requests.append(event["request"]["url"])
@@ -182,10 +184,10 @@ class Page:
         """Close the page."""
         await self.send("Page.close")
 
-    async def look(
+    async def emulate(
         self, width: int = 1280, height: int = 1200, *, dark: bool = False, scale: float = 1.0
     ) -> None:
-        """Set the size of the window in CSS pixels, and whether the client prefers dark colors."""
+        """Set the size of the window in CSS pixels, and whether the user prefers dark colors."""
         await self.send(
             "Emulation.setDeviceMetricsOverride",
             width=width,
@@ -193,50 +195,50 @@ class Page:
             deviceScaleFactor=scale,
             mobile=width < 600,
         )
-        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+        scheme = {"name": "prefers-color-scheme", "value": "light"}
+        if dark:
+            scheme["value"] = "dark"
         await self.send("Emulation.setEmulatedMedia", features=[scheme])
 
     async def evaluate(self, script: str) -> Any:
-        """Return the value of an expression, or what it promises."""
-        answer = await self.send(
+        """Return the value of a JavaScript expression, and await it if it is a promise."""
+        response = await self.send(
             "Runtime.evaluate",
             expression=script,
             awaitPromise=True,
             returnByValue=True,
             userGesture=True,
         )
-        assert "exceptionDetails" not in answer, (script, answer["exceptionDetails"])
-        return answer["result"].get("value")
+        assert "exceptionDetails" not in response, (script, response["exceptionDetails"])
+        return response["result"].get("value")
 
     async def wait_until(self, condition: str) -> Any:
-        """Wait until an expression is true, and return its value. It may fail until then."""
-        return await self.evaluate(
-            f"""new Promise((resolve) => {{
-                const look = () => {{
-                    let found = null;
-                    try {{ found = ({condition}); }} catch {{ }}
-                    if (found) resolve(found); else setTimeout(look, 20);
-                }};
-                look();
-            }})"""
-        )
+        """Wait until an expression is true, and return its value. Exceptions count as false."""
+        script = f"""(async () => {{
+            while (true) {{
+                try {{
+                    const value = ({condition});
+                    if (value) return value;
+                }} catch {{}}
+                await new Promise((resolve) => setTimeout(resolve, 20));
+            }}
+        }})()"""
+        return await self.evaluate(script)
 
     async def wait_for_text(self, selector: str, part: str) -> str:
-        """Wait until an element has a text, and return all of its text."""
-        element = f"document.querySelector({json.dumps(selector)})"
-        await self.wait_until(f"{element}.textContent.includes({json.dumps(part)})")
-        return str(await self.evaluate(f"{element}.textContent"))
+        """Wait until an element contains a text, and return all of its text."""
+        await self.wait_until(f"{element(selector)}.textContent.includes({json.dumps(part)})")
+        return str(await self.evaluate(f"{element(selector)}.textContent"))
 
     async def click(self, selector: str) -> None:
         """Click on an element."""
-        await self.wait_until(f"document.querySelector({json.dumps(selector)})")
-        await self.evaluate(f"document.querySelector({json.dumps(selector)}).click()")
+        await self.wait_until(element(selector))
+        await self.evaluate(f"{element(selector)}.click()")
 
     async def fill(self, selector: str, text: str) -> None:
-        """Write text into an element in place of what it has."""
-        await self.evaluate(
-            f"(() => {{ const e = document.querySelector({json.dumps(selector)}); e.focus(); e.select(); }})()"
-        )
+        """Replace the text of an input."""
+        await self.evaluate(f"{element(selector)}.focus()")
+        await self.evaluate(f"{element(selector)}.select()")
         await self.send("Input.insertText", text=text)
 
     async def press(self, *keys: str) -> None:
@@ -248,10 +250,10 @@ class Page:
                     type=kind,
                     key=key,
                     code=key,
-                    windowsVirtualKeyCode=_KEYS[key],
+                    windowsVirtualKeyCode=_KEY_CODES[key],
                 )
 
     async def screenshot(self, **options: Any) -> bytes:
-        """Return a picture of what the window shows, as PNG."""
-        answer = await self.send("Page.captureScreenshot", format="png", **options)
-        return base64.b64decode(answer["data"])
+        """Return a screenshot of the window as PNG."""
+        response = await self.send("Page.captureScreenshot", format="png", **options)
+        return base64.b64decode(response["data"])

@@ -1,8 +1,9 @@
-"""A cluster that is shown on the page: the site on a port, and a browser that looks at it."""
+"""Serve the page of a cluster on a port, and open it in a browser."""
 
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,14 +27,14 @@ class PageServer:
     :param browser: opens the pages.
     :param hosts: the agents, or their endpoints.
     :ivar serf: the site's connection.
-    :ivar live: what the site shows.
-    :ivar broadcaster: the site's clients of events.
+    :ivar monitor: the site's members and events.
+    :ivar broadcaster: the site's subscribers.
     """
 
     def __init__(self, browser: Browser, hosts: Any, token: bytes | None = TOKEN) -> None:
         self._browser = browser
         self.serf = Serf(hosts)
-        self.serf.factory.maxDelay = 0.2  # else it looks for a lost agent less and less often
+        self.serf.factory.maxDelay = 0.2  # reconnect quickly
         app = WebApp(self.serf, token=lambda: token)
         self.monitor = app.monitor
         self._site = app.site
@@ -42,39 +43,44 @@ class PageServer:
         self._console_errors_allowed = False
         self.serf.startService()
         self.monitor.startService()
-        self._number = 0
+        self._port_number = 0
         self.listen()
 
     def listen(self) -> None:
-        """Listen, on the port that it had before if there was one."""
-        self._port: Any = reactor.listenTCP(self._number, self._site, interface="127.0.0.1")
-        self._number = self._port.getHost().port
+        """Listen on a free port, or on the same port as before."""
+        self._port: Any = reactor.listenTCP(self._port_number, self._site, interface="127.0.0.1")
+        self._port_number = self._port.getHost().port
 
     async def stop_listening(self) -> None:
-        """Answer no more. A browser notes in its console that it is so."""
+        """Stop responding, which causes errors in the browser's console."""
         self.allow_console_errors()
         await self._port.stopListening()
         self._site.close()
 
     def allow_console_errors(self) -> None:
-        """Let errors in the console pass."""
+        """Make `check` ignore errors in the console."""
         self._console_errors_allowed = True
+
+    def backdate_events(self, seconds: float) -> None:
+        """Record all further events as if they had happened this many seconds ago."""
+        self.monitor.history._now = lambda: time.time() - seconds
 
     @property
     def url(self) -> str:
         """The address of the page."""
-        return f"http://127.0.0.1:{self._number}/"
+        return f"http://127.0.0.1:{self._port_number}/"
 
-    async def open(self, **look: Any) -> Page:
+    async def open(self, **device: Any) -> Page:
         """Open the page."""
-        page = await self._browser.open(self.url, **look)
+        page = await self._browser.open(self.url, **device)
         self._pages.append(page)
         return page
 
     def check(self) -> None:
-        """Check that no page had an error, and that none asked another host for anything."""
+        """Check that no page had an error or sent a request to another host."""
         for page in self._pages:
-            assert page.errors == [] or self._console_errors_allowed
+            if not self._console_errors_allowed:
+                assert page.errors == []
             assert [url for url in page.requests if not url.startswith(self.url)] == []
 
     async def close(self) -> None:
@@ -100,23 +106,7 @@ async def wait_for_status(page: Page, name: str, status: str) -> None:
 
 @contextmanager
 def running_browser(folder: Path) -> Iterator[Browser]:
-    """Start a browser for synchronous code, such as a fixture, and end it."""
+    """Start a browser for synchronous code, such as a fixture."""
     browser = Browser(folder)
     yield browser
     wait_for(Deferred.fromCoroutine(browser.close()))
-
-
-@contextmanager
-def shown_to(browser: Browser) -> Iterator[Any]:
-    """Yield a function that makes a `PageServer` of the same arguments; all are checked and closed at the end."""
-    made: list[PageServer] = []
-
-    def show(*arguments: Any, **options: Any) -> PageServer:
-        made.append(PageServer(browser, *arguments, **options))
-        return made[-1]
-
-    yield show
-    for each in made:
-        wait_for(Deferred.fromCoroutine(each.close()))
-    for each in made:
-        each.check()

@@ -1,7 +1,8 @@
-"""The actions over HTTP, requested in memory: who may act, and how acts are answered."""
+"""The HTTP actions: their responses, their audit log and their authorization."""
 
 from __future__ import annotations
 
+import itertools
 import json
 from functools import partial
 from typing import Any
@@ -10,40 +11,16 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import LogLevel, formatEvent
 
 from tests.fakes import Log
-from tests.web.web_case import Response, MemoryClient, WebCase
+from tests.web.web_case import TOKEN, ActionCase, WebCase
 from txserf.rpc.model import QueryEvent, UserEvent
 from txserf.serf.query import Query
 from txserf.web import messages
 
-TOKEN = "t0ken-s3cret"
 ACTION_BODIES = {
     "/event": {"name": "deploy"},
     "/query": {"name": "load"},
     "/force-leave": {"node": "n3"},
 }
-
-
-class ActionCase(WebCase):
-    token: bytes | None = TOKEN.encode()
-
-    def post(self, path: str, fields: object, **headers: str) -> MemoryClient:
-        """Send an act with the token, and with those headers instead of the usual ones; an empty one is left out."""
-        body = fields if isinstance(fields, str) else json.dumps(fields)
-        usual = {
-            "Authorization": f"Bearer {TOKEN}",
-            "Content_Type": "application/json",
-            "Host": "localhost:9100",
-        }
-        sent = {name: value for name, value in {**usual, **headers}.items() if value}
-        client = self.new_client()
-        client.request(path, "POST", body, **sent)
-        return client
-
-    def post_and_wait(self, path: str, fields: object, **headers: str) -> Response:
-        """Send an act, and return its answer."""
-        client = self.post(path, fields, **headers)
-        self.run_for(0.5)
-        return client.response
 
 
 class EventTests(ActionCase):
@@ -52,9 +29,12 @@ class EventTests(ActionCase):
         self.serf.stream("user").add_callback(events.append)
         self.run_for(0.5)
         response = self.post_and_wait("/event", {"name": "deploy", "payload": "v2\udcff"})
-        self.assertEqual((response.status, response.json), (200, {}))
+        self.assertEqual(response.status, 200)
+        self.assertEqual(response.json, {})
         (event,) = events
-        self.assertEqual((event.name, event.payload, event.coalesce), ("deploy", b"v2\xff", False))
+        self.assertEqual(event.name, "deploy")
+        self.assertEqual(event.payload, b"v2\xff")
+        self.assertFalse(event.coalesce)
 
     def test_an_error_of_the_agent_causes_502(self) -> None:
         response = self.post_and_wait("/event", {"name": "deploy", "payload": "x" * 1000})
@@ -62,7 +42,7 @@ class EventTests(ActionCase):
         self.assertIn("limit", response.json["error"])
 
     def test_invalid_fields_are_refused_by_name(self) -> None:
-        for path, fields, told in (
+        cases: tuple[tuple[str, object, str], ...] = (
             ("/event", {"payload": "x"}, "`name`"),
             ("/event", {"name": 1}, "$.name"),
             ("/event", {"name": "x", "nam": 1}, "`nam`; the fields are name,"),
@@ -86,10 +66,11 @@ class EventTests(ActionCase):
             ("/query", {"name": "x", "relay_factor": 1000}, "relay_factor"),
             ("/force-leave", {"prune": True}, "`node`"),
             ("/force-leave", {"node": ["n3"]}, "$.node"),
-        ):
+        )
+        for path, fields, expected in cases:
             response = self.post_and_wait(path, fields)
             self.assertEqual(response.status, 400, (path, fields, response.body))
-            self.assertIn(told, response.json["error"])
+            self.assertIn(expected, response.json["error"])
 
     def test_an_event_times_out_without_an_agent(self) -> None:
         self.nodes.fail("n1")
@@ -111,30 +92,26 @@ class QueryTests(ActionCase):
             agent.handle_query("load", partial(_answer_load, name))
 
     def test_acks_and_answers_precede_the_result(self) -> None:
-        client = self.post(
-            "/query", {"name": "load", "payload": "x", "expect": "all", "timeout": 5}
-        )
+        body = {"name": "load", "payload": "x", "expect": "all", "timeout": 5}
+        client = self.post("/query", body)
         self.assertEqual(
             client.response.headers["content-type"], "text/event-stream; charset=utf-8"
         )
         self.run_for(1.0)
         *records, (kind, result) = client.events
-        kinds = sorted((data["type"], data["node"]) for _, data in records)
-        self.assertEqual(
-            kinds, [(type, node) for type in ("ack", "answer") for node in ("n1", "n2", "n3")]
-        )
+        received = sorted((data["type"], data["node"]) for _, data in records)
+        expected = itertools.product(["ack", "answer"], ["n1", "n2", "n3"])
+        self.assertEqual(received, list(expected))
         self.assertEqual(kind, "result")
         self.assertEqual(result["responses"], {"n1": "n1:x", "n2": "n2:x", "n3": "n3:x"})
-        self.assertEqual(
-            (sorted(result["acks"]), result["complete"], result["missing"]),
-            (["n1", "n2", "n3"], True, []),
-        )
+        self.assertEqual(sorted(result["acks"]), ["n1", "n2", "n3"])
+        self.assertTrue(result["complete"])
+        self.assertEqual(result["missing"], [])
         self.assertTrue(client.transport.disconnecting)
 
     def test_only_the_given_nodes_are_queried(self) -> None:
-        client = self.post(
-            "/query", {"name": "load", "nodes": ["n2"], "timeout": 0.5, "acks": False}
-        )
+        body = {"name": "load", "nodes": ["n2"], "timeout": 0.5, "acks": False}
+        client = self.post("/query", body)
         self.run_for(1.0)
         self.assertEqual([data.get("node") for _, data in client.events], ["n2", None])
 
@@ -149,33 +126,38 @@ class QueryTests(ActionCase):
         log = Log(self)
         client = self.new_client()
         body = json.dumps({"name": "load", "timeout": 60})
-        head = "Host: localhost", f"Authorization: Bearer {TOKEN}", "Content-Type: application/json"
-        lines = ["POST /query HTTP/1.1", *head, f"Content-Length: {len(body)}", "", body]
+        lines = [
+            "POST /query HTTP/1.1",
+            "Host: localhost",
+            f"Authorization: Bearer {TOKEN}",
+            "Content-Type: application/json",
+            f"Content-Length: {len(body)}",
+            "",
+            body,
+        ]
         client.send("\r\n".join(lines))
         self.run_for(1.0)
         self.site.close()
-        self.assertTrue(
-            client.text.endswith(
-                'event: error\ndata: {"error": "txserf is stopping"}\n\n\r\n0\r\n\r\n'
-            ),
-            client.text,
-        )
+
+        error_event = 'event: error\ndata: {"error": "txserf is stopping"}\n\n'
+        last_chunk = "\r\n0\r\n\r\n"
+        self.assertTrue(client.text.endswith(error_event + last_chunk), client.text)
         self.assertIn("127.0.0.1 requested query 'load': interrupted", log.texts)
         self.assertTrue(client.transport.disconnecting)
 
     def test_a_disconnect_cancels_the_query(self) -> None:
-        asked: list[Query] = []
-        ask = self.serf.query
+        queries: list[Query] = []
+        original_query = self.serf.query
 
-        def kept(*args: Any, **options: Any) -> Query:
-            asked.append(ask(*args, **options))
-            return asked[0]
+        def recording_query(*args: Any, **options: Any) -> Query:
+            queries.append(original_query(*args, **options))
+            return queries[0]
 
-        self.patch(self.serf, "query", kept)
+        self.patch(self.serf, "query", recording_query)
         client = self.post("/query", {"name": "never", "timeout": 60})
         self.run_for(0.5)
         before = client.text
-        waiting = asked[0].when_done()
+        waiting = queries[0].when_done()
         self.assertNoResult(waiting)
         client.disconnect()
         self.failureResultOf(waiting, CancelledError)
@@ -218,8 +200,8 @@ class AuditTests(ActionCase):
         for name, agent in self.nodes.agents.items():
             agent.handle_query("load", partial(_answer_load, name))
 
-    def told(self, path: str, fields: object) -> str:
-        """Send an act, and return the line that is logged of it."""
+    def audit_line(self, path: str, fields: object) -> str:
+        """Request an action, and return its line in the log."""
         self.log.events.clear()
         self.post_and_wait(path, fields)
         self.run_for(12.0)
@@ -231,26 +213,22 @@ class AuditTests(ActionCase):
 
     def test_every_action_is_logged_with_its_client_and_outcome(self) -> None:
         payload = {"payload": "p4yload"}
-        for path, fields, line in (
+        cases = (
             ("/event", {"name": "deploy", **payload}, "event 'deploy': done"),
             ("/force-leave", {"node": "n9"}, "force-leave 'n9': there is no member 'n9'"),
             ("/query", {"name": "load", **payload, "expect": "all"}, "query 'load': done"),
-        ):
-            self.assertEqual(self.told(path, fields), f"127.0.0.1 requested {line}")
+        )
+        for path, fields, line in cases:
+            self.assertEqual(self.audit_line(path, fields), f"127.0.0.1 requested {line}")
 
     def test_a_failed_action_is_logged(self) -> None:
-        self.assertIn("event 'x': ", self.told("/event", {"name": "x", "payload": "p4yload" * 100}))
-        self.assertIn(
-            "event 'x': ", self.told("/event", {"name": "x", "payload": "p4yload" * 1000})
-        )
-        self.assertIn(
-            "query 'x': ", self.told("/query", {"name": "x", "payload": "p4yload" * 1000})
-        )
+        for action, repeats in (("event", 100), ("event", 1000), ("query", 1000)):
+            line = self.audit_line(f"/{action}", {"name": "x", "payload": "p4yload" * repeats})
+            self.assertIn(f"{action} 'x': ", line)
 
     def test_a_name_cannot_forge_a_log_line(self) -> None:
-        self.assertNotIn(
-            "\n", self.told("/event", {"name": "x\n127.0.0.1 requested \x1b[2J\udcff"})
-        )
+        line = self.audit_line("/event", {"name": "x\n127.0.0.1 requested \x1b[2J\udcff"})
+        self.assertNotIn("\n", line)
 
     def test_an_interrupted_action_is_logged(self) -> None:
         self.nodes.agents["n1"].pause()
@@ -263,7 +241,7 @@ class AuditTests(ActionCase):
 
 
 class AuthorizationTests(ActionCase):
-    def refused(self, status: int, **headers: str) -> None:
+    def assert_refused(self, status: int, **headers: str) -> None:
         for path, fields in ACTION_BODIES.items():
             response = self.post_and_wait(path, fields, **headers)
             self.assertEqual(response.status, status, (path, headers))
@@ -272,7 +250,7 @@ class AuthorizationTests(ActionCase):
                 self.assertEqual(response.headers["www-authenticate"], "Bearer")
 
     def test_actions_require_the_token(self) -> None:
-        for authorization in (
+        authorizations = (
             "",
             "Bearer",
             "Bearer ",
@@ -281,8 +259,9 @@ class AuthorizationTests(ActionCase):
             TOKEN,
             f"Bearer {TOKEN}x",
             "Bearer \xff",
-        ):
-            self.refused(401, Authorization=authorization)
+        )
+        for authorization in authorizations:
+            self.assert_refused(401, Authorization=authorization)
         self.assertEqual(self.monitor.event_counts["user"] + self.monitor.event_counts["query"], 0)
 
     def test_a_new_token_applies_to_the_next_request(self) -> None:
@@ -292,11 +271,12 @@ class AuthorizationTests(ActionCase):
 
     def test_the_token_is_checked_before_parameters_and_body(self) -> None:
         form = "application/x-www-form-urlencoded"
-        for body, kind in (
+        cases = (
             ("name=deploy", form),
             ("x", "multipart/form-data"),
             ("x" * messages.BODY_LIMIT * 2, form),
-        ):
+        )
+        for body, kind in cases:
             response = self.post_and_wait("/event?x=1", body, Content_Type=kind, Authorization="")
             self.assertEqual(response.status, 401, kind)
 
@@ -307,12 +287,13 @@ class AuthorizationTests(ActionCase):
         client.send(f"{head}Transfer-Encoding: chunked\r\n\r\n{len(body):x}\r\n{body}\r\n")
         for _ in range(5):
             client.send(f"8000\r\n{' ' * 0x8000}\r\n")
-        self.assertLess(
-            client.protocol.requests[0].content.tell(), 2 * messages.BODY_LIMIT
-        )  # it fills no disk
+        stored_bytes = client.protocol.requests[0].content.tell()
+        self.assertLess(stored_bytes, 2 * messages.BODY_LIMIT)
+
         client.send("0\r\n\r\n")
         self.run_for(0.5)
-        self.assertEqual((client.response.status, self.monitor.event_counts["user"]), (413, 0))
+        self.assertEqual(client.response.status, 413)
+        self.assertEqual(self.monitor.event_counts["user"], 0)
 
     def test_reprs_do_not_contain_the_token(self) -> None:
         self.assertNotIn(TOKEN, repr(self.site) + repr(self.site.resource))

@@ -1,4 +1,4 @@
-"""``/events`` and ``/history``: what happened, as it comes and afterwards."""
+"""``/events`` and ``/history``: live and past events."""
 
 from __future__ import annotations
 
@@ -6,10 +6,14 @@ from typing import Any
 from unittest import mock
 
 from tests.fakes import Log
-from tests.web.test_actions import TOKEN, ActionCase
+from tests.web.web_case import TOKEN, ActionCase, MemoryClient
 from txserf.rpc.model import Member
 from txserf.web import sse
 from txserf.web.history import History
+
+
+def event_names(client: MemoryClient) -> list[str]:
+    return [data["name"] for _, data in client.events]
 
 
 class EventCase(ActionCase):
@@ -23,28 +27,28 @@ class EventCase(ActionCase):
 
 
 class HistoryTests(EventCase):
-    def last(self, name: str) -> Any:
+    def last_change(self, name: str) -> Any:
         (member,) = self.get(f"/members?name={name}").json
         return member["last"]
 
     def test_a_member_has_its_last_change_with_the_status_before_it(self) -> None:
-        self.assertIsNone(self.last("n3"))
+        self.assertIsNone(self.last_change("n3"))
         self.run_for(100.0)
         self.nodes.fail("n3")
         self.run_for(20.0)
-        failed = self.last("n3")
-        self.assertEqual((failed["type"], failed["before"]), ("member-failed", "alive"))
+        failed = self.last_change("n3")
+        self.assertEqual(failed["type"], "member-failed")
+        self.assertEqual(failed["before"], "alive")
         self.assertTrue(100_000 < failed["time"] < 120_000)
         self.nodes.recover("n3")
         self.run_for(60.0)
-        self.assertEqual(
-            (self.last("n3")["type"], self.last("n3")["before"]), ("member-join", "failed")
-        )
+        self.assertEqual(self.last_change("n3")["type"], "member-join")
+        self.assertEqual(self.last_change("n3")["before"], "failed")
+
         self.nodes.add("n4")
         self.run_for(5.0)
-        self.assertEqual(
-            (self.last("n4")["type"], self.last("n4")["before"]), ("member-join", None)
-        )
+        self.assertEqual(self.last_change("n4")["type"], "member-join")
+        self.assertIsNone(self.last_change("n4")["before"])
 
     def test_the_history_matches_the_event_stream(self) -> None:
         client = self.start_request()
@@ -52,12 +56,14 @@ class HistoryTests(EventCase):
         self.nodes.fail("n3")
         self.run_for(10.0)
         sent = [data for _, data in client.events]
-        kept = self.history()["records"]
-        self.assertEqual([each["id"] for each in kept], [each["id"] for each in sent])
-        self.assertIn(f"id: {kept[0]['id']}\n", client.response.body)
-        self.assertEqual((kept[0]["name"], kept[0]["payload"]), ("deploy", "v2"))
-        self.assertEqual((kept[1]["type"], kept[1]["members"]), ("member-failed", ["n3"]))
-        self.assertIsInstance(kept[1]["time"], int)
+        stored = self.history()["records"]
+        self.assertEqual([item["id"] for item in stored], [item["id"] for item in sent])
+        self.assertIn(f"id: {stored[0]['id']}\n", client.response.body)
+        self.assertEqual(stored[0]["name"], "deploy")
+        self.assertEqual(stored[0]["payload"], "v2")
+        self.assertEqual(stored[1]["type"], "member-failed")
+        self.assertEqual(stored[1]["members"], ["n3"])
+        self.assertIsInstance(stored[1]["time"], int)
 
     def test_records_are_limited_per_type(self) -> None:
         self.nodes.fail("n3")
@@ -66,7 +72,8 @@ class HistoryTests(EventCase):
             self.send(f"e{number}")
         failed, *events = self.history()["records"]
         self.assertEqual(failed["members"], ["n3"])
-        self.assertEqual((len(events), events[0]["name"]), (300, "e1"))
+        self.assertEqual(len(events), 300)
+        self.assertEqual(events[0]["name"], "e1")
 
     def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
         for name in ("n1", "n2"):
@@ -78,12 +85,10 @@ class HistoryTests(EventCase):
         self.assertFalse(record["done"])
         self.run_for(9.0)
         (record,) = self.history()["records"]
-        self.assertEqual(
-            {name: sorted(nodes) for name, nodes in record.pop("answers").items()},
-            {"0.31": ["n1", "n2"]},
-        )
+        answers = {text: sorted(nodes) for text, nodes in record.pop("answers").items()}
+        self.assertEqual(answers, {"0.31": ["n1", "n2"]})
         self.assertIsInstance(record.pop("time"), int)
-        id = record.pop("id")
+        record_id = record.pop("id")
         expected = {
             "type": "query",
             "name": "load",
@@ -93,18 +98,19 @@ class HistoryTests(EventCase):
             "done": True,
         }
         self.assertEqual(record, expected)
-        self.assertEqual({data["id"] for _, data in client.events}, {id})
-        self.assertEqual(
-            [data["done"] for _, data in client.events].index(True), len(client.events) - 1
-        )
-        self.serf.query("load", timeout=1.0)  # another one, of which only the event is known
+        self.assertEqual({data["id"] for _, data in client.events}, {record_id})
+        done_flags = [data["done"] for _, data in client.events]
+        self.assertEqual(done_flags.index(True), len(done_flags) - 1)
+
+        self.serf.query("load", timeout=1.0)  # not sent over HTTP, so it is only an event
         self.run_for(2.0)
         self.assertEqual(len(self.history()["records"]), 2)
 
     def test_samples_keep_the_worst_and_the_final_counts_of_an_interval(self) -> None:
         now = 600.0
         history = History(lambda: now, on_record=lambda record: None)
-        alive, failed = Member.new("n1", status="alive"), Member.new("n1", status="failed")
+        alive = Member.new("n1", status="alive")
+        failed = Member.new("n1", status="failed")
         history.record_change(None, alive)
         history.start()
         now = 611.0
@@ -149,21 +155,24 @@ class EventsTests(EventCase):
         self.assertEqual(client.response.body, ":\n\n")
         self.send("deploy", b"v2")
         ((kind, data),) = client.events
-        self.assertEqual((kind, data["type"], data["payload"]), ("message", "user", "v2"))
+        self.assertEqual(kind, "message")
+        self.assertEqual(data["type"], "user")
+        self.assertEqual(data["payload"], "v2")
         self.assertRegex(data["time"], r"^1970-01-01T00:00:00\.[0-9]{6}\+00:00$")
 
     def test_the_type_parameter_filters_events(self) -> None:
-        clients = {
-            each: self.start_request(f"/events?type={each}")
-            for each in ("user:deploy,query", "user&type=query")
-        }
+        clients = [
+            self.start_request("/events?type=user:deploy,query"),
+            self.start_request("/events?type=user&type=query"),
+        ]
         self.send("deploy")
         self.send("other")
         query = self.serf.query("load", timeout=0.5)
         self.run_for(10.0)
         self.successResultOf(query.when_done())
-        names = [[data["name"] for _, data in client.events] for client in clients.values()]
-        self.assertEqual(names, [["deploy", "load"], ["deploy", "other", "load"]])
+        self.assertEqual(event_names(clients[0]), ["deploy", "load"])
+        self.assertEqual(event_names(clients[1]), ["deploy", "other", "load"])
+
         for wrong in ("type=nonsense", "type=", "tipe=user"):
             self.assertEqual(self.get(f"/events?{wrong}").status, 400, wrong)
 
@@ -173,13 +182,12 @@ class EventsTests(EventCase):
         self.run_for(2.0)
         for client in clients:
             ((kind, data),) = client.events
-            self.assertEqual((kind, data["type"]), ("gap", "gap"))
+            self.assertEqual(kind, "gap")
+            self.assertEqual(data["type"], "gap")
 
-    def test_subscribers_cause_no_requests_to_the_agent(
-        self,
-    ) -> None:
-        asked = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
-        for name, method in asked.items():
+    def test_subscribers_cause_no_requests_to_the_agent(self) -> None:
+        spies = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
+        for name, method in spies.items():
             self.patch(self.serf, name, method)
         clients = [self.start_request() for _ in range(100)]
         for _ in range(12):
@@ -188,8 +196,8 @@ class EventsTests(EventCase):
             self.run_for(50.0)
         self.send("deploy")
         self.assertEqual({len(client.events) for client in clients}, {1})
-        self.assertEqual(asked["stream"].call_count, 0)
-        self.assertLessEqual(asked["members"].call_count, 600 / 5)  # only the resync
+        self.assertEqual(spies["stream"].call_count, 0)
+        self.assertLessEqual(spies["members"].call_count, 600 / 5)  # only the resync
 
     def test_a_reconnecting_client_receives_missed_events_or_a_gap(self) -> None:
         self.patch(sse, "BACKLOG_LIMIT", 500)
@@ -198,13 +206,14 @@ class EventsTests(EventCase):
         client.disconnect()
         self.send("two")
         self.send("three")
-        (seen,) = (str(data["id"]) for _, data in client.events)
-        back = self.start_request("/events?type=user:three,query", Last_Event_ID=seen)
-        self.assertEqual([data["name"] for _, data in back.events], ["three"])
-        for number in range(4):  # more than is kept
+        (last_id,) = (str(data["id"]) for _, data in client.events)
+        reconnected = self.start_request("/events?type=user:three,query", Last_Event_ID=last_id)
+        self.assertEqual(event_names(reconnected), ["three"])
+        for number in range(4):  # more than is stored
             self.send(f"e{number}")
-        ((kind, gap),) = self.start_request(Last_Event_ID=seen).events
-        self.assertEqual((kind, round(gap["seconds"])), ("gap", 3))
+        ((kind, gap),) = self.start_request(Last_Event_ID=last_id).events
+        self.assertEqual(kind, "gap")
+        self.assertEqual(round(gap["seconds"]), 3)
         self.assertEqual(self.start_request(Last_Event_ID=str(gap["id"])).events, [])
 
     def test_a_keepalive_is_sent_every_fifteen_seconds(self) -> None:
@@ -212,14 +221,13 @@ class EventsTests(EventCase):
         self.run_for(30.1)
         self.assertEqual(client.response.body, ":\n\n" * 3)
 
-    def test_the_subscriber_limit_only_refuses_new_subscribers(
-        self,
-    ) -> None:
+    def test_the_subscriber_limit_only_refuses_new_subscribers(self) -> None:
         self.patch(sse, "SUBSCRIBERS_LIMIT", 2)
         clients = [self.start_request() for _ in range(2)]
         refused = self.new_client()
         refused.send("GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        self.assertEqual((refused.response.status, refused.transport.disconnecting), (503, True))
+        self.assertEqual(refused.response.status, 503)
+        self.assertTrue(refused.transport.disconnecting)
         self.assertEqual(self.post_and_wait("/query", {"name": "load", "timeout": 0.1}).status, 200)
         for path in ("/health", "/sd?port=1"):
             self.assertEqual(self.get(path).status, 200)
@@ -227,22 +235,25 @@ class EventsTests(EventCase):
         self.assertEqual(self.start_request().response.status, 200)
 
     def test_a_slow_subscriber_is_disconnected_and_others_miss_nothing(self) -> None:
-        self.patch(sse, "BACKLOG_LIMIT", 300)  # less than an event, as one of 5,000 members is
+        self.patch(sse, "BACKLOG_LIMIT", 300)  # smaller than a single event
         log = Log(self)
-        slow, fast = self.start_request(), self.start_request()
+        slow = self.start_request()
+        fast = self.start_request()
         producer = slow.transport.producer
         assert producer is not None
-        for _ in range(5):  # one that catches up may stay
+        for _ in range(5):  # a client that catches up may stay
             producer.pauseProducing()
             self.send("deploy", b"x" * 300)
             producer.resumeProducing()
         self.assertFalse(slow.transport.aborted)
         for _ in range(5):
-            producer.pauseProducing()  # as Twisted does at each write
+            producer.pauseProducing()  # as Twisted does at every write
             self.send("deploy", b"x" * 300)
         self.assertTrue(slow.transport.aborted)
-        self.assertEqual((len(fast.events), fast.transport.aborted), (10, False))
+        self.assertEqual(len(fast.events), 10)
+        self.assertFalse(fast.transport.aborted)
         slow.disconnect()
         self.assertIn("disconnected 127.0.0.1, because it reads events too slowly", log.texts)
         state = self.get("/state").json
-        self.assertEqual((state["readers"], state["cut_off"]), (1, 1))
+        self.assertEqual(state["readers"], 1)
+        self.assertEqual(state["cut_off"], 1)

@@ -18,7 +18,8 @@ from txserf.embedded import rpc
 from txserf.handlers import RouterService
 from txserf.web.app import WebApp
 from txserf.web.metrics import METRICS, HandlerMetrics, Metrics
-from txserf.web.monitor import ClusterMonitor
+
+ROOT = Path(__file__).parents[2]
 
 
 class MetricsCase(RouterCase):
@@ -36,13 +37,10 @@ class MetricsCase(RouterCase):
         self.metrics = Metrics(service, handler_metrics, self.monitor)
         return service
 
-    def start_monitor(self) -> ClusterMonitor:
-        """Return the monitor cluster of these metrics, started."""
-        monitor = self.monitor
-        monitor.startService()
+    def start_monitor(self) -> None:
+        self.monitor.startService()
         self.addCleanup(self.advance, 0.5)
-        self.addCleanup(monitor.stopService)
-        return monitor
+        self.addCleanup(self.monitor.stopService)
 
     def scrape(self, accept: str = "") -> str:
         return self.metrics.exposition(accept)[0].decode()
@@ -58,9 +56,9 @@ class MetricsCase(RouterCase):
 class FormatTests(MetricsCase):
     def test_an_invalid_accept_header_gets_the_default_format(self) -> None:
         default = self.metrics.exposition("")
-        for type in ("text/plain", "application/openmetrics-text"):
+        for media_type in ("text/plain", "application/openmetrics-text"):
             for version in ("a.b.c", "\xff", "\xb2", "9" * 5000):
-                accept = f"{type}; version={version}; escaping=\xff"
+                accept = f"{media_type}; version={version}; escaping=\xff"
                 self.assertEqual(self.metrics.exposition(accept), default, accept)
 
 
@@ -79,20 +77,19 @@ class ConnectionTests(MetricsCase):
         self.metrics = self.metrics_without_handlers(serf)
         serf.startService()
         self.advance(0.5)
-        self.assertEqual(
-            (self.value("txserf_connections_total"), self.value("txserf_failovers_total")), (1, 0)
-        )
+        self.assertEqual(self.value("txserf_connections_total"), 1)
+        self.assertEqual(self.value("txserf_failovers_total"), 0)
+
         self.cluster.agents["n1"].drop_connections()
         self.advance(0.5)
-        self.assertEqual(
-            (self.value("txserf_connections_total"), self.value("txserf_failovers_total")), (2, 1)
-        )
+        self.assertEqual(self.value("txserf_connections_total"), 2)
+        self.assertEqual(self.value("txserf_failovers_total"), 1)
+
         self.cluster.fail("n1")
         self.cluster.agents["n2"].drop_connections()
         self.advance(5.0)
-        self.assertEqual(
-            (self.value("txserf_connections_total"), self.value("txserf_failovers_total")), (3, 1)
-        )
+        self.assertEqual(self.value("txserf_connections_total"), 3)
+        self.assertEqual(self.value("txserf_failovers_total"), 1)
 
 
 class HandlerTests(MetricsCase):
@@ -142,10 +139,12 @@ class HandlerTests(MetricsCase):
 
         self.start_router(buffer=2)
         self.send("a", "b", "c", "d")
-        self.assertEqual((self.value("txserf_working"), self.value("txserf_queued")), (1, 2))
+        self.assertEqual(self.value("txserf_working"), 1)
+        self.assertEqual(self.value("txserf_queued"), 2)
         self.assertEqual(self.value("txserf_dropped_total"), 1)
         pending[0].callback(None)
-        self.assertEqual((self.value("txserf_working"), self.value("txserf_queued")), (1, 1))
+        self.assertEqual(self.value("txserf_working"), 1)
+        self.assertEqual(self.value("txserf_queued"), 1)
 
     def test_unreadable_records_are_counted(self) -> None:
         self.router.any(self.received.append)
@@ -190,9 +189,11 @@ class ClusterTests(MetricsCase):
         self.assertEqual(self.value('serf_members{status="failed"}'), 1)
 
     def test_unknown_statuses_are_counted_as_other(self) -> None:
-        monitor = self.start_monitor()
+        self.start_monitor()
         self.advance(0.5)
-        self.patch(monitor, "count_by_status", lambda: Counter({"alive": 1, "evil": 2, "odd": 3}))
+        self.patch(
+            self.monitor, "count_by_status", lambda: Counter({"alive": 1, "evil": 2, "odd": 3})
+        )
         self.assertEqual(self.value('serf_members{status="other"}'), 5)
         self.assertNotIn("evil", self.scrape())
 
@@ -224,21 +225,18 @@ class ExpositionTests(MetricsCase):
         self.send("a")
         service._event_received(self.received[0])
         self.advance(0.5)
-        told = dict(re.findall(r"^# TYPE (\S+) (\S+)$", self.scrape(), re.MULTILINE))
-        told = {name: kind for name, kind in told.items() if not name.endswith("_created")}
-        self.assertEqual(told, {spec.name: spec.kind for spec in METRICS})
+        exposed = dict(re.findall(r"^# TYPE (\S+) (\S+)$", self.scrape(), re.MULTILINE))
+        exposed = {name: kind for name, kind in exposed.items() if not name.endswith("_created")}
+        self.assertEqual(exposed, {spec.name: spec.kind for spec in METRICS})
         for spec in METRICS:
             self.assertIn(f"# HELP {spec.name} {spec.help}\n", self.scrape())
 
     def test_the_dashboard_only_uses_existing_metrics(self) -> None:
-        text = (
-            Path(__file__).parents[2] / "examples" / "prometheus" / "dashboard.json"
-        ).read_text()
-        named = {
-            name.removesuffix("_bucket") for name in re.findall(r"\b(?:tx)?serf_[a-z_]+", text)
-        }
-        self.assertEqual(named - {spec.name for spec in METRICS}, set())
-        self.assertGreater(len(named), 8)
+        dashboard = ROOT / "examples" / "prometheus" / "dashboard.json"
+        names = re.findall(r"\b(?:tx)?serf_[a-z_]+", dashboard.read_text())
+        used = {name.removesuffix("_bucket") for name in names}
+        self.assertEqual(used - {spec.name for spec in METRICS}, set())
+        self.assertGreater(len(used), 8)
 
     def test_a_scraper_gets_the_format_that_it_asks_for(self) -> None:
         self.assertIn("text/plain", self.metrics.exposition("")[1])
@@ -248,5 +246,4 @@ class ExpositionTests(MetricsCase):
 
     def test_importing_txserf_does_not_import_prometheus_client(self) -> None:
         check = "import sys, txserf, txserf.service; sys.exit('prometheus_client' in sys.modules)"
-        root = Path(__file__).parents[2]
-        subprocess.run([sys.executable, "-c", check], check=True, cwd=root)
+        subprocess.run([sys.executable, "-c", check], check=True, cwd=ROOT)

@@ -1,4 +1,4 @@
-"""``docs/openapi.json``: the site answers as the file says, whatever it is asked. It needs schemathesis."""
+"""Responses to generated requests conform to ``docs/openapi.json``."""
 
 from __future__ import annotations
 
@@ -8,17 +8,16 @@ from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from tests.web.test_actions import TOKEN, ActionCase
+from tests.web.web_case import TOKEN, ActionCase
 from txserf import Router
 from txserf.web.app import WebApp
 from txserf.web.metrics import HandlerMetrics, Metrics
 
-FILE = Path(__file__).parents[2] / "docs" / "openapi.json"
+SCHEMA_PATH = Path(__file__).parents[2] / "docs" / "openapi.json"
 
 _settings = settings(
     max_examples=15,
@@ -30,9 +29,20 @@ _settings = settings(
 )
 
 
+def prepare_request(case: Any, token: str | None) -> Any:
+    """Return the ``requests.PreparedRequest`` for a test case of schemathesis."""
+    requests = import_module("requests")  # optional, like schemathesis
+
+    arguments = case.as_transport_kwargs(base_url="http://localhost:9100")
+    arguments.pop("timeout", None)
+    if token is not None:
+        arguments["headers"]["Authorization"] = f"Bearer {token}"
+    return requests.Request(**arguments).prepare()
+
+
 class OpenAPITests(ActionCase):
     if find_spec("schemathesis") is None:
-        skip = "schemathesis is not installed; pip install schemathesis brings it"
+        skip = "schemathesis is not installed; run: pip install schemathesis"
 
     def setUp(self) -> None:
         import schemathesis
@@ -40,46 +50,33 @@ class OpenAPITests(ActionCase):
         super().setUp()
         self.set_tags("n2", role="web", port="9100")
         self.run_for(3.0)
-        self.schema = schemathesis.openapi.from_path(str(FILE))
+        self.schema = schemathesis.openapi.from_path(str(SCHEMA_PATH))
 
     def make_app(self, **options: Any) -> WebApp:
         service = Router().bind(self.serf)
         return super().make_app(make_metrics=partial(Metrics, service, HandlerMetrics()))
 
-    def answered(self, case: Any, token: str | None) -> int:
-        """Send what schemathesis has made, hold the answer against the file, and return its status."""
+    def send_and_validate(self, case: Any, token: str | None) -> int:
+        """Send a generated request, validate the response, and return its status."""
         from schemathesis.core.transport import Response
 
-        asked = case.as_transport_kwargs(base_url="http://localhost:9100")
-        if token is not None:
-            asked["headers"]["Authorization"] = f"Bearer {token}"
-        requests: Any = import_module(
-            "requests"
-        )  # by its name: mypy takes benchmarks/requests.py for it
-        prepared = requests.Request(
-            **{name: value for name, value in asked.items() if name != "timeout"}
-        ).prepare()
-        url = urlsplit(str(prepared.url))
-        body = prepared.body or b""
-        headers = {
-            name: value
-            for name, value in prepared.headers.items()
-            if name.lower() != "content-length"
-        }
+        request = prepare_request(case, token)
+        headers = request.headers.copy()
+        headers.pop("content-length", None)  # MemoryClient adds it
+        body = request.body or b""
+        if isinstance(body, str):
+            body = body.encode()
+
         client = self.new_client()
-        client.request(
-            f"{url.path}?{url.query}" if url.query else url.path,
-            str(prepared.method),
-            (body.encode() if isinstance(body, str) else bytes(body)).decode("latin-1"),
-            **headers,
-        )
+        client.request(request.path_url, request.method, body.decode("latin-1"), **headers)
         self.run_for(0.3)
-        response = client.response
+        status, response_headers, text = client.response
         client.disconnect()
-        kept = {name: [value] for name, value in response.headers.items()}
-        response = Response(response.status, kept, response.body.encode(), prepared, 0.1, False)
+
+        header_lists = {name: [value] for name, value in response_headers.items()}
+        response = Response(status, header_lists, text.encode(), request, elapsed=0.1, verify=False)
         case.validate_response(response, checks=self.checks())
-        return response.status
+        return status
 
     def checks(self) -> list[Callable[..., Any]]:
         from schemathesis.specs.openapi import checks
@@ -91,47 +88,45 @@ class OpenAPITests(ActionCase):
             checks.response_schema_conformance,
         ]
 
-    def hold(self, path: str, method: str, token: str | None = TOKEN) -> set[int]:
-        """Send a number of requests for a path, and return the statuses of the answers."""
+    def fuzz(self, path: str, method: str, token: str | None = TOKEN) -> set[int]:
+        """Send generated requests for a path, and return the statuses of the responses."""
         statuses: set[int] = set()
 
         @_settings
         @given(st.data())
         def check(data: Any) -> None:
-            statuses.add(self.answered(data.draw(self.schema[path][method].as_strategy()), token))
+            case = data.draw(self.schema[path][method].as_strategy())
+            statuses.add(self.send_and_validate(case, token))
 
         check()
         return statuses
 
     def test_exactly_the_served_paths_are_documented(self) -> None:
-        pages = self.site.resource
-        served = {path.decode(): "GET" for path in pages.get_routes} | {
-            path.decode(): "POST" for path in pages.post_routes
-        }
-        told = {
-            path: method.upper()
-            for path, item in self.schema.raw_schema["paths"].items()
-            for method in item
-        }
-        self.assertEqual(told, served)
+        resource = self.site.resource
+        served = {path.decode(): ["get"] for path in resource.get_routes}
+        served |= {path.decode(): ["post"] for path in resource.post_routes}
+
+        paths = self.schema.raw_schema["paths"]
+        documented = {path: list(methods) for path, methods in paths.items()}
+        self.assertEqual(documented, served)
 
     def test_members(self) -> None:
-        self.assertIn(200, self.hold("/members", "GET"))
+        self.assertIn(200, self.fuzz("/members", "GET"))
 
     def test_service_discovery(self) -> None:
-        self.assertEqual(self.hold("/sd", "GET") - {200, 400}, set())
+        self.assertEqual(self.fuzz("/sd", "GET") - {200, 400}, set())
 
     def test_coordinates(self) -> None:
-        self.assertIn(200, self.hold("/coordinates", "GET"))
+        self.assertIn(200, self.fuzz("/coordinates", "GET"))
 
     def test_events(self) -> None:
-        self.assertIn(200, self.hold("/events", "GET"))
+        self.assertIn(200, self.fuzz("/events", "GET"))
 
     def test_paths_without_parameters(self) -> None:
         for path in ("/health", "/state", "/history", "/metrics"):
-            self.assertEqual(self.hold(path, "GET"), {200})
+            self.assertEqual(self.fuzz(path, "GET"), {200})
 
     def test_actions(self) -> None:
         for path, status in {"/event": 200, "/query": 200, "/force-leave": 404}.items():
-            self.assertIn(status, self.hold(path, "POST"), path)
-            self.assertEqual(self.hold(path, "POST", token=None), {401}, path)
+            self.assertIn(status, self.fuzz(path, "POST"), path)
+            self.assertEqual(self.fuzz(path, "POST", token=None), {401}, path)

@@ -4,89 +4,116 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.web.browser import Browser, Page
-from tests.web.served_page import TOKEN, row_of, shown_to, wait_for_status
+from tests.web.served_page import TOKEN, PageServer, row_of, wait_for_status
 from txserf.embedded import EmbeddedCluster
 from txserf.rpc.model import QueryEvent
 
-_HOSTILE = "<script>alert(1)</script>"
+_SCRIPT = "<script>alert(1)</script>"
 _IMAGE = '"><img src=x onerror=alert(1)>'
 
-_GLANCE = (
-    "[document.title.split(' · ')[0], document.querySelector('link[rel=icon]').getAttribute('href'), "
-    "document.querySelector('#headline').textContent.trim()]"
-)
+Serve = Callable[..., PageServer]
 
 
 @pytest.fixture
 def cluster() -> Iterator[EmbeddedCluster]:
-    made = EmbeddedCluster(nodes=3, default_bind=True)
-    made.failure_detection = 0.1
-    yield made
-    wait_for(made.close())
+    cluster = EmbeddedCluster(nodes=3, default_bind=True)
+
+    cluster.failure_detection = 0.1
+    yield cluster
+    wait_for(cluster.close())
 
 
 @pytest.fixture
-def show(cluster: EmbeddedCluster, browser: Browser) -> Iterator[Any]:
-    """Show the cluster by its first agent."""
-    with shown_to(browser) as make:
-        yield lambda **options: make([cluster.agents["n1"].endpoint()], **options)
+def serve(cluster: EmbeddedCluster, browser: Browser) -> Iterator[Serve]:
+    """A function that serves the page of the cluster's first agent."""
+    servers: list[PageServer] = []
+
+    def start_server(**options: Any) -> PageServer:
+        server = PageServer(browser, [cluster.agents["n1"].endpoint()], **options)
+        servers.append(server)
+        return server
+
+    yield start_server
+    for server in servers:
+        wait_for(Deferred.fromCoroutine(server.close()))
+    for server in servers:
+        server.check()
 
 
 @in_reactor
 async def test_a_failure_changes_headline_title_and_icon(
-    show: Any, cluster: EmbeddedCluster
+    serve: Serve, cluster: EmbeddedCluster
 ) -> None:
-    page = await show().open()
+    page = await serve().open()
     await page.wait_for_text("#headline", "All 3 alive")
-    assert await page.evaluate(_GLANCE) == ["All 3 alive", "icon-ok.svg", "All 3 alive"]
+    assert await title_icon_and_headline(page) == ["All 3 alive", "icon-ok.svg", "All 3 alive"]
+
     cluster.fail("n3")
     await page.wait_for_text("#headline", "1 failed")
-    assert await page.evaluate(_GLANCE) == ["1 failed", "icon-failed.svg", "1 failed 2 alive"]
+    assert await title_icon_and_headline(page) == [
+        "1 failed",
+        "icon-failed.svg",
+        "1 failed 2 alive",
+    ]
     await wait_for_status(page, "n3", "failed")
+
     cluster.recover("n3")
     await page.wait_for_text("#headline", "All 3 alive")
     await page.wait_for_text("#feed", "n3 is back after")
 
 
 @in_reactor
-async def test_a_hidden_tab_shows_a_failure_by_polling(show: Any, cluster: EmbeddedCluster) -> None:
-    shown = show()
-    page = await shown.open()
+async def test_a_hidden_tab_shows_a_failure_by_polling(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    server = serve()
+    page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
-    front = await shown.open()
+    foreground = await server.open()
     await page.wait_until("document.hidden")
-    await front.wait_for_text("#state", "Open pages and readers1")
+    await foreground.wait_for_text("#state", "Open pages and readers1")
+
     cluster.fail("n3")
     await page.wait_until("document.title.startsWith('1 failed')")
-    assert await page.evaluate(_GLANCE) == ["1 failed", "icon-failed.svg", "1 failed 2 alive"]
+    assert await title_icon_and_headline(page) == [
+        "1 failed",
+        "icon-failed.svg",
+        "1 failed 2 alive",
+    ]
 
 
 @in_reactor
-async def test_the_page_recovers_from_a_stalled_stream(show: Any, cluster: EmbeddedCluster) -> None:
-    shown = show()
-    page = await shown.open()
+async def test_the_page_recovers_from_a_stalled_stream(
+    serve: Serve, cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = serve()
+    page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
-    for client in shown.broadcaster.subscribers:
-        client.write = lambda data: None  # as behind a proxy that hangs
+    for subscriber in server.broadcaster.subscribers:
+        monkeypatch.setattr(subscriber, "write", lambda data: None)  # like a proxy that hangs
+
     cluster.fail("n3")
     await page.wait_for_text("#headline", "1 failed")
 
 
 @in_reactor
-async def test_the_timeline_starts_when_txserf_started(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_the_timeline_starts_when_txserf_started(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
     cluster.fail("n3")
-    await later(3.0)
+    await deferLater(reactor, 3.0)
     began = time.strftime("%H:%M")
-    page = await show().open()
+    page = await serve().open()
     await page.wait_for_text("#chart-caption", f"Since {began}: up to 1 failed")
     await page.wait_until(
         "document.querySelector('#timeline .failures').getAttribute('d').startsWith('M0 ')"
@@ -94,54 +121,60 @@ async def test_the_timeline_starts_when_txserf_started(show: Any, cluster: Embed
 
 
 @in_reactor
-async def test_a_wrong_browser_clock_is_ignored(show: Any, cluster: EmbeddedCluster) -> None:
-    page = await show().open()
-    wrong = "Date.now = ((right) => () => right() + 3 * 3_600_000)(Date.now)"
-    await page.send("Page.addScriptToEvaluateOnNewDocument", source=wrong)
+async def test_a_wrong_browser_clock_is_ignored(serve: Serve, cluster: EmbeddedCluster) -> None:
+    page = await serve().open()
+    wrong_clock = "const realNow = Date.now; Date.now = () => realNow() + 3 * 3_600_000;"
+    await page.send("Page.addScriptToEvaluateOnNewDocument", source=wrong_clock)
     await page.send("Page.reload")
     await page.wait_for_text("#headline", "All 3 alive")
+
     cluster.fail("n3")
     assert " s" in await page.wait_for_text("[data-status=failed] .status", "failed for")
 
 
 @in_reactor
-async def test_long_names_are_not_truncated(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_long_names_are_not_truncated(serve: Serve, cluster: EmbeddedCluster) -> None:
     for name in ("payments-api-7f9c4-prod", "payments-api-7f9c5-prod"):
         cluster.add(name, {"role": "payments", "zone": "eu-west-1a", "version": "2.4.1"})
-    page = await show().open()
+    page = await serve().open()
     await wait_for_status(page, "payments-api-7f9c5-prod", "alive")
     parts = "[...document.querySelectorAll('.cell.name span')]"
     assert await page.evaluate(f"{parts}.every((part) => part.scrollWidth <= part.clientWidth)")
 
 
 @in_reactor
-async def test_a_double_click_sends_an_event_once(show: Any) -> None:
-    page = await show().open()
+async def test_a_double_click_sends_an_event_once(serve: Serve) -> None:
+    page = await serve().open()
     await page.wait_for_text("#headline", "All 3 alive")
+
     await page.click("#send-event")
-    await fill_in(page, name="deploy", payload="v2", token=TOKEN.decode(), clicks=2)
+    await submit_dialog(page, name="deploy", payload="v2", token=TOKEN.decode(), clicks=2)
     await page.wait_for_text("#feed", "deploy v2")
     await page.wait_until("!document.querySelector('#action-dialog').open")
-    await later(1.0)
+    await deferLater(reactor, 1.0)
     assert "times" not in await page.evaluate("document.querySelector('#feed').textContent")
 
 
 @in_reactor
-async def test_events_since_the_last_visit_are_shown(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_events_since_the_last_visit_are_shown(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
     for number in range(40):
         cluster.add(f"c-{number}", {"role": "web", "zone": "c"})
         cluster.add(f"a-{number}", {"role": "web", "zone": "a"})
-    shown = show()
-    shown.monitor.history._now = lambda: time.time() - 5 * 3600
-    page = await shown.open()
+    server = serve()
+    server.backdate_events(5 * 3600)
+    page = await server.open()
     await page.wait_for_text("#headline", "All 83 alive")
-    await shown.serf.event("firewall", b"apply 8841")
+    await server.serf.event("firewall", b"apply 8841")
     await page.wait_for_text("#feed", "apply 8841")
     for number in range(40):
         cluster.fail(f"c-{number}")
     await page.wait_for_text("#headline", "40 failed")
-    seen = f"localStorage.setItem('txserf seen /', {time.time() * 1000 - 9 * 3_600_000})"
-    await page.send("Page.addScriptToEvaluateOnNewDocument", source=seen)
+
+    last_visit_ms = (time.time() - 9 * 3600) * 1000
+    script = f"localStorage.setItem('txserf seen /', {last_visit_ms})"
+    await page.send("Page.addScriptToEvaluateOnNewDocument", source=script)
     await page.send("Page.reload")
     await page.wait_for_text("#shared-tag", "All 40 with zone=c for 5 h")
     await page.wait_for_text("#feed", "40 members failed, all 40 with zone=c")
@@ -153,14 +186,17 @@ async def test_events_since_the_last_visit_are_shown(show: Any, cluster: Embedde
 
 @in_reactor
 async def test_a_lost_agent_keeps_the_last_known_members(
-    show: Any, cluster: EmbeddedCluster
+    serve: Serve, cluster: EmbeddedCluster
 ) -> None:
-    page = await show().open()
+    page = await serve().open()
     await page.wait_for_text("#headline", "All 3 alive")
+
     cluster.fail("n1")
     await page.wait_for_text("#headline", "Agent unreachable")
     await wait_for_status(page, "n2", "alive")  # the last known members stay
-    cluster.fail("n3")  # which nobody tells
+
+    cluster.fail("n3")  # no event reports this
+
     cluster.recover("n1")
     await page.wait_for_text("#headline", "1 failed")
     await wait_for_status(page, "n3", "failed")
@@ -168,72 +204,86 @@ async def test_a_lost_agent_keeps_the_last_known_members(
 
 
 @in_reactor
-async def test_an_isolated_agent_makes_members_unknown(show: Any, cluster: EmbeddedCluster) -> None:
-    page = await show().open()
+async def test_an_isolated_agent_makes_members_unknown(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    page = await serve().open()
     await page.wait_for_text("#headline", "All 3 alive")
+
     cluster.partition(["n1"])
     await page.wait_for_text("#headline", "n1 reaches no other member")
     await wait_for_status(page, "n2", "unknown")
     await wait_for_status(page, "n3", "unknown")
     await page.wait_for_text("#feed", "n2 and n3 could not be reached by the agent")
     await page.wait_for_text("#chart-caption", "no known failures")
+
     cluster.heal()
     await page.wait_for_text("#headline", "All 3 alive")
     await page.wait_for_text("#feed", "n2 and n3 could not be reached by the agent")
 
 
 @in_reactor
-async def test_the_page_catches_up_after_losing_txserf(show: Any, cluster: EmbeddedCluster) -> None:
-    shown = show()
-    page = await shown.open()
+async def test_the_page_catches_up_after_losing_txserf(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    server = serve()
+    page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
-    await shown.stop_listening()
+
+    await server.stop_listening()
     await page.wait_for_text("#headline", "No response")
     cluster.add("web-1")
-    shown.listen()
+    server.listen()
     await page.wait_for_text("#headline", "All 4 alive")
     await page.wait_for_text("#feed", "web-1 joined")
 
 
 @in_reactor
-async def test_markup_from_the_cluster_stays_text(show: Any, cluster: EmbeddedCluster) -> None:
-    shown = show()
-    page = await shown.open()
+async def test_markup_from_the_cluster_stays_text(serve: Serve, cluster: EmbeddedCluster) -> None:
+    server = serve()
+    page = await server.open()
     elements = await page.evaluate("document.querySelectorAll('script, img').length")
-    for name in (_HOSTILE, _IMAGE):
-        tags = {"role": _IMAGE, _IMAGE: _HOSTILE}
-        cluster.add(name, tags).handle_query(_IMAGE, lambda query: _HOSTILE)
-    await wait_for_status(page, _HOSTILE, "alive")
+    for name in (_SCRIPT, _IMAGE):
+        tags = {"role": _IMAGE, _IMAGE: _SCRIPT}
+        cluster.add(name, tags).handle_query(_IMAGE, lambda query: _SCRIPT)
+    await wait_for_status(page, _SCRIPT, "alive")
     await page.wait_for_text("#tiles", _IMAGE)
-    await page.wait_for_text("#feed", _HOSTILE)
+    await page.wait_for_text("#feed", _SCRIPT)
+
     await page.click("#send-query")
-    await fill_in(page, name=_IMAGE, payload=_HOSTILE, token=TOKEN.decode())
-    await page.wait_for_text("#feed", f"{_HOSTILE} · 2")
-    await shown.serf.event(_IMAGE, _HOSTILE.encode())
+    await submit_dialog(page, name=_IMAGE, payload=_SCRIPT, token=TOKEN.decode())
+    await page.wait_for_text("#feed", f"{_SCRIPT} · 2")
+    await server.serf.event(_IMAGE, _SCRIPT.encode())
     await page.wait_for_text("#timeline", _IMAGE[:20])
+
     await page.click("#view [data-view=map]")
-    await page.wait_for_text("#map", _HOSTILE)
+    await page.wait_for_text("#map", _SCRIPT)
+
     await page.click("#view [data-view=list]")
-    await choose(page, _HOSTILE)
+    await open_details(page, _SCRIPT)
     await page.wait_for_text("#details-facts", _IMAGE)
-    cluster.fail(_HOSTILE)
-    await page.wait_for_text("#health-detail", _HOSTILE)
+
+    cluster.fail(_SCRIPT)
+    await page.wait_for_text("#health-detail", _SCRIPT)
     assert await page.evaluate("document.querySelectorAll('script, img').length") == elements
 
 
 @in_reactor
-async def test_an_empty_name_does_not_open_the_details(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_an_empty_name_does_not_open_the_details(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
     cluster.add("")
-    page = await show().open()
+    page = await serve().open()
     await page.wait_for_text("#headline", "All 4 alive")
     assert await page.evaluate("document.querySelector('#details').hidden")
 
 
 @in_reactor
-async def test_only_visible_rows_have_elements(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_only_visible_rows_have_elements(serve: Serve, cluster: EmbeddedCluster) -> None:
+    roles = ["db", "web"]
     for number in range(5000):
-        cluster.add(f"node-{number:04}", {"role": "web" if number % 2 else "db"})
-    page = await show().open()
+        cluster.add(f"node-{number:04}", {"role": roles[number % 2]})
+    page = await serve().open()
     await page.wait_for_text("#headline", "All 5,003 alive")
     for top, name in ((1e9, "node-4999"), (0, "n1")):
         await page.evaluate(f"document.querySelector('#rows').scrollTop = {top}")
@@ -241,30 +291,32 @@ async def test_only_visible_rows_have_elements(show: Any, cluster: EmbeddedClust
     assert await page.evaluate("document.querySelectorAll('#row-container .row').length") < 60
     await page.fill("#search", "role=web 499")
     await page.wait_for_text("#statuses [data-status=alive]", "alive 10")
-    await page.fill("#search", "nobody is called so")
+    await page.fill("#search", "no such member")
     await page.wait_until("!document.querySelector('#no-members').hidden")
 
 
 @in_reactor
-async def test_rows_do_not_move_under_the_pointer(show: Any, cluster: EmbeddedCluster) -> None:
-    page = await show().open()
+async def test_rows_do_not_move_under_the_pointer(serve: Serve, cluster: EmbeddedCluster) -> None:
+    page = await serve().open()
     await wait_for_status(page, "n2", "alive")
-    place = f"{row_of('n2')}.getBoundingClientRect().top"
-    before = await page.evaluate(place)
+    top = f"{row_of('n2')}.getBoundingClientRect().top"
+    before = await page.evaluate(top)
     await page.send("Input.dispatchMouseEvent", type="mouseMoved", x=300, y=before + 5)
+
     cluster.fail("n3")
     await wait_for_status(page, "n3", "failed")
-    assert await page.evaluate(place) == before
+    assert await page.evaluate(top) == before
     await page.send("Input.dispatchMouseEvent", type="mouseMoved", x=300, y=5)
-    await page.wait_until(f"{place} > {before}")  # the failed member has gone to the top
+    await page.wait_until(f"{top} > {before}")  # the failed member has gone to the top
 
 
 @in_reactor
-async def test_the_list_works_with_the_keyboard(show: Any) -> None:
-    page = await show().open()
+async def test_the_list_works_with_the_keyboard(serve: Serve) -> None:
+    page = await serve().open()
     await wait_for_status(page, "n3", "alive")
     await page.press("Tab", "Enter")  # the first link skips to the list
-    current = "document.getElementById(document.querySelector('#rows').getAttribute('aria-activedescendant'))"
+    current_id = "document.querySelector('#rows').getAttribute('aria-activedescendant')"
+    current = f"document.getElementById({current_id})"
     for key, name in (("ArrowDown", "n1"), ("End", "n3"), ("ArrowUp", "n2"), ("Home", "n1")):
         await page.press(key)
         await page.wait_until(
@@ -279,14 +331,15 @@ async def test_the_list_works_with_the_keyboard(show: Any) -> None:
 
 
 @in_reactor
-async def test_the_answers_to_a_query_are_one_line(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_the_answers_to_a_query_are_one_line(serve: Serve, cluster: EmbeddedCluster) -> None:
     for number, agent in enumerate(cluster.agents.values()):
         agent.handle_query("load", partial(_answer_load, number))
-    page = await show().open()
+    page = await serve().open()
     await page.wait_for_text("#headline", "All 3 alive")
+
     await page.click("#send-query")
     await page.wait_for_text("#action-description", "Recipients: 3 living members.")
-    await fill_in(page, name="load", token=TOKEN.decode())
+    await submit_dialog(page, name="load", token=TOKEN.decode())
     await page.wait_for_text("#feed", "load 3 asked, all answered")
     await page.wait_for_text("#feed", "0.2 · 1")
     assert await page.evaluate("document.querySelectorAll('#feed .entry.query').length") == 1
@@ -297,38 +350,40 @@ def _answer_load(number: int, query: QueryEvent) -> str:
 
 
 @in_reactor
-async def test_force_leave_works_after_a_wrong_token(show: Any, cluster: EmbeddedCluster) -> None:
-    shown = show()
-    page = await shown.open()
+async def test_force_leave_works_after_a_wrong_token(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    server = serve()
+    page = await server.open()
+
     cluster.fail("n3")
     await wait_for_status(page, "n3", "failed")
-    await choose(page, "n3")
+    await open_details(page, "n3")
     await page.click("#details-actions button")
-    await fill_in(page, token="wrong")
+    await submit_dialog(page, token="wrong")
     await page.wait_for_text("#action-status", "the token of --http-token-file")
-    shown.allow_console_errors()  # the browser notes the answer 401
-    await fill_in(page, token=TOKEN.decode())
+    server.allow_console_errors()  # the browser logs the status 401
+    await submit_dialog(page, token=TOKEN.decode())
     await page.wait_for_text("#headline", "All 2 alive")
-    kept = (
-        "JSON.stringify([{...localStorage}, {...sessionStorage}, document.cookie, location.href])"
-    )
-    assert TOKEN.decode() not in await page.evaluate(kept)
+
+    storage = "[{...localStorage}, {...sessionStorage}, document.cookie, location.href]"
+    assert TOKEN.decode() not in await page.evaluate(f"JSON.stringify({storage})")
 
 
 @in_reactor
-async def test_action_buttons_are_hidden_without_a_token_file(show: Any) -> None:
-    page = await show(token=None).open()
+async def test_action_buttons_are_hidden_without_a_token_file(serve: Serve) -> None:
+    page = await serve(token=None).open()
     await page.wait_for_text("#headline", "All 3 alive")
     assert await page.evaluate(
-        "[...document.querySelectorAll('.action')].every((each) => each.hidden)"
+        "[...document.querySelectorAll('.action')].every((button) => button.hidden)"
     )
 
 
 @in_reactor
-async def test_nothing_is_wider_than_a_phone(show: Any, cluster: EmbeddedCluster) -> None:
+async def test_nothing_is_wider_than_a_phone(serve: Serve, cluster: EmbeddedCluster) -> None:
     for letter in "abc":
         cluster.add(letter * 2000, {"role": "x" * 200})
-    page = await show().open(width=390, height=844)
+    page = await serve().open(width=390, height=844)
     await page.wait_for_text("#headline", "All 6 alive")
     for letter in "abc":
         cluster.fail(letter * 2000)
@@ -340,19 +395,22 @@ async def test_nothing_is_wider_than_a_phone(show: Any, cluster: EmbeddedCluster
         assert await page.evaluate("document.documentElement.scrollWidth") == 390
 
 
-async def choose(page: Page, name: str) -> None:
+async def open_details(page: Page, name: str) -> None:
     """Click on a member."""
     await page.evaluate(f"{row_of(name)}.click()")
     await page.wait_for_text("#details-name", name)
 
 
-async def later(seconds: float) -> None:
-    """Wait."""
-    await deferLater(reactor, seconds)
+async def title_icon_and_headline(page: Page) -> list[str]:
+    return [
+        await page.evaluate("document.title.split(' · ')[0]"),
+        await page.evaluate("document.querySelector('link[rel=icon]').getAttribute('href')"),
+        await page.evaluate("document.querySelector('#headline').textContent.trim()"),
+    ]
 
 
-async def fill_in(page: Page, *, clicks: int = 1, **values: str) -> None:
-    """Fill in the dialog, and submit it by this many clicks."""
+async def submit_dialog(page: Page, *, clicks: int = 1, **values: str) -> None:
+    """Fill in the dialog, and submit it with this many clicks."""
     form = "document.querySelector('#action-form')"
     for name, value in values.items():
         await page.evaluate(

@@ -1,4 +1,4 @@
-"""``--http``: the service that listens, and which requests are let in."""
+"""``--http``: the service that listens, and which requests it accepts."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from unittest import mock
 from twisted.internet import error
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory, IStreamServerEndpoint
+from twisted.internet.protocol import Factory
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
@@ -23,17 +24,18 @@ from txserf.web.service import WebService, parse_endpoint
 class EndpointTests(SynchronousTestCase):
     def test_a_number_is_a_port_of_127_0_0_1(self) -> None:
         reactor = MemoryReactorClock()
-        parse_endpoint(reactor, "9100").listen(None)  # type: ignore[arg-type]  # nobody connects
+        parse_endpoint(reactor, "9100").listen(Factory())
         ((port, _, _, interface),) = reactor.tcpServers
-        self.assertEqual((port, interface), (9100, "127.0.0.1"))
+        self.assertEqual(port, 9100)
+        self.assertEqual(interface, "127.0.0.1")
 
     def test_twisted_endpoint_strings_are_accepted(self) -> None:
         reactor = MemoryReactorClock()
-        parse_endpoint(reactor, "unix:/run/txserf").listen(None)  # type: ignore[arg-type]  # nobody connects
+        parse_endpoint(reactor, "unix:/run/txserf").listen(Factory())
         self.assertEqual(reactor.unixServers[0][0], "/run/txserf")
 
     def test_an_invalid_endpoint_is_named_in_the_error(self) -> None:
-        for text in (
+        texts = (
             "0",
             "65536",
             "tcp",
@@ -42,10 +44,13 @@ class EndpointTests(SynchronousTestCase):
             "",
             "127.0.0.1:80",
             "tcp:80:interfaze=x",
-        ):
-            told = str(self.assertRaises(ConfigError, parse_endpoint, MemoryReactorClock(), text))
-            self.assertIn("--http", told)
-            self.assertIn(text, told)
+        )
+        for text in texts:
+            message = str(
+                self.assertRaises(ConfigError, parse_endpoint, MemoryReactorClock(), text)
+            )
+            self.assertIn("--http", message)
+            self.assertIn(text, message)
 
 
 @implementer(IStreamServerEndpoint)
@@ -97,40 +102,43 @@ class RequestValidationTests(WebCase):
         self.assertEqual(status("/members", "same-origin", "cors"), 200)
 
     def test_a_404_lists_the_known_paths(self) -> None:
-        for path in (
+        paths = (
             "/x",
             "/health/",
             "//health",
             "/members%2f",
             "/page/../members",
             "/index.html%00",
-        ):
+        )
+        for path in paths:
             response = self.get(path)
-            self.assertEqual(
-                (response.status, response.headers["content-type"]), (404, "application/json"), path
-            )
+            self.assertEqual(response.status, 404, path)
+            self.assertEqual(response.headers["content-type"], "application/json", path)
             self.assertIn("/health", response.json["error"])
 
     def test_only_the_methods_of_a_path_are_allowed(self) -> None:
-        for path, method, allowed in (
+        cases = (
             ("/members", "POST", "GET, HEAD"),
             ("/", "NONSENSE", "GET, HEAD"),
             ("/event", "GET", "POST"),
-        ):
+        )
+        for path, method, allowed in cases:
             response = self.get(path, method)
-            self.assertEqual((response.status, response.headers["allow"]), (405, allowed), path)
+            self.assertEqual(response.status, 405, path)
+            self.assertEqual(response.headers["allow"], allowed, path)
 
     def test_an_invalid_parameter_is_named_in_the_error(self) -> None:
-        for path, told in {
+        cases = {
             "/members?statos=alive": "'statos' (did you mean status?)",
             "/members?status=alve": "unknown status; use",
             "/members?x=": "; use status, name, tag.NAME",
             "/health?x=1": "this path has none",
             "/members?status=alive&tag.role": "NAME=VALUE",
-        }.items():
+        }
+        for path, message in cases.items():
             response = self.get(path)
             self.assertEqual(response.status, 400, path)
-            self.assertIn(told, response.json["error"])
+            self.assertIn(message, response.json["error"])
 
     def test_many_parameters_or_filters_are_refused(self) -> None:
         tags = [f"tag.{number}=1" for number in range(33)]
@@ -144,9 +152,11 @@ class ResponseTests(WebCase):
     def test_a_head_request_gets_no_body(self) -> None:
         log = Log(self)
         for path in ("/health", "/members", "/nowhere", "/"):
-            whole, head = self.get(path), self.get(path, "HEAD")
-            self.assertEqual((head.status, head.body), (whole.status, ""), path)
-            self.assertEqual(head.headers["content-length"], whole.headers["content-length"], path)
+            get = self.get(path)
+            head = self.get(path, "HEAD")
+            self.assertEqual(head.status, get.status, path)
+            self.assertEqual(head.body, "", path)
+            self.assertEqual(head.headers["content-length"], get.headers["content-length"], path)
         self.assertEqual(
             self.get("/events", "HEAD").headers["content-type"], "text/event-stream; charset=utf-8"
         )
@@ -173,21 +183,22 @@ class ResponseTests(WebCase):
 
 class ConnectionTests(WebCase):
     def test_a_malformed_request_is_refused(self) -> None:
-        for data in (
+        requests = (
             "nonsense\r\n\r\n",
             "GET / HTTP/1.1\r\nContent-Length: x\r\n\r\n",
-        ):
+        )
+        for data in requests:
             client = self.new_client()
             client.send(data)
             self.assertTrue(client.text.startswith("HTTP/1.1 400 "), data)
             self.assertTrue(client.transport.disconnecting)
 
     def test_the_idle_timeout_does_not_apply_to_subscribers(self) -> None:
-        idle, client = self.new_client(), self.start_request()
+        idle = self.new_client()
+        client = self.start_request()
         self.run_for(server.IDLE_TIMEOUT + 1.0)
-        self.assertEqual(
-            (idle.transport.disconnecting, client.transport.disconnecting), (True, False)
-        )
+        self.assertTrue(idle.transport.disconnecting)
+        self.assertFalse(client.transport.disconnecting)
 
     def test_closing_the_site_ends_responses_and_connections(self) -> None:
         clients = [self.new_client(), self.start_request()]

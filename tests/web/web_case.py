@@ -14,9 +14,11 @@ from tests.cluster.view_case import ViewCase
 from txserf.web.app import WebApp
 from txserf.web.server import LimitedSite
 
+TOKEN = "t0ken-s3cret"
+
 
 class Response(NamedTuple):
-    """An answer: its status, its headers by their names in lower case, and its body."""
+    """An HTTP response. The names of its headers are in lower case."""
 
     status: int
     headers: dict[str, str]
@@ -29,23 +31,25 @@ class Response(NamedTuple):
 
 class AbortableTransport(StringTransport):
     """
-    The connection of a client.
+    The server's end of a connection.
 
-    :ivar aborted: whether it was cut off.
+    :ivar aborted: whether the server has aborted it.
     """
 
     aborted = False
 
     def __init__(self, address: str = "127.0.0.1") -> None:
-        here = IPv4Address("TCP", address, 9100)
-        super().__init__(hostAddress=here, peerAddress=IPv4Address("TCP", address, 40000))
+        super().__init__(
+            hostAddress=IPv4Address("TCP", address, 9100),
+            peerAddress=IPv4Address("TCP", address, 40000),
+        )
 
     def abortConnection(self) -> None:
         self.aborted = True
 
 
 class MemoryClient:
-    """A connection to a site, by the address that the site listens on."""
+    """An HTTP client that is connected to a site in memory."""
 
     def __init__(self, site: LimitedSite, address: str = "127.0.0.1") -> None:
         self.transport = AbortableTransport(address)
@@ -53,11 +57,11 @@ class MemoryClient:
         self.protocol.makeConnection(self.transport)
         self.is_open = True
 
-    def send(self, data: bytes | str) -> None:
-        self.protocol.dataReceived(data.encode("latin-1") if isinstance(data, str) else data)
+    def send(self, data: str) -> None:
+        self.protocol.dataReceived(data.encode("latin-1"))
 
     def request(self, path: str, method: str = "GET", body: str = "", **headers: str) -> None:
-        """Send a request of HTTP/1.0, whose answer is not chunked."""
+        """Send an HTTP/1.0 request, so that the response is not chunked."""
         if body:
             headers = {"Content-Length": str(len(body)), **headers}
         lines = [f"{name.replace('_', '-')}: {value}" for name, value in headers.items()]
@@ -65,31 +69,25 @@ class MemoryClient:
 
     @property
     def text(self) -> str:
-        """All that came."""
+        """Everything that the server has sent."""
         return str(self.transport.value().decode())
 
     @property
     def response(self) -> Response:
         head, _, body = self.text.partition("\r\n\r\n")
-        status, *rest = head.split("\r\n")
-        pairs = (line.split(": ", 1) for line in rest)
-        return Response(
-            int(status.split()[1]), {name.lower(): value for name, value in pairs}, body
-        )
+        status_line, *header_lines = head.split("\r\n")
+        status = int(status_line.split()[1])
+        return Response(status, _parse_fields(header_lines), body)
 
     @property
     def events(self) -> list[tuple[str, Any]]:
-        """The server-sent events: their types, ``message`` for plain ones, and their data."""
-        found = []
+        """The type and the data of every server-sent event."""
+        events = []
         for block in self.response.body.split("\n\n"):
-            fields = dict(
-                line.split(": ", 1)
-                for line in block.split("\n")
-                if not line.startswith(":") and line
-            )
+            fields = _parse_fields(block.splitlines())
             if "data" in fields:
-                found.append((fields.get("event", "message"), json.loads(fields["data"])))
-        return found
+                events.append((fields.get("event", "message"), json.loads(fields["data"])))
+        return events
 
     def disconnect(self) -> None:
         if self.is_open:
@@ -97,11 +95,20 @@ class MemoryClient:
             self.protocol.connectionLost(Failure(ConnectionDone()))
 
 
+def _parse_fields(lines: list[str]) -> dict[str, str]:
+    """Parse the ``name: value`` lines of HTTP headers or of a server-sent event."""
+    fields = {}
+    for line in lines:
+        name, _, value = line.partition(": ")
+        fields[name.lower()] = value
+    return fields
+
+
 class WebCase(ViewCase):
     """
-    A test with a cluster of three and a site for it, whose view has been read.
+    A test with a cluster of three members and a site that already knows them.
 
-    :ivar live: the view and the stream of the site.
+    :ivar monitor: the view and the stream of the site.
     """
 
     starts_monitor = True
@@ -133,11 +140,12 @@ class WebCase(ViewCase):
         super().close_and_check_timers(serf)
 
     def new_client(self, address: str = "127.0.0.1") -> MemoryClient:
-        self.clients.append(MemoryClient(self.site, address))
-        return self.clients[-1]
+        client = MemoryClient(self.site, address)
+        self.clients.append(client)
+        return client
 
     def start_request(self, path: str = "/events", **headers: str) -> MemoryClient:
-        """Begin to read server-sent events."""
+        """Send a GET request, and return the client without waiting for the response."""
         client = self.new_client()
         client.request(path, **headers)
         return client
@@ -151,7 +159,7 @@ class WebCase(ViewCase):
         address: str = "127.0.0.1",
         **headers: str,
     ) -> Response:
-        """Send a request, and return its answer, which has to come at once."""
+        """Send a request, and return its response, which must arrive immediately."""
         client = self.new_client(address)
         client.request(path, method, body, **headers)
         return client.response
@@ -160,3 +168,35 @@ class WebCase(ViewCase):
         response = self.get(path)
         self.assertEqual(response.status, 200, response.body)
         return [member["name"] for member in response.json]
+
+
+class ActionCase(WebCase):
+    """A test whose site allows actions."""
+
+    token: bytes | None = TOKEN.encode()
+
+    def post(self, path: str, body: object, **overrides: str) -> MemoryClient:
+        """
+        Request an action with the token, and return the client without waiting.
+
+        :param body: a text, or a value to encode as JSON.
+        :param overrides: other headers. An empty value removes a header.
+        """
+        if not isinstance(body, str):
+            body = json.dumps(body)
+        headers = {
+            "Authorization": f"Bearer {TOKEN}",
+            "Content_Type": "application/json",
+            "Host": "localhost:9100",
+            **overrides,
+        }
+        headers = {name: value for name, value in headers.items() if value}
+
+        client = self.new_client()
+        client.request(path, "POST", body, **headers)
+        return client
+
+    def post_and_wait(self, path: str, body: object, **overrides: str) -> Response:
+        client = self.post(path, body, **overrides)
+        self.run_for(0.5)
+        return client.response
