@@ -1,4 +1,4 @@
-"""References by the short name of a public class or function are resolved in all pages and docstrings."""
+"""Let all pages and docstrings refer to public classes and functions by their short names."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from sphinx.util.typing import ExtensionMetadata
 
 import txserf
 
-# The pages describe each under the name by which a program imports it, and not under its module's.
+# The reference uses the names that programs import, not those of the defining modules.
 FULL_NAMES = {name: f"txserf.{name}" for name in txserf.__all__}
 
-# Names of Twisted that pages and docstrings say without their module.
-OF_TWISTED = {
+# Names of Twisted that pages and docstrings use without their module.
+TWISTED_NAMES = {
     "Clock": "twisted.internet.task.Clock",
     "Deferred": "twisted.internet.defer.Deferred",
     "IService": "twisted.application.service.IService",
@@ -22,14 +22,15 @@ OF_TWISTED = {
 }
 
 
-def found(
+def resolve_short_name(
     app: Sphinx, env: BuildEnvironment, node: pending_xref, content: nodes.TextElement
 ) -> nodes.Element | None:
     """Resolve a name that Sphinx has not found in the module and the class around it."""
     name, dot, rest = node["reftarget"].partition(".")
-    if name in OF_TWISTED:
-        node["reftarget"] = f"{OF_TWISTED[name]}{dot}{rest}"
+    if name in TWISTED_NAMES:
+        node["reftarget"] = f"{TWISTED_NAMES[name]}{dot}{rest}"
         return None  # intersphinx comes next
+
     full_name = FULL_NAMES.get(name)
     if node.get("refdomain") != "py" or full_name is None:
         return None
@@ -41,5 +42,5 @@ def found(
 
 
 def setup(app: Sphinx) -> ExtensionMetadata:
-    app.connect("missing-reference", found, priority=400)  # before intersphinx
+    app.connect("missing-reference", resolve_short_name, priority=400)  # before intersphinx
     return {"parallel_read_safe": True, "parallel_write_safe": True}

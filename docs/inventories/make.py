@@ -1,10 +1,9 @@
 """
-Make the small inventories in this folder from whole ones.
+Create the small intersphinx inventories in this folder from complete ones.
 
-An inventory lists the names that the documentation of another project describes, with their addresses. A build needs no
-network, for it takes these files, which hold the names that our pages link and no others. Where a page links a new
-name, the build says that its target is not found. Then make the files again, from the inventories of Debian's
-packages ``python3-doc`` and ``twisted-doc``::
+They only contain the names that our pages link to, and let the docs build without a network. If you
+link to a new name, Sphinx reports that its target is not found. Then install Debian's packages
+``python3-doc`` and ``twisted-doc``, and run::
 
     cd docs
     python inventories/make.py python=/usr/share/doc/python3/html/objects.inv \\
@@ -26,57 +25,57 @@ from sphinx.application import Sphinx
 HERE = Path(__file__).parent
 
 
-def used_addresses(inventories: dict[str, Path]) -> set[str]:
-    """Build the documentation with these inventories, and return the addresses that it links by them."""
-    used: set[str] = set()
+def base_urls() -> dict[str, str]:
+    """Return the URL of every project by its name in ``conf.py``."""
+    config = runpy.run_path(str(HERE.parent / "conf.py"))
+    return {name: url for name, (url, _) in config["intersphinx_mapping"].items()}
 
-    def note(app: Sphinx, document: nodes.document, name: str) -> None:
-        used.update(
-            reference["refuri"]
-            for reference in document.findall(nodes.reference)
-            if "refuri" in reference
-        )
 
-    mapping = {name: (base, str(inventories[name].absolute())) for name, base in bases().items()}
-    with tempfile.TemporaryDirectory() as work:
+def linked_urls(inventories: dict[str, Path]) -> set[str]:
+    """Build the docs with these inventories, and return all links, relative to their projects."""
+    bases = base_urls()
+    urls: set[str] = set()
+
+    def collect_links(app: Sphinx, document: nodes.document, name: str) -> None:
+        for reference in document.findall(nodes.reference):
+            if "refuri" in reference:
+                for base in bases.values():
+                    urls.add(reference["refuri"].removeprefix(f"{base}/"))
+
+    mapping = {name: (base, str(inventories[name])) for name, base in bases.items()}
+    with tempfile.TemporaryDirectory() as output:
         settings = {"intersphinx_mapping": mapping}
-        app = Sphinx(HERE.parent, HERE.parent, work, work, "dummy", settings, status=None)
-        app.connect("doctree-resolved", note)
+        app = Sphinx(HERE.parent, HERE.parent, output, output, "dummy", settings, status=None)
+        app.connect("doctree-resolved", collect_links)
         app.build()
-    return {address.removeprefix(f"{base}/") for address in used for base in bases().values()}
+    return urls
 
 
-def bases() -> dict[str, str]:
-    """Return the address of each project by its name in ``conf.py``."""
-    return {
-        name: base
-        for name, (base, _) in runpy.run_path(str(HERE.parent / "conf.py"))[
-            "intersphinx_mapping"
-        ].items()
-    }
-
-
-def selected(whole: bytes, used: set[str]) -> bytes:
-    """Return an inventory with the used entries of another one."""
-    *head, packed = whole.split(b"\n", 4)
-    lines = []
-    for line in zlib.decompress(packed).decode().splitlines():
-        name, _, rest = line.partition(" ")
-        address = rest.split(" ")[2] if rest.count(" ") >= 3 else ""
-        if address.replace("$", name) in used:
-            lines.append(line)
-    return b"\n".join([*head, zlib.compress("".join(f"{line}\n" for line in lines).encode(), 9)])
+def filter_inventory(inventory: bytes, urls: set[str]) -> bytes:
+    """Return an inventory that only contains the entries with these URLs."""
+    *header, compressed = inventory.split(b"\n", 4)
+    entries = ""
+    for line in zlib.decompress(compressed).decode().splitlines():
+        fields = line.split(" ", 4)
+        if len(fields) < 5:
+            continue
+        name, _role, _priority, url, _title = fields
+        if url.replace("$", name) in urls:
+            entries += f"{line}\n"
+    return b"\n".join([*header, zlib.compress(entries.encode(), level=9)])
 
 
 def main(arguments: list[str]) -> None:
-    inventories = {
-        name: Path(path) for name, path in (argument.split("=", 1) for argument in arguments)
-    }
-    used = used_addresses(inventories)
+    inventories = {}
+    for argument in arguments:
+        name, filename = argument.split("=", 1)
+        inventories[name] = Path(filename).absolute()
+
+    urls = linked_urls(inventories)
     for name, path in inventories.items():
-        small = selected(path.read_bytes(), used)
-        (HERE / f"{name}.inv").write_bytes(small)
-        print(f"{name}.inv: {len(small)} bytes")
+        filtered = filter_inventory(path.read_bytes(), urls)
+        (HERE / f"{name}.inv").write_bytes(filtered)
+        print(f"{name}.inv: {len(filtered)} bytes")
 
 
 if __name__ == "__main__":
