@@ -83,7 +83,8 @@ def main() -> int:
 
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # Debian has nft on the PATH of root only.
     os.environ["PYTHONPATH"] = str(Path(__file__).parents[2])  # The nodes run this checkout.
-    if reason := why_unavailable():
+    reason = why_unavailable()
+    if reason:
         print(f"SKIPPED the network lab needs user namespaces, iproute2 and nftables: {reason}")
         return 0
     try:

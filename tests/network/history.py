@@ -142,9 +142,11 @@ def file_changed_early(history: History, start: float, end: float) -> bool:
 
 def broken_promises(history: History) -> Iterator[str]:
     """Check the history of a service that uses only the agent of its own node."""
-    if repeated := repeated_events(history.txserf_calls):
+    repeated = repeated_events(history.txserf_calls)
+    if repeated:
         yield f"handled twice: {repeated}"
-    if lost := lost_events(history):
+    lost = lost_events(history)
+    if lost:
         yield f"handled by the agent, but not by txserf: {lost}"
     for part, lag in lags(history).items():
         if lag.seconds > MAX_LAG:

@@ -200,7 +200,8 @@ def random_run(lab: Lab, minutes: float, seed: int) -> None:
 
     # No single agent has the history of a service that fails over, so less can be checked.
     print(f"{failover_node}: txserf handled {len(failover_node.handled())} events with failover")
-    if repeated := repeated_events(failover_node.calls("txserf")):
+    repeated = repeated_events(failover_node.calls("txserf"))
+    if repeated:
         broken.append(f"{failover_node}: handled twice: {repeated}")
     assert not broken, "broken promises:\n" + "\n".join(broken)
     failover_node.send_event("last")
