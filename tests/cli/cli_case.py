@@ -1,9 +1,10 @@
-"""The base class for tests of the command ``txserf``: an embedded cluster, a `Clock`, and what was written."""
+"""The base class for tests that run commands in memory, on an embedded cluster and a `Clock`."""
 
 from __future__ import annotations
 
 import io
 import json
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -20,34 +21,34 @@ from txserf.cli.output import CommandOutput, StderrLog
 from txserf.embedded import EmbeddedCluster
 
 
-class Output(io.StringIO):
+class Pipe(io.StringIO):
     """A stream whose reader sees what was flushed."""
 
-    seen = ""
+    flushed = ""
 
     def flush(self) -> None:
-        self.seen = self.getvalue()
+        self.flushed = self.getvalue()
 
 
-class Terminal(Output):
-    """A stream that says that it is a terminal."""
+class Terminal(Pipe):
+    """A stream that pretends to be a terminal."""
 
     def isatty(self) -> bool:
         return True
 
 
-class Running:
-    """A command that runs, or has run: what it has written, and its exit code."""
+class StartedCommand:
+    """The output and the exit code of a command that was started."""
 
-    def __init__(self, case: CliCase, out: Output, done: Deferred[int], err: io.StringIO) -> None:
+    def __init__(self, case: CliCase, out: Pipe, result: Deferred[int], err: io.StringIO) -> None:
         self._case = case
         self._out = out
         self._err = err
-        self._done = done
+        self._result = result
 
     @property
     def output(self) -> str:
-        return self._out.seen
+        return self._out.flushed
 
     @property
     def lines(self) -> list[str]:
@@ -63,32 +64,32 @@ class Running:
 
     @property
     def has_ended(self) -> bool:
-        return self._done.called
+        return self._result.called
 
-    def code(self, after: float = 0.0) -> int:
-        """Let so many seconds pass, and return the exit code: it has to be there then."""
+    def exit_code(self, after: float = 0.0) -> int:
+        """Return the exit code. The command must end within *after* seconds."""
         self._case.advance(after)
-        return self._case.successResultOf(self._done)
+        return self._case.successResultOf(self._result)
 
     def cancel(self) -> Deferred[int]:
-        self._done.cancel()
+        self._result.cancel()
         self._case.advance(0)
-        return self._done
+        return self._result
 
 
 class CliCase(SynchronousTestCase):
     """
-    A test of commands on three nodes, ``n1`` to ``n3``, whose first one is asked.
+    A test of commands on three nodes, ``n1`` to ``n3``.
 
-    :ivar hosts: the agents that commands are given.
+    :ivar hosts: the agents that commands connect to, beginning with ``n1``.
     """
 
     hosts: Sequence[IStreamClientEndpoint]
 
     def setUp(self) -> None:
-        self.patch(
-            constant, "PAYLOAD_SIZE_LIMIT", constant.PAYLOAD_SIZE_LIMIT
-        )  # `txserf event` changes it
+        # Restore this limit after the test, because `txserf event` changes it.
+        self.patch(constant, "PAYLOAD_SIZE_LIMIT", constant.PAYLOAD_SIZE_LIMIT)
+
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=3, seed=1)
         self.hosts = self.cluster.endpoints()
@@ -100,26 +101,34 @@ class CliCase(SynchronousTestCase):
 
     def advance(self, seconds: float) -> None:
         """Let time pass, in steps."""
-        self.clock.pump([0.0, *[0.05] * round(seconds / 0.05), 0.0])
+        steps = [0.05] * round(seconds / 0.05)
+        self.clock.pump([0.0, *steps, 0.0])
 
-    def start(self, *argv: str, out: Output | None = None, log: StderrLog | None = None) -> Running:
+    def set_stdin(self, data: bytes) -> None:
+        self.patch(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
+
+    def start(
+        self, *argv: str, out: Pipe | None = None, log: StderrLog | None = None
+    ) -> StartedCommand:
         """Start a command."""
-        out, err = Output() if out is None else out, io.StringIO()
+        if out is None:
+            out = Pipe()
+        err = io.StringIO()
 
-        def start(command: Command, options: Mapping[str, Any]) -> Deferred[int]:
+        def run_on_clock(command: Command, options: Mapping[str, Any]) -> Deferred[int]:
             output = CommandOutput(self.clock, out, options["output"])
             stderr_log = log or StderrLog(self.clock, err)
             context = CommandContext(self.clock, self.hosts, options["timeout"], output, stderr_log)
             return Deferred.fromCoroutine(context.execute(command))
 
-        self.patch(runner, "run_in_reactor", start)
-        done: Any = main(argv)
-        running = Running(self, out, done, err)
+        self.patch(runner, "run_in_reactor", run_on_clock)
+        result: Any = main(argv)
         self.advance(0)
-        return running
+        return StartedCommand(self, out, result, err)
 
-    def run_command(self, *argv: str, after: float = 0.2) -> Running:
+    def run_command(self, *argv: str, after: float = 0.2) -> StartedCommand:
         """Run a command that has to succeed within *after* seconds."""
-        running = self.start(*argv)
-        self.assertEqual((running.code(after), running.errors), (0, ""))
-        return running
+        command = self.start(*argv)
+        self.assertEqual(command.exit_code(after), 0, command.errors)
+        self.assertEqual(command.errors, "")
+        return command

@@ -34,9 +34,9 @@ class LateAgentTests(CliCase):
         self.assertIn("n1", members.output)
         self.assertIn("deploy", monitor.output)
         self.assertIn("deploy", events.output)
-        self.assertEqual(wait.code(), 0)
-        for running in (template, members, monitor, events):
-            self.failureResultOf(running.cancel(), CancelledError)
+        self.assertEqual(wait.exit_code(), 0)
+        for command in (template, members, monitor, events):
+            self.failureResultOf(command.cancel(), CancelledError)
 
     def test_a_late_agent_has_a_minute_to_join_before_a_file_loses_its_members(self) -> None:
         cluster = EmbeddedCluster(self.clock)
@@ -56,6 +56,6 @@ class LateAgentTests(CliCase):
         self.failureResultOf(template.cancel(), CancelledError)
 
     def test_a_command_fails_if_there_is_no_agent_until_its_timeout(self) -> None:
-        running = self.start("events", "--timeout", "20")
-        self.assertEqual(running.code(after=21), 1)
-        self.assertIn("no agent answered within 20 s", running.errors)
+        command = self.start("events", "--timeout", "20")
+        self.assertEqual(command.exit_code(after=21), 1)
+        self.assertIn("no agent answered within 20 s", command.errors)

@@ -1,4 +1,4 @@
-"""The command line: what is taken, and what is refused with which words."""
+"""Parsing of the command line: options, help, completion and usage errors."""
 
 from __future__ import annotations
 
@@ -24,128 +24,133 @@ from txserf.cli.main import PROGRAM, main
 
 
 class CommandLineCase(SynchronousTestCase):
-    def run_line(self, *argv: str, code: int = 0) -> str:
+    def run_main(self, *argv: str, exit_code: int = 0) -> str:
         """Run a command line that needs no agent, and return what it prints."""
-        out, err = io.StringIO(), io.StringIO()
+        out = io.StringIO()
+        err = io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
-            self.assertEqual(main(argv), code, (argv, err.getvalue()))
+            self.assertEqual(main(argv), exit_code, (argv, err.getvalue()))
         return out.getvalue() or err.getvalue()
 
-    def refusal(self, *argv: str) -> str:
-        """Run a command line that is wrong: it ends with 2 and one line, which is returned."""
-        errors = self.run_line(*argv, code=2)
+    def usage_error(self, *argv: str) -> str:
+        """Run an invalid command line, and return its one-line error message."""
+        errors = self.run_main(*argv, exit_code=2)
         self.assertEqual(errors.count("\n"), 1)
         return errors.strip().removeprefix("txserf: ")
 
-    def services(self) -> list[dict[str, Any]]:
+    def capture_service_options(self) -> list[dict[str, Any]]:
         """Return a list that receives the options of each service instead of running it."""
-        seen: list[dict[str, Any]] = []
-        self.patch(
-            twistd,
-            "runApp",
-            lambda config: seen.append(attrs.asdict(config.subOptions.config, recurse=False)),
-        )
+        captured: list[dict[str, Any]] = []
+
+        def run_app(options: Any) -> None:
+            captured.append(attrs.asdict(options.subOptions.config, recurse=False))
+
+        self.patch(twistd, "runApp", run_app)
         self.patch(plugin, "getCache", None)  # a search for plugins would write to the installation
         self.patch(asyncioreactor, "install", lambda loop: loop.close())
         self.patch(asyncio, "set_event_loop", lambda loop: None)
-        return seen
+        return captured
 
 
 class ParsingTests(CommandLineCase):
-    def given(self, *argv: str) -> dict[str, Any]:
+    def parse(self, *argv: str) -> dict[str, Any]:
         """Return the values that a command receives."""
-        seen: dict[str, Any] = {}
+        captured: dict[str, Any] = {}
 
-        def run(command: Any, options: dict[str, Any]) -> int:
-            seen.update(options, **command.keywords)
+        def fake_run_in_reactor(command: Any, options: dict[str, Any]) -> int:
+            captured.update(options, **command.keywords)
             return 0
 
-        self.patch(runner, "run_in_reactor", run)
-        self.run_line(*argv)
-        return seen
+        self.patch(runner, "run_in_reactor", fake_run_in_reactor)
+        self.run_main(*argv)
+        return captured
 
-    def test_common_options_may_stand_before_the_command_or_after_it(self) -> None:
+    def test_common_options_work_before_and_after_the_command(self) -> None:
         for argv in (
             ["-a", "h", "-o", "json", "members"],
             ["-a", "x", "members", "-a", "h", "-o", "json"],
         ):
-            values = self.given(*argv)
-            self.assertEqual((values["agent"], values["output"]), ("h", "json"))
+            values = self.parse(*argv)
+            self.assertEqual(values["agent"], "h")
+            self.assertEqual(values["output"], "json")
 
-    def test_options_may_stand_between_arguments_but_not_after_two_dashes(self) -> None:
-        values = self.given("join", "a", "--timeout", "3", "--", "--replay", "-b")
+    def test_two_dashes_end_the_options(self) -> None:
+        values = self.parse("join", "a", "--timeout", "3", "--", "--replay", "-b")
         self.assertEqual(values["address"], ("a", "--replay", "-b"))
-        self.assertEqual((values["timeout"], values["replay"]), (3.0, False))
+        self.assertEqual(values["timeout"], 3.0)
+        self.assertEqual(values["replay"], False)
 
     def test_run_and_demo_have_all_options_of_the_service(self) -> None:
-        seen = self.services()
-        self.run_line(
+        captured = self.capture_service_options()
+        self.run_main(
             "-a", "h", "run", "--handler", "user:a=b", "--handler", "c", "--script-rpc-auth"
         )
-        chosen = [seen[-1][name] for name in ("agent", "handler", "script_rpc_auth")]
-        self.assertEqual(chosen, ["h", ("user:a=b", "c"), True])
-        self.run_line("demo", "--http", "9100")
-        self.assertEqual([seen[-1][name] for name in ("embedded", "http")], [30, "9100"])
+        options = [captured[-1][name] for name in ("agent", "handler", "script_rpc_auth")]
+        self.assertEqual(options, ["h", ("user:a=b", "c"), True])
+
+        self.run_main("demo", "--http", "9100")
+        self.assertEqual([captured[-1][name] for name in ("embedded", "http")], [30, "9100"])
 
     def test_the_shell_completes_the_names_of_files(self) -> None:
         shell = ShellComplete(PROGRAM, {}, "txserf", "")
         for words in (["template", "a.j2"], ["run", "--config"], ["members", "--auth-key-file"]):
             self.assertEqual([item.type for item in shell.get_completions(words, "x")], ["file"])
 
-    def test_the_shell_completes_statuses_and_the_members_of_the_agent_that_was_named(self) -> None:
+    def test_the_shell_completes_statuses_and_members(self) -> None:
         asked: list[str | None] = []
 
-        def run(command: Any, options: dict[str, Any]) -> int:
+        def fake_run_in_reactor(command: Any, options: dict[str, Any]) -> int:
             print("n1", "n2", "web", "left-1", sep="\n")
             asked.append(options["agent"])
             return 0
 
-        self.patch(runner, "run_in_reactor", run)
+        self.patch(runner, "run_in_reactor", fake_run_in_reactor)
         shell = ShellComplete(PROGRAM, {}, "txserf", "")
-        for words, begun, expected in (
+        for words, prefix, expected in (
             (["-a", "h", "show"], "n", ["n1", "n2"]),
             (["members", "-a", "h"], "n", ["n1", "n2"]),
             (["members"], "le", ["leaving", "left", "left-1"]),
         ):
-            self.assertEqual([item.value for item in shell.get_completions(words, begun)], expected)
+            self.assertEqual(
+                [item.value for item in shell.get_completions(words, prefix)], expected
+            )
         self.assertEqual(asked, ["h", "h", None])
 
 
 class HelpTests(CommandLineCase):
     def test_without_a_command_all_are_listed_in_groups(self) -> None:
-        text = self.run_line()
-        self.assertEqual(text, self.run_line("-h"))
-        listed = [
-            line.split()[0]
-            for line in text.partition("Options:")[0].splitlines()
-            if line[:2] == "  "
-        ]
-        self.assertEqual(
-            [name for name in listed if name in PROGRAM.commands], list(PROGRAM.commands)
-        )
+        text = self.run_main()
+        self.assertEqual(text, self.run_main("-h"))
+
+        sections, _, _ = text.partition("Options:")
+        first_words = [line.split()[0] for line in sections.splitlines() if line.startswith("  ")]
+        listed = [word for word in first_words if word in PROGRAM.commands]
+        self.assertEqual(listed, list(PROGRAM.commands))
         self.assertIn("\nEvents and queries:\n  event ", text)
         self.assertIn("\n  -o, --output FORM", text)
 
     def test_each_command_has_two_examples_that_work(self) -> None:
-        texts = {name: self.run_line(name, "--help") for name in PROGRAM.commands}
+        texts = {name: self.run_main(name, "--help") for name in PROGRAM.commands}
         for command in PROGRAM.commands.values():
             self.patch(command, "invoke", lambda context: len(context.params))
+
         for name, text in texts.items():
             examples = re.findall("^    txserf (.*)$", text.partition("Examples:")[2], re.MULTILINE)
             self.assertEqual([example.split()[0] for example in examples], [name, name])
             for example in examples:
-                PROGRAM.main(shlex.split(re.sub(" [<>].*", "", example)), standalone_mode=False)
+                without_redirection = re.sub(" [<>].*", "", example)
+                PROGRAM.main(shlex.split(without_redirection), standalone_mode=False)
 
 
-class RefusalTests(CommandLineCase):
-    def test_an_unknown_word_is_answered_with_the_nearest(self) -> None:
+class UsageErrorTests(CommandLineCase):
+    def test_a_misspelled_word_gets_a_suggestion(self) -> None:
         expected = "there is no command 'memebers' (did you mean members?)"
-        self.assertEqual(self.refusal("memebers"), expected)
+        self.assertEqual(self.usage_error("memebers"), expected)
         expected = "there is no option '--wach' (did you mean --watch?)"
-        self.assertEqual(self.refusal("members", "--wach"), expected)
+        self.assertEqual(self.usage_error("members", "--wach"), expected)
 
-    def test_what_is_wrong_is_named(self) -> None:
-        for line, named in (
+    def test_the_message_names_the_mistake(self) -> None:
+        for line, expected in (
             ("-a h", "missing command; run 'txserf --help' for a list"),
             (
                 "members --nothing",
@@ -165,34 +170,36 @@ class RefusalTests(CommandLineCase):
             ("nearest --within -1", "-1"),
             ("members --port 65536", "65536"),
         ):
-            self.assertIn(named, self.refusal(*line.split()))
+            self.assertIn(expected, self.usage_error(*line.split()))
 
-    def test_a_host_list_that_is_not_understood_is_refused_without_its_key(self) -> None:
-        errors = self.refusal("members", "-a", "serf://h:99999?AuthKey=s3cret")
+    def test_an_invalid_host_is_reported_without_its_key(self) -> None:
+        errors = self.usage_error("members", "-a", "serf://h:99999?AuthKey=s3cret")
         self.assertIn("--agent", errors)
         self.assertNotIn("s3cret", errors)
 
-    def test_a_key_file_that_is_not_there_is_named(self) -> None:
-        self.assertIn("--auth-key-file", self.refusal("members", "--auth-key-file", "/nowhere/key"))
+    def test_a_missing_key_file_is_reported(self) -> None:
+        self.assertIn(
+            "--auth-key-file", self.usage_error("members", "--auth-key-file", "/nowhere/key")
+        )
 
 
-class ClusterTests(CommandLineCase):
+class ClusterProfileTests(CommandLineCase):
     def setUp(self) -> None:
         folder = new_folder(self)
         self.file = Path(folder, "txserf", "clusters.toml")
         self.file.parent.mkdir()
         self.patch(os, "environ", {"XDG_CONFIG_HOME": str(folder)})
 
-    def test_a_cluster_that_the_file_does_not_have_is_answered_with_the_nearest(self) -> None:
+    def test_a_misspelled_cluster_gets_a_suggestion(self) -> None:
         self.file.write_text('[prod]\nagent = "h"\n')
         self.assertIn(
-            "no table [prd] (did you mean prod?)", self.refusal("--cluster", "prd", "members")
+            "no table [prd] (did you mean prod?)", self.usage_error("--cluster", "prd", "members")
         )
 
     def test_an_empty_name_does_not_mean_the_default_cluster(self) -> None:
-        self.assertIn("--cluster is empty", self.refusal("--cluster", "", "members"))
+        self.assertIn("--cluster is empty", self.usage_error("--cluster", "", "members"))
 
-    def test_a_file_that_can_not_be_used_is_named(self) -> None:
+    def test_a_missing_or_invalid_file_is_named(self) -> None:
         for text in (
             None,
             "[prod",
@@ -201,26 +208,25 @@ class ClusterTests(CommandLineCase):
         ):
             if text is not None:
                 self.file.write_text(text)
-            errors = self.refusal("--cluster", "prod", "members")
+            errors = self.usage_error("--cluster", "prod", "members")
             self.assertIn(str(self.file), errors)
             self.assertNotIn("s3cret", errors)
 
-    def test_it_excludes_agent(self) -> None:
-        self.assertIn("not both", self.refusal("members", "--cluster", "prod", "-a", "h"))
+    def test_cluster_and_agent_exclude_each_other(self) -> None:
+        self.assertIn("not both", self.usage_error("members", "--cluster", "prod", "-a", "h"))
 
-    def test_the_variable_counts_less_than_agent_and_embedded(self) -> None:
+    def test_other_options_override_the_environment_variable(self) -> None:
         self.file.write_text('[prod]\nagent = "p"\n')
         os.environ["TXSERF_CLUSTER"] = "prod"
         config = new_folder(self) / "run.toml"
         config.write_text('agent = "c"\n')
-        seen = self.services()
+        captured = self.capture_service_options()
         for argv in (["run"], ["run", "-a", "h"], ["run", "-c", str(config)], ["demo"]):
-            self.run_line(*argv)
-        self.assertEqual([chosen["agent"] for chosen in seen], ["p", "h", "c", None])
+            self.run_main(*argv)
+        self.assertEqual([options["agent"] for options in captured], ["p", "h", "c", None])
 
-    def test_the_shell_completes_their_names(self) -> None:
+    def test_the_shell_completes_cluster_names(self) -> None:
         self.file.write_text('[prod]\nagent = "p"\n[test]\nagent = "t"\n')
         shell = ShellComplete(PROGRAM, {}, "txserf", "")
-        self.assertEqual(
-            [item.value for item in shell.get_completions(["members", "-C"], "p")], ["prod"]
-        )
+        completions = shell.get_completions(["members", "-C"], "p")
+        self.assertEqual([item.value for item in completions], ["prod"])

@@ -5,17 +5,17 @@ from __future__ import annotations
 from tests.cli.cli_case import CliCase
 
 
-class SelectionTests(CliCase):
+class SelectorTests(CliCase):
     def setUp(self) -> None:
         super().setUp()
         self.restarted: list[str] = []
-        self.add("db", role="db")
-        self.add("plain", role="web")
-        self.add("drained", role="web", drain="yes")
-        self.add("serving", role="web", drain="y.s")
-        self.add("blank", role="web", drain="")
+        self.add_member("db", role="db")
+        self.add_member("plain", role="web")
+        self.add_member("drained", role="web", drain="yes")
+        self.add_member("serving", role="web", drain="y.s")
+        self.add_member("blank", role="web", drain="")
 
-    def add(self, name: str, **tags: str) -> None:
+    def add_member(self, name: str, **tags: str) -> None:
         def restart(query: object) -> str:
             self.restarted.append(name)
             return "done"
@@ -31,21 +31,21 @@ class SelectionTests(CliCase):
     def test_an_empty_name_tag_or_pattern_is_a_usage_error(self) -> None:
         for command in (["query", "restart"], ["members"], ["wait", "1"], ["nearest"]):
             for words in ([""], ["role=web", ""], ["role="], ["drain!="], ["=web"], ["!=yes"]):
-                self.assertEqual(self.start(*command, *words).code(0.5), 2, (command, words))
+                self.assertEqual(self.start(*command, *words).exit_code(0.5), 2, (command, words))
         self.assertEqual(self.restarted, [])
 
     def test_two_conditions_in_one_word_do_not_select_everybody(self) -> None:
         for word in ("drain!=yes,role=web", "drain!=yes role!=db", "drain!==yes"):
-            self.assertEqual(self.start("query", "restart", word).code(0.5), 2, word)
+            self.assertEqual(self.start("query", "restart", word).exit_code(0.5), 2, word)
 
-    def test_the_dot_in_the_name_of_a_member_is_no_wildcard_in_a_query(self) -> None:
+    def test_a_dot_in_a_member_name_is_literal_in_a_query(self) -> None:
         for name in ("web.1", "web-1", "web.*"):
-            self.add(name)
+            self.add_member(name)
         self.assertEqual(self.restart("web.1"), ["web.1"])
         self.assertEqual(self.restart("web.*"), ["web-1", "web.*", "web.1"])
         self.cluster.fail("web.1")
         self.advance(10)
-        self.assertEqual(self.start("query", "restart", "web.1").code(2), 3)
+        self.assertEqual(self.start("query", "restart", "web.1").exit_code(2), 3)
 
     def test_not_equal_selects_other_values_and_members_without_the_tag(self) -> None:
         for words, expected in (
@@ -60,11 +60,11 @@ class SelectionTests(CliCase):
 
     def test_not_equal_reaches_more_members_than_a_query_can_name(self) -> None:
         for number in range(12):
-            self.add(f"{number:0100}", role="web")
+            self.add_member(f"{number:0100}", role="web")
         self.assertEqual(len(self.restart("role=web", "drain!=yes")), 15)
 
     def test_a_tag_cannot_be_set_to_two_values(self) -> None:
         self.hosts = self.hosts[:1]
-        running = self.start("tags", "set", "a=1", "a=2")
-        self.assertEqual(running.code(0.5), 2)
-        self.assertIn("'a' is given twice", running.errors)
+        command = self.start("tags", "set", "a=1", "a=2")
+        self.assertEqual(command.exit_code(0.5), 2)
+        self.assertIn("'a' is given twice", command.errors)

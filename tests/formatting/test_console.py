@@ -1,4 +1,4 @@
-"""Text on a terminal: who gets colors, aligned columns, and what is escaped."""
+"""Colors, columns and escaping on a terminal."""
 
 from __future__ import annotations
 
@@ -8,21 +8,16 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.cli.cli_case import Terminal
 from txserf.errors import printable
 from txserf.formatting.console import STYLES, Console
 
-GREEN, RESET = "\x1b[32m", "\x1b[0m"
-
-
-class Screen(io.StringIO):
-    """A stream that says that it is a terminal."""
-
-    def isatty(self) -> bool:
-        return True
+GREEN = "\x1b[32m"
+RESET = "\x1b[0m"
 
 
 class PrintableTests(SynchronousTestCase):
-    def test_all_that_could_steer_a_terminal_is_escaped(self) -> None:
+    def test_control_characters_are_escaped(self) -> None:
         self.assertEqual(printable("a\x1b[2Jb\n\x9b\u202e"), r"a\x1b[2Jb\n\x9b\u202e")
 
 
@@ -31,34 +26,35 @@ class ColorTests(SynchronousTestCase):
         closed = io.StringIO()
         closed.close()
         xterm = {"TERM": "xterm"}
-        for stream, environ, is_terminal, shown in (
-            (Screen(), xterm, True, f"{GREEN}n1{RESET}"),
-            (Screen(), {**xterm, "NO_COLOR": ""}, True, f"{GREEN}n1{RESET}"),
-            (Screen(), {**xterm, "NO_COLOR": "1"}, True, "n1"),
-            (Screen(), {"TERM": "dumb"}, True, "n1"),
-            (Screen(), {}, True, "n1"),
+        for stream, environ, is_terminal, expected in (
+            (Terminal(), xterm, True, f"{GREEN}n1{RESET}"),
+            (Terminal(), {**xterm, "NO_COLOR": ""}, True, f"{GREEN}n1{RESET}"),
+            (Terminal(), {**xterm, "NO_COLOR": "1"}, True, "n1"),
+            (Terminal(), {"TERM": "dumb"}, True, "n1"),
+            (Terminal(), {}, True, "n1"),
             (io.StringIO(), xterm, False, "n1"),
             (closed, xterm, False, "n1"),
             (None, xterm, False, "n1"),
         ):
-            look = Console(stream, environ)
-            self.assertEqual(
-                (look.is_terminal, look.styled("n1", "alive")), (is_terminal, shown), environ
-            )
+            console = Console(stream, environ)
+            self.assertEqual(console.is_terminal, is_terminal, environ)
+            self.assertEqual(console.styled("n1", "alive"), expected, environ)
 
 
-class LookTests(SynchronousTestCase):
-    look = Console(Screen(), {"TERM": "xterm"})
+class ConsoleTests(SynchronousTestCase):
+    console = Console(Terminal(), {"TERM": "xterm"})
     plain = Console(io.StringIO(), {})
 
     def test_every_kind_of_text_has_a_valid_style(self) -> None:
-        plain = [kind for kind in STYLES if self.look.styled("x", kind) == "x"]
+        plain = [kind for kind in STYLES if self.console.styled("x", kind) == "x"]
         self.assertEqual(plain, [])
 
-    def test_text_is_escaped_and_is_no_markup(self) -> None:
-        self.assertEqual(self.look.styled("[red]\x1b[2J", "alive"), f"{GREEN}[red]\\x1b[2J{RESET}")
+    def test_styled_text_is_escaped(self) -> None:
+        self.assertEqual(
+            self.console.styled("[red]\x1b[2J", "alive"), f"{GREEN}[red]\\x1b[2J{RESET}"
+        )
 
-    def test_columns_stand_below_each_other(self) -> None:
+    def test_columns_are_aligned(self) -> None:
         rows = [["n1", "alive", "role=web"], ["database-1", "left"]]
         self.assertEqual(
             self.plain.format_table(rows, ["NAME", "STATUS", "TAGS"]),
@@ -69,23 +65,22 @@ class LookTests(SynchronousTestCase):
             ],
         )
 
-    def test_the_last_column_is_cut_so_that_no_line_is_wider_than_the_terminal(self) -> None:
-        for width, first in ((10, "n1  rol..."), (5, "n1  ."), (2, "n1")):
+    def test_the_last_column_is_truncated_to_the_terminal_width(self) -> None:
+        console = Console(Terminal(), {})
+        rows = [["n1", "role=web"], ["n2", ""]]
+        for width, expected in ((10, "n1  rol..."), (5, "n1  ."), (2, "n1")):
             with mock.patch.object(Console, "size", os.terminal_size((width, 4))):
-                shown = Console(Screen(), {}).format_table(
-                    [["n1", "role=web"], ["n2", ""]], truncate=True
-                )
-            self.assertEqual(shown, [first, "n2"])
+                self.assertEqual(console.format_table(rows, truncate=True), [expected, "n2"])
 
-    def test_what_is_redrawn_ends_above_the_last_line(self) -> None:
+    def test_a_screen_leaves_the_last_line_free(self) -> None:
         with mock.patch.object(Console, "size", os.terminal_size((80, 4))):
-            drawn = self.plain.format_screen(["1", "2", "3", "4"])
+            overflows = self.plain.format_screen(["1", "2", "3", "4"])
             fits = self.plain.format_screen(["1", "2", "3"])
-        shown = drawn.removeprefix("\x1b[?7l\x1b[H").removesuffix("\x1b[J\x1b[?7h")
-        self.assertEqual(shown.split("\x1b[K\r\n"), ["1", "2", "and 2 more", ""])
+        content = overflows.removeprefix("\x1b[?7l\x1b[H").removesuffix("\x1b[J\x1b[?7h")
+        self.assertEqual(content.split("\x1b[K\r\n"), ["1", "2", "and 2 more", ""])
         self.assertNotIn("more", fits)
 
-    def test_the_size_of_what_is_no_terminal(self) -> None:
+    def test_a_pipe_has_the_default_size(self) -> None:
         self.assertEqual(self.plain.size, (80, 24))
 
     def test_columns_are_aligned_in_every_script(self) -> None:

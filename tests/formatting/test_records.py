@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.cli.cli_case import Terminal
 from txserf.formatting.console import Console
 from txserf.formatting.records import as_json, as_text, line_format
 from txserf.rpc.model import Answer, Gap, LogLine, Member, MemberEvent, QueryEvent, UserEvent
@@ -17,7 +18,7 @@ from txserf.rpc.model import Answer, Gap, LogLine, Member, MemberEvent, QueryEve
 WEB = Member.new("n1", "10.0.0.1", tags={"role": "web"})
 
 
-def at(address: str | None) -> Member:
+def member_at(address: str | None) -> Member:
     """Make a member with that address."""
     return Member.new("n1", address)
 
@@ -26,14 +27,14 @@ class TextTests(SynchronousTestCase):
     def test_a_member_has_its_address_status_and_tags(self) -> None:
         self.assertEqual(as_text(WEB), "member n1 10.0.0.1:7946 alive role=web")
 
-    def test_an_address_of_ipv6_is_written_in_brackets(self) -> None:
-        self.assertEqual(as_text(at("::1")), "member n1 [::1]:7946 alive")
+    def test_an_ipv6_address_is_written_in_brackets(self) -> None:
+        self.assertEqual(as_text(member_at("::1")), "member n1 [::1]:7946 alive")
 
-    def test_an_address_of_ipv4_that_came_in_the_form_of_ipv6_is_written_as_ipv4(self) -> None:
-        self.assertEqual(as_text(at("::ffff:10.0.0.1")), "member n1 10.0.0.1:7946 alive")
+    def test_an_ipv4_mapped_address_is_written_as_ipv4(self) -> None:
+        self.assertEqual(as_text(member_at("::ffff:10.0.0.1")), "member n1 10.0.0.1:7946 alive")
 
     def test_a_member_without_an_address_has_a_dash(self) -> None:
-        self.assertEqual(as_text(at(None)), "member n1 - alive")
+        self.assertEqual(as_text(member_at(None)), "member n1 - alive")
 
     def test_a_user_event_has_its_name_ltime_and_payload(self) -> None:
         self.assertEqual(as_text(UserEvent("deploy", b"v2", 7)), "user deploy ltime=7 v2")
@@ -41,7 +42,7 @@ class TextTests(SynchronousTestCase):
     def test_a_query_has_its_name_ltime_and_payload(self) -> None:
         self.assertEqual(as_text(QueryEvent(1, "load", b"15m", 3)), "query load ltime=3 15m")
 
-    def test_a_status_that_nobody_knows_is_shown_so_that_it_can_not_steer_a_terminal(self) -> None:
+    def test_an_unknown_status_is_escaped(self) -> None:
         suspect = replace(WEB, status="sus\x1bpect")
         self.assertEqual(as_text(suspect), r"member n1 10.0.0.1:7946 sus\x1bpect role=web")
         self.assertEqual(json.loads(as_json(suspect))["status"], "sus\x1bpect")
@@ -56,19 +57,12 @@ class TextTests(SynchronousTestCase):
         line = "2026/11/24 00:47:08 [INFO] agent: Serf agent starting"
         self.assertEqual(as_text(LogLine.parse(line)), f"log {line}")
 
-    def test_what_could_steer_a_terminal_is_escaped(self) -> None:
+    def test_control_characters_are_escaped(self) -> None:
         self.assertEqual(
             as_text(UserEvent("a\x1b[2Jb", b"\x1b]0;x\x07\xff")),
             r"user a\x1b[2Jb ltime=0 \x1b]0;x\x07\\xff",
         )
         self.assertNotIn("\n", as_text(UserEvent("a\nb")))
-
-
-class Screen(io.StringIO):
-    """A stream that says that it is a terminal."""
-
-    def isatty(self) -> bool:
-        return True
 
 
 # Noon in whatever time zone the tests run.
@@ -77,13 +71,13 @@ NOON = datetime(2026, 11, 24, 12, 0, 0).timestamp()
 
 class ColumnTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.show = line_format("text", Console(Screen(), {"NO_COLOR": "1"}), lambda: NOON)
+        self.format = line_format("text", Console(Terminal(), {"NO_COLOR": "1"}), lambda: NOON)
 
-    def test_time_kind_and_name_stand_below_each_other(self) -> None:
+    def test_time_kind_and_name_are_aligned(self) -> None:
         records: list[Any] = [
             WEB,
             MemberEvent("failed", (WEB,)),
-            MemberEvent("join", (WEB, at(None))),
+            MemberEvent("join", (WEB, member_at(None))),
             UserEvent("deploy", b"v2", 7),
             QueryEvent(1, "load", b"", 3),
             Answer("n1", b"0.31"),
@@ -91,7 +85,7 @@ class ColumnTests(SynchronousTestCase):
             LogLine.parse("2026/11/24 00:47:08 [INFO] agent: hello"),
         ]
         self.assertEqual(
-            list(map(self.show, records)),
+            list(map(self.format, records)),
             [
                 "12:00:00  member         n1        10.0.0.1:7946  alive  role=web",
                 "12:00:00  member-failed  n1        10.0.0.1:7946  role=web",
@@ -105,16 +99,20 @@ class ColumnTests(SynchronousTestCase):
         )
 
     def test_a_long_name_widens_its_column_up_to_a_limit(self) -> None:
-        self.show(MemberEvent("join", (WEB, WEB, WEB, WEB)))
-        self.show(Answer("n" * 12, b"x"))
-        self.assertEqual(self.show(Answer("n1", b"x")), "12:00:00  answer         n1            x")
-        self.show(Answer("n" * 99, b"x"))
-        self.assertEqual(self.show(Answer("n1", b"x")), f"12:00:00  answer         n1{' ' * 22}  x")
+        self.format(MemberEvent("join", (WEB, WEB, WEB, WEB)))
+        self.format(Answer("n" * 12, b"x"))
+        self.assertEqual(
+            self.format(Answer("n1", b"x")), "12:00:00  answer         n1            x"
+        )
+        self.format(Answer("n" * 99, b"x"))
+        self.assertEqual(
+            self.format(Answer("n1", b"x")), f"12:00:00  answer         n1{' ' * 22}  x"
+        )
 
     def test_kind_and_status_have_colors(self) -> None:
-        show = line_format("text", Console(Screen(), {"TERM": "xterm"}), lambda: NOON)
+        format = line_format("text", Console(Terminal(), {"TERM": "xterm"}), lambda: NOON)
         self.assertEqual(
-            show(WEB),
+            format(WEB),
             "\x1b[2m12:00:00\x1b[0m  \x1b[1mmember\x1b[0m         n1        10.0.0.1:7946  "
             "\x1b[32malive\x1b[0m  role=web",
         )
@@ -123,26 +121,28 @@ class ColumnTests(SynchronousTestCase):
 class TimeTests(SynchronousTestCase):
     pipe = Console(io.StringIO(), {})
 
-    def test_text_elsewhere_begins_with_the_time_and_its_zone(self) -> None:
+    def test_text_in_a_pipe_begins_with_the_time_and_its_zone(self) -> None:
         self.assertRegex(
             line_format("text", self.pipe, lambda: NOON)(Answer("n1", b"")),
             r"^2026-11-24T12:00:00[+-]\d{4} answer n1$",
         )
 
-    def test_an_object_of_json_has_its_time_in_utc(self) -> None:
-        for look in (self.pipe, Console(Screen(), {})):
-            record = json.loads(line_format("json", look, lambda: 1.5)(Answer("n1", b"")))
+    def test_json_has_the_time_in_utc(self) -> None:
+        for console in (self.pipe, Console(Terminal(), {})):
+            record = json.loads(line_format("json", console, lambda: 1.5)(Answer("n1", b"")))
             self.assertEqual(record["time"], "1970-01-01T00:00:01.500000+00:00")
 
     def test_a_log_line_keeps_the_time_of_its_agent(self) -> None:
-        show = line_format("json", self.pipe, lambda: 1.5)
+        format = line_format("json", self.pipe, lambda: 1.5)
         line = LogLine.parse("2026/11/24 00:47:08 [INFO] agent: hello")
-        self.assertEqual(json.loads(show(line))["time"], "2026-11-24T00:47:08")
-        self.assertEqual(json.loads(show(LogLine("x")))["time"], "1970-01-01T00:00:01.500000+00:00")
+        self.assertEqual(json.loads(format(line))["time"], "2026-11-24T00:47:08")
+        self.assertEqual(
+            json.loads(format(LogLine("x")))["time"], "1970-01-01T00:00:01.500000+00:00"
+        )
 
 
 class JSONTests(SynchronousTestCase):
-    def test_each_kind_of_record_says_its_type(self) -> None:
+    def test_every_record_has_a_type(self) -> None:
         records: list[Any] = [
             WEB,
             UserEvent("a"),
@@ -155,9 +155,10 @@ class JSONTests(SynchronousTestCase):
         self.assertEqual(types, ["member", "user", "query", "member-join", "gap", "log"])
 
     def test_a_member_has_its_address_as_serf_prints_it(self) -> None:
-        for address, written in {"::1": "::1", "::ffff:10.0.0.1": "10.0.0.1", None: None}.items():
-            self.assertEqual(json.loads(as_json(at(address)))["address"], written, address)
+        for address, expected in {"::1": "::1", "::ffff:10.0.0.1": "10.0.0.1", None: None}.items():
+            self.assertEqual(json.loads(as_json(member_at(address)))["address"], expected, address)
 
-    def test_it_is_one_line_of_ascii_whatever_was_sent(self) -> None:
+    def test_json_is_always_one_line_of_ascii(self) -> None:
         line = as_json(UserEvent("a\nb\u2028\udcff", b"\n"))
-        self.assertTrue(line.isascii() and "\n" not in line)
+        self.assertTrue(line.isascii())
+        self.assertNotIn("\n", line)
