@@ -35,39 +35,43 @@ from typing import Any
 from unittest import SkipTest
 
 # Seconds that an agent may need to start, to join or to end.
-_PATIENCE = 20.0
-# Systems take higher ports for outgoing connections, so these are still free when an agent restarts.
+_TIMEOUT = 20.0
+# Outgoing connections use higher ports, so these are still free when an agent restarts.
 _PORTS = range(20000, 32000)
+# An agent prints this once both of its ports listen.
+_READY_MESSAGE = "==> Serf agent running!"
+# From <linux/prctl.h>.
+_PR_SET_PDEATHSIG = 1
 
 
 class SerfMissing(SkipTest):
-    """There is no ``serf``, and it could not be downloaded. pytest and trial skip the test and say why."""
+    """There is no ``serf``, and it could not be downloaded. This skips the test."""
 
 
 class AgentFailed(Exception):
     """An agent failed to do something in time. The text ends with its log."""
 
 
-# An agent prints this once both of its ports listen.
-_RUNNING = "==> Serf agent running!"
-
 # -- finding serf
 
 
 @functools.cache
 def find_serf() -> Path | str:
-    """Return the path of the program, downloaded if need be, or the reason why there is none. Looks once per process."""
-    named = os.environ.get("SERF_BINARY")
-    if named:
-        return Path(named) if os.access(named, os.X_OK) else f"$SERF_BINARY is no program: {named}"
+    """Return the path of ``serf``, downloaded if necessary, or the reason why there is none."""
+    configured = os.environ.get("SERF_BINARY")
+    if configured:
+        if not os.access(configured, os.X_OK):
+            return f"$SERF_BINARY is not a program: {configured}"
+        return Path(configured)
+
     found = shutil.which("serf")
     if found:
         return Path(found)
     try:
-        return _downloaded_serf()
+        return _download_serf()
     except (OSError, RuntimeError, subprocess.SubprocessError) as error:
-        said = (getattr(error, "stderr", None) or "").strip()
-        return f"no serf on PATH or in $SERF_BINARY, and apt-get could not get it: {said or error}"
+        reason = (getattr(error, "stderr", None) or "").strip() or error
+        return f"no serf on PATH or in $SERF_BINARY, and apt-get could not get it: {reason}"
 
 
 def serf_binary() -> Path:
@@ -85,32 +89,32 @@ def serf_binary() -> Path:
     raise SerfMissing(found)
 
 
-def _downloaded_serf() -> Path:
-    """Download the program once per user, into a cache. Of several callers at once, one downloads and the others wait."""
+def _download_serf() -> Path:
+    """Download the program into the user's cache. Concurrent callers wait for the first one."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "txserf"
     program = cache / "serf"
     if program.exists():
         return program
+
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not program.exists():
-            with tempfile.TemporaryDirectory(dir=cache) as work:
-                os.replace(_unpacked_package(Path(work)), program)
+            with tempfile.TemporaryDirectory(dir=cache) as folder:
+                os.replace(_fetch_debian_package(Path(folder)), program)
     return program
 
 
-def _unpacked_package(work: Path) -> Path:
-    """Download Debian's package and unpack it under *work*; neither needs root."""
+def _fetch_debian_package(folder: Path) -> Path:
+    """Download Debian's package and unpack it in *folder*. Neither step needs root."""
 
     def run(*command: str) -> None:
-        nothing = subprocess.DEVNULL
         subprocess.run(
             command,
-            cwd=work,
+            cwd=folder,
             check=True,
             timeout=240,
-            stdin=nothing,
+            stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
         )
@@ -119,18 +123,25 @@ def _unpacked_package(work: Path) -> Path:
         run("apt-get", "-q", "download", "serf")
     except subprocess.CalledProcessError:
         # The system's package lists are missing or old: fetch some of our own.
-        for folder in ("state/lists/partial", "cache/archives/partial"):
-            (work / folder).mkdir(parents=True)
-        own = ["-q", "-o", f"Dir::State={work}/state", "-o", f"Dir::Cache={work}/cache"]
-        own += ["-o", "Dir::State::status=/var/lib/dpkg/status", "-o", "Acquire::Languages=none"]
-        own += ["-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=2"]
-        # Ignore sources that can't be reached; if one of them was needed, the download below fails.
+        for name in ("state/lists/partial", "cache/archives/partial"):
+            (folder / name).mkdir(parents=True)
+        options = [
+            "-q",
+            f"--option=Dir::State={folder}/state",
+            f"--option=Dir::Cache={folder}/cache",
+            "--option=Dir::State::status=/var/lib/dpkg/status",
+            "--option=Acquire::Languages=none",
+            "--option=Acquire::Retries=2",
+            "--option=APT::Sandbox::User=root",
+        ]
+        # Ignore unreachable sources. If one of them was needed, the download below fails.
         with contextlib.suppress(subprocess.CalledProcessError):
-            run("apt-get", *own, "update")
-        run("apt-get", *own, "download", "serf")
-    (package,) = work.glob("serf_*.deb")
+            run("apt-get", *options, "update")
+        run("apt-get", *options, "download", "serf")
+
+    (package,) = folder.glob("serf_*.deb")
     run("dpkg", "-x", str(package), "unpacked")
-    return work / "unpacked" / "usr" / "bin" / "serf"
+    return folder / "unpacked" / "usr" / "bin" / "serf"
 
 
 # -- one agent
@@ -158,7 +169,8 @@ class Agent:
         self.name = name
         self.rpc_auth = rpc_auth
         self.process: subprocess.Popen[bytes] | None = None
-        self.rpc = self.bind = ""
+        self.rpc = ""
+        self.bind = ""
         self._config = {"profile": "local", "log_level": "debug"} | config
         self._config_file = folder / f"{name}.json"
         self._log_file = folder / f"{name}.log"
@@ -170,7 +182,9 @@ class Agent:
     @property
     def log(self) -> str:
         """Everything that the agent has written since its first start."""
-        return self._log_file.read_text(errors="replace") if self._log_file.exists() else ""
+        if not self._log_file.exists():
+            return ""
+        return self._log_file.read_text(errors="replace")
 
     @property
     def running(self) -> bool:
@@ -184,16 +198,22 @@ class Agent:
         :raises AgentFailed: if it ended, or did not listen in time.
         """
         assert not self.running, f"{self} runs already"
-        first = not self.rpc
-        for attempts_left in reversed(range(5 if first else 1)):
-            if first:
-                self.rpc, self.bind = (f"127.0.0.1:{port}" for port in free_ports(2))
+        is_first_start = not self.rpc
+        for _ in range(5):
+            if is_first_start:
+                rpc_port, gossip_port = free_ports(2)
+                self.rpc = f"127.0.0.1:{rpc_port}"
+                self.bind = f"127.0.0.1:{gossip_port}"
+
             self._launch([other.bind for other in join])
             if self.running:
                 return
+
             # Another process may have taken one of the ports since they were chosen.
-            if not attempts_left or "address already in use" not in self.log:
-                raise AgentFailed(f"{self} ended at its start:\n{self.log}")
+            can_retry = is_first_start and "address already in use" in self.log
+            if not can_retry:
+                break
+        raise AgentFailed(f"{self} exited during its start:\n{self.log}")
 
     def _launch(self, join: list[str]) -> None:
         config = self._config | {"node_name": self.name, "bind": self.bind, "rpc_addr": self.rpc}
@@ -201,7 +221,8 @@ class Agent:
             config["rpc_auth"] = self.rpc_auth  # the agent has no flag for it
         if join:
             config |= {"retry_join": join, "retry_interval": "1s"}
-        starts = self.log.count(_RUNNING)
+
+        earlier_starts = self.log.count(_READY_MESSAGE)
         self._config_file.touch(mode=0o600)
         self._config_file.write_text(json.dumps(config))
         with self._log_file.open("ab") as log:
@@ -210,18 +231,20 @@ class Agent:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,  # so that Ctrl-C at the terminal ends the tests, not the agent
-                preexec_fn=_dies_with_parent(signal.SIGKILL),
+                start_new_session=True,  # so that Ctrl-C ends the tests, not the agent
+                preexec_fn=_signal_on_parent_exit(signal.SIGKILL),
             )
-        self._wait(lambda: not self.running or self.log.count(_RUNNING) > starts, "runs")
+        self._wait(
+            lambda: not self.running or self.log.count(_READY_MESSAGE) > earlier_starts, "runs"
+        )
 
     def kill(self) -> None:
-        """End the process at once, as a crash would. If it has ended, do nothing."""
-        self._end(signal.SIGKILL)
+        """End the process immediately, as a crash would. If it has ended, do nothing."""
+        self._terminate(signal.SIGKILL)
 
     def stop(self) -> None:
         """Let the agent leave its cluster and end. This takes a second or two."""
-        self._end(signal.SIGINT)
+        self._terminate(signal.SIGINT)
 
     def restart(self, *, join: Sequence[Agent] = ()) -> None:
         """Kill the process if it still runs, and start it again on the same ports."""
@@ -235,10 +258,10 @@ class Agent:
         os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)  # a signal may take a moment to arrive
 
     def resume(self) -> None:
-        """Let the suspended process go on."""
+        """Let the suspended process continue."""
         self._signal(signal.SIGCONT)
 
-    def serf(self, *arguments: str, check: bool = True, timeout: float = _PATIENCE) -> str:
+    def serf(self, *arguments: str, check: bool = True, timeout: float = _TIMEOUT) -> str:
         """
         Run the ``serf`` program against this agent, with its key.
 
@@ -246,17 +269,17 @@ class Agent:
         :returns: its output, followed by its standard error.
         """
         environ = os.environ | {"SERF_RPC_ADDR": self.rpc, "SERF_RPC_AUTH": self.rpc_auth or ""}
-        argv, nothing = [self._serf, *arguments], subprocess.DEVNULL
-        done = subprocess.run(
+        argv = [self._serf, *arguments]
+        result = subprocess.run(
             argv,
             env=environ,
             check=check,
             timeout=timeout,
-            stdin=nothing,
+            stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
         )
-        return done.stdout + done.stderr
+        return result.stdout + result.stderr
 
     def members(self) -> dict[str, str]:
         """Return the status of each member by its name, as this agent sees it."""
@@ -264,28 +287,32 @@ class Agent:
         return {member["name"]: member["status"] for member in listed["members"]}
 
     def wait_for_member(self, name: str, status: str) -> None:
-        """Wait until this agent sees the node *name* in that status. ``failed`` takes some seconds."""
+        """Wait until this agent sees the node *name* in that status."""
         self.wait_for_members({name: status})
 
     def wait_for_members(self, statuses: Mapping[str, str]) -> None:
         """Wait until this agent sees each of these nodes in its status."""
         self._wait(lambda: statuses.items() <= self.members().items(), f"sees {statuses}")
 
-    def _wait(self, condition: Callable[[], bool], hope: str) -> None:
+    def _wait(self, condition: Callable[[], bool], description: str) -> None:
         if not holds_in_time(condition):
-            raise AgentFailed(f"not so within {_PATIENCE:g} s: {self} {hope}\n{self.log}")
+            raise AgentFailed(
+                f"waited {_TIMEOUT:g} s in vain until {self} {description}\n{self.log}"
+            )
 
     def _signal(self, number: signal.Signals) -> None:
-        assert self.process is not None and self.running, f"{self} does not run"
+        assert self.process is not None, f"{self} does not run"
+        assert self.running, f"{self} does not run"
         self.process.send_signal(number)
 
-    def _end(self, number: signal.Signals) -> None:
-        process, self.process = self.process, None
+    def _terminate(self, number: signal.Signals) -> None:
+        process = self.process
+        self.process = None
         if process is None:
             return
         process.send_signal(number)  # does nothing if the process has ended
         try:
-            process.wait(_PATIENCE)
+            process.wait(_TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -305,7 +332,7 @@ def cluster(
     **config: Any,
 ) -> Iterator[list[Agent]]:
     """
-    Start agents ``n1``, ``n2``..., yield them once each sees all of them alive, and kill them at the end.
+    Start agents ``n1``, ``n2``..., yield them once they see each other, and kill them at the end.
 
     In a trial test::
 
@@ -316,7 +343,7 @@ def cluster(
     :param rpc_auth: the key of every agent's RPC.
     :param encrypt: the key of their gossip, as `new_encrypt_key` makes one.
     :param tags: the tags of the first agents, in order; the others have none.
-    :param config: more arguments of each `Agent`, and more keys for the agents' configuration files.
+    :param config: more keys for the agents' configuration files.
     :raises SerfMissing: see `serf_binary`.
     """
     if encrypt is not None:
@@ -328,11 +355,14 @@ def cluster(
         contextlib.ExitStack() as stack,
     ):
         for index in range(n):
-            own: dict[str, Any] = {"tags": dict(tags[index])} if index < len(tags) else {}
-            agent = Agent(f"n{index + 1}", Path(folder), rpc_auth=rpc_auth, **config, **own)
+            agent_config = dict(config)
+            if index < len(tags):
+                agent_config["tags"] = dict(tags[index])
+            agent = Agent(f"n{index + 1}", Path(folder), rpc_auth=rpc_auth, **agent_config)
             stack.callback(agent.kill)
             agent.start(join=agents)
             agents.append(agent)
+
         for agent in agents:
             agent.wait_for_members({other.name: "alive" for other in agents})
         yield agents
@@ -370,7 +400,7 @@ def accepts(address: str) -> bool:
     return False
 
 
-def holds_in_time(condition: Callable[[], bool], seconds: float = _PATIENCE) -> bool:
+def holds_in_time(condition: Callable[[], bool], seconds: float = _TIMEOUT) -> bool:
     """Poll *condition* until it is true or the time is up, and return whether it became true."""
     deadline = time.monotonic() + seconds
     while not condition():
@@ -380,39 +410,44 @@ def holds_in_time(condition: Callable[[], bool], seconds: float = _PATIENCE) -> 
     return True
 
 
-def _dies_with_parent(number: signal.Signals) -> Callable[[], object] | None:
-    """Return a function for `preexec_fn` that makes the kernel end the child when its parent ends. Linux only."""
+def _signal_on_parent_exit(number: signal.Signals) -> Callable[[], object] | None:
+    """Return a `preexec_fn` that makes Linux send the child a signal when its parent exits."""
     if sys.platform != "linux":
         return None
     prctl = ctypes.CDLL(None, use_errno=True).prctl
-    return lambda: prctl(1, int(number), 0, 0, 0)  # 1 is PR_SET_PDEATHSIG
+    return lambda: prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0)
 
 
 # -- as a program
 
 
-def _run_beside(agents: list[Agent], command: list[str]) -> int:
-    """Run *command* in the foreground with the agents' addresses. Return its exit code, as a shell gives it."""
+def _run_with_agents(agents: list[Agent], command: list[str]) -> int:
+    """Run *command* with the agents' addresses, and return its exit code as a shell would."""
     environ = os.environ | {"SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents)}
     if agents[0].rpc_auth is not None:
         environ["SERF_RPC_AUTH"] = agents[0].rpc_auth
+
     serf = serf_binary().absolute()
-    # Add the folder only if need be: it may have other programs too, which would hide those on PATH.
+    # Add the folder only if necessary, because its other programs would hide those on PATH.
     if shutil.which("serf") != str(serf):
         environ["PATH"] = os.pathsep.join((str(serf.parent), os.environ.get("PATH", os.defpath)))
+
     # The terminal sends Ctrl-C to the command too, so do nothing here. A function, not SIG_IGN,
     # because the command would inherit an ignored signal.
     signal.signal(signal.SIGINT, lambda *_: None)
     try:
         process = subprocess.Popen(
-            command, env=environ, preexec_fn=_dies_with_parent(signal.SIGTERM)
+            command, env=environ, preexec_fn=_signal_on_parent_exit(signal.SIGTERM)
         )
     except OSError as error:
         print(f"can't run {command[0]}: {error}", file=sys.stderr)
         return 127
+
     signal.signal(signal.SIGTERM, lambda *_: process.send_signal(signal.SIGTERM))
     code = process.wait()
-    return code if code >= 0 else 128 - code
+    if code < 0:  # killed by a signal
+        return 128 - code
+    return code
 
 
 def main() -> int:
@@ -425,7 +460,7 @@ def main() -> int:
     options = parser.parse_args()
     try:
         with cluster(options.n, rpc_auth=options.rpc_auth) as agents:
-            return _run_beside(agents, options.command)
+            return _run_with_agents(agents, options.command)
     except SerfMissing as reason:
         print(reason, file=sys.stderr)
         return 1

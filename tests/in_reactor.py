@@ -17,7 +17,7 @@ reactor: Any = _reactor
 #: Seconds that a test may take. Then it is cancelled, so that its traceback shows where it waited.
 LIMIT = 40.0
 
-#: A Seq that is never used. To ``stop`` it has no effect, and is a round trip to the agent.
+#: A Seq that is never used. Stopping it has no effect, except for a round trip to the agent.
 UNUSED = 2**63
 
 
@@ -25,17 +25,17 @@ def in_reactor(test: Callable[..., Awaitable[None]]) -> Callable[..., Deferred[N
     """Run an async test in the reactor, for at most `LIMIT` seconds."""
 
     @functools.wraps(test)
-    def limited(*args: Any, **kwargs: Any) -> Deferred[None]:
+    def with_timeout(*args: Any, **kwargs: Any) -> Deferred[None]:
         async def run() -> None:
             await test(*args, **kwargs)
 
         return Deferred.fromCoroutine(run()).addTimeout(LIMIT, reactor)
 
-    marked: Callable[..., Deferred[None]] = pytest_twisted.ensureDeferred(limited)
+    marked: Callable[..., Deferred[None]] = pytest_twisted.ensureDeferred(with_timeout)
     return marked
 
 
 def wait_for(result: Deferred[T]) -> T:
-    """Run the reactor until a Deferred has fired, and return its result. For fixtures, which can't await."""
+    """Run the reactor until a Deferred has a result. For fixtures, which cannot await."""
     value: T = pytest_twisted.blockon(result)
     return value

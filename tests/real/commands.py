@@ -1,4 +1,4 @@
-"""The command ``txserf`` in a process of its own, with pipes or in a terminal, for tests on real agents."""
+"""Run the command ``txserf`` in a separate process, with pipes or in a terminal."""
 
 from __future__ import annotations
 
@@ -19,114 +19,125 @@ ROOT = Path(__file__).parents[2]
 PROGRAM = [sys.executable, "-m", "txserf"]
 
 # Seconds that a command, or a piece of its output, may take.
-_PATIENCE = 30.0
+_TIMEOUT = 30.0
 
 
-def environment(more: Mapping[str, str] = MappingProxyType({})) -> dict[str, str]:
-    """Return the variables of a command: those of this process without Serf's, and *more*."""
-    own = {name: value for name, value in os.environ.items() if not name.startswith("SERF_")}
-    return {**own, "PYTHONPATH": str(ROOT), **more}
+def environment(extra: Mapping[str, str] = MappingProxyType({})) -> dict[str, str]:
+    """Return the environment of this process without Serf's variables, plus *extra*."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("SERF_")}
+    return {**inherited, "PYTHONPATH": str(ROOT), **extra}
 
 
 def txserf(
-    *argv: str, check: int = 0, environ: Mapping[str, str] = MappingProxyType({})
+    *argv: str, exit_code: int = 0, environ: Mapping[str, str] = MappingProxyType({})
 ) -> subprocess.CompletedProcess[str]:
     """
     Run a command with pipes.
 
-    :param check: the exit code that it has to have.
-    :param environ: variables that it has beside those of this process.
+    :param exit_code: the expected exit code.
+    :param environ: additional environment variables.
     """
-    done = subprocess.run(
-        [*PROGRAM, *argv], env=environment(environ), stdin=subprocess.DEVNULL, capture_output=True, text=True,
-        timeout=_PATIENCE,
-    )  # fmt: skip
-    assert "Traceback" not in done.stderr, done.stderr
-    assert done.returncode == check, (done.returncode, done.stdout, done.stderr)
-    return done
+    result = subprocess.run(
+        [*PROGRAM, *argv],
+        env=environment(environ),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=_TIMEOUT,
+    )
+    assert "Traceback" not in result.stderr, result.stderr
+    assert result.returncode == exit_code, (result.returncode, result.stdout, result.stderr)
+    return result
 
 
-class InTerminal:
+class TerminalProcess:
     """
-    A command in a terminal of 24 lines of 80 places.
+    A command that runs in a pseudo-terminal.
 
-    :ivar shown: all that it has written.
+    :ivar output: everything that has been read from the terminal.
     """
 
     def __init__(self, *argv: str, **environ: str) -> None:
-        self._ours, theirs = pty.openpty()
-        # A session of its own, whose terminal this is: Ctrl-C is a signal then.
+        self._master, slave = pty.openpty()
+        # Ctrl-C only becomes a signal in the controlling terminal of a session.
         self.process = subprocess.Popen(
-            [sys.executable, "-c", _TAKE_TERMINAL, *PROGRAM[1:], *argv],
-            env=environment({"TERM": "xterm-256color", **environ}), stdin=theirs, stdout=theirs, stderr=theirs,
+            [sys.executable, "-c", _ACQUIRE_TERMINAL, *PROGRAM[1:], *argv],
+            env=environment({"TERM": "xterm-256color", **environ}),
+            stdin=slave,
+            stdout=slave,
+            stderr=slave,
             start_new_session=True,
-        )  # fmt: skip
-        os.close(theirs)
-        self.shown = ""
+        )
+        os.close(slave)
+        self.output = ""
 
     def read_until(self, part: str) -> str:
-        """Read until it has written *part*; return all that it has written."""
-        deadline = time.monotonic() + _PATIENCE
-        while part not in self.shown:
-            assert time.monotonic() < deadline, f"no {part!r} in {self.shown!r}"
+        """Read until the output contains *part*, and return the whole output."""
+        deadline = time.monotonic() + _TIMEOUT
+        while part not in self.output:
+            assert time.monotonic() < deadline, f"no {part!r} in {self.output!r}"
             if not self._read(deadline):
                 break
-        assert part in self.shown, self.shown
-        return self.shown
+        assert part in self.output, self.output
+        return self.output
 
     def press(self, keys: bytes) -> None:
-        os.write(self._ours, keys)
+        os.write(self._master, keys)
 
-    def end(self) -> int:
+    def wait(self) -> int:
         """Read to the end; return the exit code."""
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         while self._read(deadline):
-            assert time.monotonic() < deadline, self.shown
-        return self.process.wait(_PATIENCE)
+            assert time.monotonic() < deadline, self.output
+        return self.process.wait(_TIMEOUT)
 
     def _read(self, deadline: float) -> bool:
-        select.select([self._ours], [], [], max(0.0, deadline - time.monotonic()))
+        select.select([self._master], [], [], max(0.0, deadline - time.monotonic()))
         try:
-            data = os.read(self._ours, 65536)
+            data = os.read(self._master, 65536)
         except OSError as error:
             if error.errno != errno.EIO:  # nobody has the other end open
                 raise
             return False
-        self.shown += data.decode()
+        self.output += data.decode()
         return bool(data)
 
     def close(self) -> None:
         if self.process.poll() is None:
             self.process.kill()
             self.process.wait()
-        os.close(self._ours)
+        os.close(self._master)
 
 
-# The first word behind -c is -m: what follows it is run as python -m runs it.
-_TAKE_TERMINAL = """
-import fcntl, os, runpy, sys, termios
+# Makes standard input the controlling terminal, then runs Python with the remaining arguments.
+_ACQUIRE_TERMINAL = """
+import fcntl, os, sys, termios
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
 os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 """
 
 
 @contextlib.contextmanager
-def in_terminal(*argv: str, **environ: str) -> Iterator[InTerminal]:
+def in_terminal(*argv: str, **environ: str) -> Iterator[TerminalProcess]:
     """Run a command in a terminal, and kill it at the end if it still runs."""
-    running = InTerminal(*argv, **environ)
+    process = TerminalProcess(*argv, **environ)
     try:
-        yield running
+        yield process
     finally:
-        running.close()
+        process.close()
 
 
 @contextlib.contextmanager
 def piped(*argv: str) -> Iterator[subprocess.Popen[str]]:
     """Run a command whose output is a pipe, and kill it at the end if it still runs."""
     process = subprocess.Popen(
-        [*PROGRAM, *argv], env=environment(), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
+        [*PROGRAM, *argv],
+        env=environment(),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
     try:
         yield process
     finally:
@@ -135,7 +146,7 @@ def piped(*argv: str) -> Iterator[subprocess.Popen[str]]:
         process.communicate()
 
 
-def has_written(process: subprocess.Popen[str]) -> bool:
-    """Whether there is output that nobody has read; nothing may have been read yet."""
+def has_output(process: subprocess.Popen[str]) -> bool:
+    """Return whether the pipe contains output. Call this only before reading from it."""
     assert process.stdout is not None
     return bool(select.select([process.stdout], [], [], 0.2)[0])

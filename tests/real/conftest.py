@@ -1,4 +1,4 @@
-"""Fixtures for the tests on real agents: clients and servers that are closed after each test."""
+"""Fixtures for the tests on real agents. They close their clients and servers after each test."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, formatEvent, globalLogPublisher
 from zope.interface import implementer
 
-from tests.real.helpers import Listeners, reactor, wait_for
-from tests.real.processes import Start
-from tests.real.routers import Run, Running
+from tests.in_reactor import reactor, wait_for
+from tests.real.helpers import Listeners
+from tests.real.processes import ServiceLauncher
+from tests.real.routers import NewHarness, RouterHarness
 from txserf.client.client import Client
 
 #: Makes a `Client` that is disconnected after the test.
@@ -25,16 +26,16 @@ Listen = Callable[..., str]
 
 
 @pytest.fixture(autouse=True)
-def no_hosts_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SERF_RPC_ADDR", raising=False)
     monkeypatch.delenv("SERF_RPC_AUTH", raising=False)
 
 
 @pytest.fixture(autouse=True)
-def nothing_is_left(no_hosts_of_the_environment: None) -> Iterator[None]:
+def clean_reactor(clean_environment: None) -> Iterator[None]:
     """Check that the test left no timer and no socket in the reactor, and no failure in the log."""
     wait_for(deferLater(reactor, 0))  # the first run of the reactor adds a few readers of its own
-    before = _in_reactor()
+    before = _timers_and_sockets()
     failures: list[Any] = []
 
     @implementer(ILogObserver)
@@ -46,16 +47,16 @@ def nothing_is_left(no_hosts_of_the_environment: None) -> Iterator[None]:
     yield
     wait_for(deferLater(reactor, 0))
     globalLogPublisher.removeObserver(observe)
-    assert _in_reactor() - before == set()
+    assert _timers_and_sockets() - before == set()
     assert failures == []
 
 
-def _in_reactor() -> set[Any]:
+def _timers_and_sockets() -> set[Any]:
     return {*reactor.getDelayedCalls(), *reactor.getReaders(), *reactor.getWriters()}
 
 
 @pytest.fixture
-def new_client(nothing_is_left: None) -> Iterator[NewClient]:
+def new_client(clean_reactor: None) -> Iterator[NewClient]:
     clients: list[Client] = []
 
     def make(*hosts: Any, **options: Any) -> Client:
@@ -68,23 +69,23 @@ def new_client(nothing_is_left: None) -> Iterator[NewClient]:
 
 
 @pytest.fixture
-def listen(nothing_is_left: None) -> Iterator[Listen]:
+def listen(clean_reactor: None) -> Iterator[Listen]:
     listeners = Listeners()
     yield listeners.listen
     wait_for(Deferred.fromCoroutine(listeners.close()))
 
 
 @pytest.fixture
-def run(nothing_is_left: None) -> Iterator[Run]:
-    made: list[Running] = []
+def new_harness(clean_reactor: None) -> Iterator[NewHarness]:
+    harnesses: list[RouterHarness] = []
 
-    def make(*arguments: Any, **options: Any) -> Running:
-        made.append(Running(*arguments, **options))
-        return made[-1]
+    def make(*arguments: Any, **options: Any) -> RouterHarness:
+        harnesses.append(RouterHarness(*arguments, **options))
+        return harnesses[-1]
 
     yield make
-    for running in made:
-        wait_for(Deferred.fromCoroutine(running.close()))
+    for harness in harnesses:
+        wait_for(Deferred.fromCoroutine(harness.close()))
 
 
 @pytest.fixture
@@ -103,7 +104,7 @@ def log() -> Iterator[list[str]]:
 
 
 @pytest.fixture
-def twistd(tmp_path: Path) -> Iterator[Start]:
-    start = Start(tmp_path)
-    yield start
-    start.end()
+def start_service(tmp_path: Path) -> Iterator[ServiceLauncher]:
+    launcher = ServiceLauncher(tmp_path)
+    yield launcher
+    launcher.kill_all()

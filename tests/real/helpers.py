@@ -1,4 +1,4 @@
-"""Helpers of the tests on real agents: waiting for responses, and a proxy between a client and its agent."""
+"""Helpers for the tests on real agents: waiting for responses, and a proxy for an agent."""
 
 from __future__ import annotations
 
@@ -13,18 +13,13 @@ from twisted.internet.protocol import Factory
 from tests.agents import Agent
 from tests.faults.faults import Direction
 from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
-from tests.in_reactor import LIMIT as LIMIT
-from tests.in_reactor import UNUSED as UNUSED
-from tests.in_reactor import in_reactor as in_reactor
-from tests.in_reactor import reactor as reactor
-from tests.in_reactor import wait_for as wait_for
+from tests.in_reactor import LIMIT, UNUSED, reactor
 from txserf.client.client import Client
 from txserf.client.requests import Response
-from txserf.rpc import codec
 
 
 async def fails(result: Awaitable[object], kind: type[BaseException]) -> Any:
-    """Return the error that an awaitable fails with. It has to be of class *kind*, not of a subclass."""
+    """Return the error that an awaitable fails with. Its class must be exactly *kind*."""
     try:
         value = await result
     except Exception as error:
@@ -33,7 +28,7 @@ async def fails(result: Awaitable[object], kind: type[BaseException]) -> Any:
     raise AssertionError(f"it did not fail, its result is {value!r}")
 
 
-class Watched:
+class Waitable:
     """An object that a test can wait for to change."""
 
     def __init__(self) -> None:
@@ -50,13 +45,13 @@ class Watched:
 
     def changed(self) -> None:
         """Fire the Deferreds whose condition is true now."""
-        for entry in list(self._waiting):
-            if entry[0]():
-                self._waiting.remove(entry)
-                entry[1].callback(None)
+        for condition, met in list(self._waiting):
+            if condition():
+                self._waiting.remove((condition, met))
+                met.callback(None)
 
 
-class Seen(Watched):
+class ResponseRecorder(Waitable):
     """
     A callback that keeps its responses, so that a test can wait for them.
 
@@ -81,7 +76,7 @@ class Seen(Watched):
         """The names of the events and queries."""
         return [record["Name"] for record in self.records]
 
-    async def opened(self, times: int = 1) -> None:
+    async def wait_until_opened(self, times: int = 1) -> None:
         """Wait until the stream was opened *times* times."""
         await self.until(lambda: len(self.responses) - len(self.records) >= times)
 
@@ -96,28 +91,17 @@ async def round_trip(client: Client) -> None:
     await client.stop(Stop=UNUSED).request(timeout=LIMIT)
 
 
-class Proxy(FaultProxy, Watched):
+class Proxy(FaultProxy):
     """A proxy between clients and a real agent."""
 
     def __init__(self, agent: Agent) -> None:
-        Watched.__init__(self)
         host, _, port = agent.rpc.partition(":")
-        super().__init__(
-            FaultInjector(reactor, no_faults, self), TCP4ClientEndpoint(reactor, host, int(port))
-        )
+        endpoint = TCP4ClientEndpoint(reactor, host, int(port))
+        super().__init__(FaultInjector(reactor, no_faults, self), endpoint)
 
     def reader(self, direction: Direction) -> Callable[[bytes], object]:
-        """Return what reads one direction of a new connection."""
-        objects = codec.Unpacker()
-
-        def read(data: bytes) -> None:
-            self.passed(direction, objects.feed(data))
-            self.changed()
-
-        return read
-
-    def passed(self, direction: Direction, objects: Any) -> None:
-        """Look at what was passed on."""
+        """Ignore the traffic, which the `FaultInjector` offers for recording."""
+        return lambda data: None
 
     def cut(self) -> None:
         """Close all connections."""
@@ -133,7 +117,7 @@ class Listeners:
         self._factories: list[Factory] = []
 
     def listen(self, factory: Factory, endpoint: IStreamServerEndpoint | None = None) -> str:
-        """Listen with *factory*, by default on a free loopback port. Return the port's ``host:port``."""
+        """Listen with *factory*, by default on a free loopback port, and return ``host:port``."""
         if endpoint is None:
             endpoint = TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1")
         ports: list[Any] = []

@@ -14,22 +14,23 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.real.helpers import Watched, reactor, wait_for
+from tests.in_reactor import reactor, wait_for
+from tests.real.helpers import Waitable
 
 ROOT = Path(__file__).parents[2]
 
 
-class Twistd(Watched, ProcessProtocol):
-    """A running ``txserf run``: its lines of output, and its log."""
+class ServiceProcess(Waitable, ProcessProtocol):
+    """A ``txserf run`` process, with its output and its log."""
 
     def __init__(self, folder: Path, *options: str) -> None:
         super().__init__()
         self.lines: list[str] = []
         self.log = ""
         self.ended: Deferred[int | None] = Deferred()
-        self.is_gone = False
+        self.has_exited = False
         self.killed_by: int | None = None
-        self._partial = ""
+        self._partial_line = ""
         command = [sys.executable, "-m", "txserf", "run"]
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         self.process = reactor.spawnProcess(
@@ -37,7 +38,8 @@ class Twistd(Watched, ProcessProtocol):
         )
 
     def outReceived(self, data: bytes) -> None:
-        *lines, self._partial = (self._partial + data.decode()).split("\n")
+        text = self._partial_line + data.decode()
+        *lines, self._partial_line = text.split("\n")
         self.lines += lines
         self.changed()
 
@@ -47,48 +49,48 @@ class Twistd(Watched, ProcessProtocol):
 
     def processEnded(self, reason: Failure = connectionDone) -> None:
         assert isinstance(reason.value, (error.ProcessDone, error.ProcessTerminated))
-        self.is_gone = True
+        self.has_exited = True
         self.killed_by = reason.value.signal
         if not self.ended.called:  # it was cancelled if the test ran out of time
             self.ended.callback(reason.value.exitCode)
         self.changed()
 
-    def gone(self) -> Deferred[None]:
+    def wait_for_exit(self) -> Deferred[None]:
         """Wait until the process has ended."""
-        return self.until(lambda: self.is_gone)
+        return self.until(lambda: self.has_exited)
 
-    async def logged(self, part: str, times: int = 1) -> None:
+    async def wait_for_log(self, part: str, times: int = 1) -> None:
         """Wait until the log has *part* at least *times* times."""
         await self.until(lambda: self.log.count(part) >= times)
 
     @property
     def logged_records(self) -> list[dict[str, Any]]:
         """The records of a JSON log, without a last line that is still incomplete."""
-        whole, _, _ = self.log.rpartition("\n")
-        return [json.loads(line) for line in whole.splitlines()]
+        complete, _, _ = self.log.rpartition("\n")
+        return [json.loads(line) for line in complete.splitlines()]
 
-    async def line(self, part: str) -> str:
+    async def wait_for_line(self, part: str) -> str:
         """Wait for a line of output that contains *part*."""
         await self.until(lambda: any(part in line for line in self.lines))
         return next(line for line in self.lines if part in line)
 
 
-class Start:
-    """Starts `Twistd` processes, and ends them after the test."""
+class ServiceLauncher:
+    """Starts a `ServiceProcess` with every call, and kills them all after the test."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._started: list[Twistd] = []
+        self._started: list[ServiceProcess] = []
 
-    def __call__(self, *options: str) -> Twistd:
-        twistd = Twistd(self._folder, *options)
-        self._started.append(twistd)
-        return twistd
+    def __call__(self, *options: str) -> ServiceProcess:
+        service = ServiceProcess(self._folder, *options)
+        self._started.append(service)
+        return service
 
-    def end(self) -> None:
-        for twistd in self._started:
-            if not twistd.is_gone:
-                twistd.process.resumeProducing()  # a test may have paused it
+    def kill_all(self) -> None:
+        for service in self._started:
+            if not service.has_exited:
+                service.process.resumeProducing()  # a test may have paused it
                 with contextlib.suppress(error.ProcessExitedAlready):
-                    twistd.process.signalProcess("KILL")
-                wait_for(twistd.gone())
+                    service.process.signalProcess("KILL")
+                wait_for(service.wait_for_exit())

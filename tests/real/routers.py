@@ -6,12 +6,12 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.agents import Agent
-from tests.real.helpers import Watched
+from tests.real.helpers import Waitable
 from txserf import Router, Serf
 from txserf.handlers import Observer, Outcome, RouterService
 
 
-class Handled(Watched):
+class EventRecorder(Waitable):
     """A handler that keeps its events."""
 
     def __init__(self) -> None:
@@ -22,12 +22,12 @@ class Handled(Watched):
         self.events.append(event)
         self.changed()
 
-    async def count(self, number: int) -> list[Any]:
+    async def wait_for(self, number: int) -> list[Any]:
         await self.until(lambda: len(self.events) >= number)
         return self.events
 
 
-class Ended(Watched, Observer):
+class OutcomeRecorder(Waitable, Observer):
     """An observer that keeps the outcomes of handlers."""
 
     def __init__(self) -> None:
@@ -38,32 +38,32 @@ class Ended(Watched, Observer):
         self.outcomes.append(outcome)
         self.changed()
 
-    async def count(self, number: int) -> list[Outcome]:
+    async def wait_for(self, number: int) -> list[Outcome]:
         await self.until(lambda: len(self.outcomes) >= number)
         return self.outcomes
 
 
-class Running:
+class RouterHarness:
     """
-    A router that works on an agent.
+    A router with its connection to an agent.
 
     :ivar router: the router; add handlers before `start`.
-    :ivar ended: the outcomes of its handlers.
+    :ivar outcomes: the outcomes of its handlers.
     """
 
     service: RouterService
 
-    def __init__(self, agent: Agent | str, **options: Any) -> None:
+    def __init__(self, agent: Agent, **options: Any) -> None:
         self.router = Router()
-        self.serf = Serf(agent if isinstance(agent, str) else agent.rpc)
-        self.ended = Ended()
+        self.serf = Serf(agent.rpc)
+        self.outcomes = OutcomeRecorder()
         self._options = options
 
     async def start(self, *specs: str) -> None:
         """Add these scripts, start the router and wait until it misses no event."""
         for spec in specs:
             self.router.add_script(spec)
-        self.service = self.router.bind(self.serf, observer=self.ended, **self._options)
+        self.service = self.router.bind(self.serf, observer=self.outcomes, **self._options)
         self.service.startService()
         await self.service.when_active()
 
@@ -73,5 +73,5 @@ class Running:
         await self.serf.close()
 
 
-#: Makes a `Running` that is closed after the test.
-Run = Callable[..., Running]
+#: Makes a `RouterHarness` that is closed after the test.
+NewHarness = Callable[..., RouterHarness]

@@ -15,7 +15,7 @@ from tests.agents import accepts, holds_in_time, serf_binary
 ROOT = Path(__file__).parents[2]
 
 
-def alive(pid: int) -> bool:
+def is_alive(pid: int) -> bool:
     try:
         return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
     except FileNotFoundError:
@@ -23,14 +23,14 @@ def alive(pid: int) -> bool:
 
 
 def start_program(folder: Path, *command: str) -> subprocess.Popen[str]:
-    """Start ``python -m tests.agents``. Its temporary files go into *folder*, because it can't delete them if it is killed."""
+    """Start ``python -m tests.agents``. If it is killed, its temporary files remain in *folder*."""
     serf_binary()  # skips the test if there is no serf
     argv = [sys.executable, "-m", "tests.agents", *command]
     environ = os.environ | {"TMPDIR": str(folder)}
     return subprocess.Popen(argv, cwd=ROOT, env=environ, stdout=subprocess.PIPE, text=True)
 
 
-def test_the_program_runs_a_command_beside_a_cluster_and_lets_it_find_serf(
+def test_the_command_finds_serf_and_the_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """``serf`` may be in the cache, and in no folder of PATH."""
@@ -40,22 +40,29 @@ def test_the_program_runs_a_command_beside_a_cluster_and_lets_it_find_serf(
     monkeypatch.delenv("SERF_BINARY", raising=False)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setenv("PATH", str(tmp_path / "empty"))
+
     program = start_program(tmp_path, "-n", "1", "--", "/bin/sh", "-c", "serf info; exit 7")
     output, _ = program.communicate(timeout=30)
     assert program.returncode == 7
-    assert "name = n1" in output and "members = 1" in output
+    assert "name = n1" in output
+    assert "members = 1" in output
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
-def test_the_program_takes_command_and_agents_with_it(
+def test_the_command_and_the_agents_exit_with_the_program(
     number: signal.Signals, tmp_path: Path
 ) -> None:
-    script = "import os, signal; print(os.getpid(), os.environ['SERF_RPC_ADDR'], flush=True); signal.pause()"
+    script = (
+        "import os, signal\n"
+        "print(os.getpid(), os.environ['SERF_RPC_ADDR'], flush=True)\n"
+        "signal.pause()"
+    )
     program = start_program(tmp_path, "-n", "1", "--", sys.executable, "-c", script)
     assert program.stdout is not None
     pid, address = program.stdout.readline().split()
+
     os.kill(program.pid, number)
     program.wait(timeout=30)
     program.stdout.close()
     # The kernel may need a moment to end them after their parent.
-    assert holds_in_time(lambda: not alive(int(pid)) and not accepts(address))
+    assert holds_in_time(lambda: not is_alive(int(pid)) and not accepts(address))

@@ -1,4 +1,4 @@
-"""The command ``txserf`` on real agents, held against the ``serf`` program, and in a terminal."""
+"""The command ``txserf`` as a process: on real agents, in pipes and in a terminal."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from urllib.parse import quote
 from urllib.request import urlopen
 
 import pytest
 
 from tests.agents import Agent, cluster, holds_in_time
-from tests.real.commands import ROOT, environment, has_written, in_terminal, piped, txserf
+from tests.real.commands import ROOT, environment, has_output, in_terminal, piped, txserf
 
 # -- the cluster
 
@@ -32,133 +33,147 @@ from tests.real.commands import ROOT, environment, has_written, in_terminal, pip
         ("role=web role=db", "-tag role=(web|db)"),
     ],
 )
-def test_words_select_what_the_filters_of_serf_do(
+def test_selectors_match_the_same_members_as_the_filters_of_serf(
     shared_cluster: list[Agent], words: str, filters: str
 ) -> None:
     agent = shared_cluster[0]
-    listed = json.loads(agent.serf("members", "-format=json", *filters.split()))["members"] or []
+    serf_output = agent.serf("members", "-format=json", *filters.split())
+    listed = json.loads(serf_output)["members"] or []
     lines = txserf("members", "-a", agent.rpc, *words.split(), "-o", "names").stdout.splitlines()
-    assert lines == sorted(each["name"] for each in listed)
+    assert lines == sorted(member["name"] for member in listed)
 
 
 @pytest.mark.timeout(120)  # a node takes its time to leave
-def test_an_operator_restarts_the_web_servers_finds_the_silent_one_and_drains_it() -> None:
+def test_an_operator_finds_and_removes_a_silent_web_server() -> None:
     with cluster(2, tags=[{"role": "web"}, {"role": "web"}]) as (near, far):
         query = ["query", "restart", "role=web", "--timeout", "0.5", "-a", near.rpc]
         with piped("run", "--handler", "query:restart=echo done", "-a", near.rpc):
-            told = f"txserf: 1 of 2 answered; no answer from {far.name}\n"
-            assert holds_in_time(lambda: txserf(*query).stderr == told)
-        every = f"{near.rpc},{far.rpc}"
-        assert "name one agent with --agent" in txserf("leave", "-a", every, check=2).stderr
+            summary = f"txserf: 1 of 2 answered; no answer from {far.name}\n"
+            assert holds_in_time(lambda: txserf(*query).stderr == summary)
+
+        both_agents = f"{near.rpc},{far.rpc}"
+        assert (
+            "name one agent with --agent" in txserf("leave", "-a", both_agents, exit_code=2).stderr
+        )
         assert txserf("leave", "-a", far.rpc).stdout == f"{far.name} has left\n"
 
 
 # -- hosts and keys
 
 
-def test_agents_come_from_the_option_or_the_environment_and_the_next_one_is_asked(
+def test_the_second_agent_of_the_option_or_the_environment_is_a_fallback(
     shared_cluster: list[Agent],
 ) -> None:
     hosts = f"127.0.0.1:1,{shared_cluster[1].rpc}"
-    for done in (
+    for result in (
         txserf("members", "-a", hosts),
         txserf("members", environ={"SERF_RPC_ADDR": hosts}),
     ):
-        assert [line.split()[0] for line in done.stdout.splitlines()] == ["n1", "n2"]
-        assert done.stderr == ""
+        assert [line.split()[0] for line in result.stdout.splitlines()] == ["n1", "n2"]
+        assert result.stderr == ""
 
 
 def test_the_key_comes_from_the_url_the_environment_or_a_file(
     auth_agent: Agent, tmp_path: Path
 ) -> None:
-    from urllib.parse import quote
-
     key = auth_agent.rpc_auth or ""
     file = tmp_path / "key"
     file.write_text(key)
     txserf("members", "-a", f"serf://{auth_agent.rpc}?AuthKey={quote(key, safe='')}")
     txserf("members", "-a", auth_agent.rpc, environ={"SERF_RPC_AUTH": key})
+
     file.chmod(0o644)
-    warned = txserf("members", "-a", auth_agent.rpc, "--auth-key-file", str(file)).stderr
-    assert "can be opened by other users (mode 0644)" in warned and warned.count("\n") == 1
+    warning = txserf("members", "-a", auth_agent.rpc, "--auth-key-file", str(file)).stderr
+    assert "can be opened by other users (mode 0644)" in warning
+    assert warning.count("\n") == 1
+
     for command, environ in (("members", {}), ("wait 1", {"SERF_RPC_AUTH": "wr0ng"})):
-        done = txserf(*command.split(), "-a", auth_agent.rpc, check=1, environ=environ)
-        assert done.stderr.count("\n") == 1 and "key" in done.stderr and "wr0ng" not in done.stderr
+        result = txserf(*command.split(), "-a", auth_agent.rpc, exit_code=1, environ=environ)
+        assert result.stderr.count("\n") == 1
+        assert "key" in result.stderr
+        assert "wr0ng" not in result.stderr
 
 
-def test_a_cluster_has_its_agents_and_their_key_in_the_file_of_the_user(
-    auth_agent: Agent, tmp_path: Path
-) -> None:
-    pytest.importorskip("tomllib" if sys.version_info >= (3, 11) else "tomli")
-    (tmp_path / "txserf").mkdir()
-    (tmp_path / "txserf" / "clusters.toml").write_text(
+def test_a_cluster_profile_provides_agents_and_key(auth_agent: Agent, tmp_path: Path) -> None:
+    if sys.version_info < (3, 11):
+        pytest.importorskip("tomli")
+
+    folder = tmp_path / "txserf"
+    folder.mkdir()
+    (folder / "clusters.toml").write_text(
         f'[prod]\nagent = "{auth_agent.rpc}"\nauth-key-file = "key"\n'
     )
-    (tmp_path / "txserf" / "key").write_text(auth_agent.rpc_auth or "")
-    (tmp_path / "txserf" / "key").chmod(0o600)
+    (folder / "key").write_text(auth_agent.rpc_auth or "")
+    (folder / "key").chmod(0o600)
+
     environ = {"XDG_CONFIG_HOME": str(tmp_path)}
-    for done in (
+    for result in (
         txserf("-C", "prod", "members", "-o", "names", environ=environ),
         txserf("members", "-o", "names", environ={**environ, "TXSERF_CLUSTER": "prod"}),
     ):
-        assert done.stdout.split() == [auth_agent.name]
+        assert result.stdout.split() == [auth_agent.name]
 
 
-def test_no_agent_is_1_and_one_line() -> None:
-    done = txserf("members", "-a", "127.0.0.1:1", check=1)
-    assert done.stdout == "" and done.stderr.count("\n") == 1
-    assert done.stderr.startswith("txserf: cannot connect to 127.0.0.1:1: connection refused")
+def test_an_unreachable_agent_gives_a_one_line_error() -> None:
+    result = txserf("members", "-a", "127.0.0.1:1", exit_code=1)
+    assert result.stdout == ""
+    assert result.stderr.count("\n") == 1
+    assert result.stderr.startswith("txserf: cannot connect to 127.0.0.1:1: connection refused")
 
 
-# -- other programs' forms
+# -- inventories
 
 
-def test_ansible_finds_a_group_and_reads_tags_as_text_whatever_they_look_like(
-    agent: Agent, tmp_path: Path
-) -> None:
-    program = shutil.which(
-        "ansible", path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    )
+def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Path) -> None:
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    program = shutil.which("ansible", path=path)
     if program is None:
-        pytest.skip("there is no ansible, which the extra test brings")
+        pytest.skip("ansible is missing; install the extra 'test'")
+
     script = tmp_path / "inventory.sh"
     script.write_text(f'#!/bin/sh\nexec {sys.executable} -m txserf members -o ansible "$@"\n')
     script.chmod(0o700)
+
     template = (
         f"#jinja2: variable_start_string: '<<'\n<< lookup('pipe', 'touch {tmp_path}/ran') }}}}"
     )
     others = ["__ansible_type=x", "__ansible_vault=x", "__ansible_unsafe=x", "latin=\udcff"]
     txserf("tags", "set", f"role={template}", *others, "-a", agent.rpc)
-    done = subprocess.run(
+    result = subprocess.run(
         [program, "-i", str(script), "status_alive", "-m", "debug", "-a", "var=serf_tags"],
-        env=environment({"SERF_RPC_ADDR": agent.rpc, "ANSIBLE_HOME": str(tmp_path)}), cwd=tmp_path,
-        capture_output=True, text=True, timeout=60,
-    )  # fmt: skip
-    assert not (tmp_path / "ran").exists() and "[WARNING]" not in done.stderr, done.stderr
-    found = json.loads(done.stdout.partition("=>")[2])
-    assert found["serf_tags"] == {"role": template, "latin": "\\udcff"}, done.stderr
+        env=environment({"SERF_RPC_ADDR": agent.rpc, "ANSIBLE_HOME": str(tmp_path)}),
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert not (tmp_path / "ran").exists(), result.stderr
+    assert "[WARNING]" not in result.stderr, result.stderr
+    variables = json.loads(result.stdout.partition("=>")[2])
+    assert variables["serf_tags"] == {"role": template, "latin": "\\udcff"}, result.stderr
 
 
 # -- terminals, pipes and signals
 
 
 def test_a_terminal_gets_a_table_in_colors(shared_cluster: list[Agent]) -> None:
-    with in_terminal("members", "-a", shared_cluster[0].rpc) as running:
-        assert running.end() == 0
-    assert "\x1b[32malive\x1b[0m" in running.shown
-    assert "NAME" in running.shown
+    with in_terminal("members", "-a", shared_cluster[0].rpc) as process:
+        assert process.wait() == 0
+    assert "\x1b[32malive\x1b[0m" in process.output
+    assert "NAME" in process.output
 
 
-def test_a_watch_is_drawn_again_and_ctrl_c_ends_it_quietly(two_agents: list[Agent]) -> None:
+def test_watch_redraws_until_ctrl_c(two_agents: list[Agent]) -> None:
     near, far = two_agents
-    with in_terminal("members", "--watch", "-a", near.rpc) as running:
-        running.read_until("2 alive")
+    with in_terminal("members", "--watch", "-a", near.rpc) as process:
+        process.read_until("2 alive")
         far.kill()
-        running.read_until("1 failed")
-        before = len(running.shown)
-        running.press(b"\x03")
-        assert running.end() == 130
-    assert running.shown[before:].strip() in ("", "^C")
+        process.read_until("1 failed")
+
+        before = len(process.output)
+        process.press(b"\x03")
+        assert process.wait() == 130
+    assert process.output[before:].strip() in ("", "^C")
 
 
 @pytest.mark.parametrize(
@@ -166,62 +181,76 @@ def test_a_watch_is_drawn_again_and_ctrl_c_ends_it_quietly(two_agents: list[Agen
     [["events"], ["wait", "9"], ["query", "load", "--timeout", "20"]],
     ids=" ".join,
 )
-def test_ctrl_c_ends_whatever_goes_on_quietly(shared_cluster: list[Agent], argv: list[str]) -> None:
+def test_ctrl_c_ends_a_waiting_command_quietly(
+    shared_cluster: list[Agent], argv: list[str]
+) -> None:
     agent = shared_cluster[0]
     accepted = agent.log.count("Accepted client")
-    with piped(*argv, "-a", agent.rpc) as running:
+    with piped(*argv, "-a", agent.rpc) as process:
         assert holds_in_time(lambda: agent.log.count("Accepted client") > accepted)
-        running.send_signal(signal.SIGINT)
-        _, errors = running.communicate(timeout=20)
-        assert (running.returncode, errors) == (130, "")
+        process.send_signal(signal.SIGINT)
+        _, errors = process.communicate(timeout=20)
+        assert (process.returncode, errors) == (130, "")
 
 
-def test_ctrl_c_ends_it_quietly_while_it_is_still_loading(tmp_path: Path) -> None:
+def test_ctrl_c_during_imports_prints_no_traceback(tmp_path: Path) -> None:
     (tmp_path / "click.py").write_text("import os, signal; os.kill(os.getpid(), signal.SIGINT)")
-    loading = txserf("members", environ={"PYTHONPATH": f"{tmp_path}:{ROOT}"}, check=-signal.SIGINT)
+    loading = txserf(
+        "members", environ={"PYTHONPATH": f"{tmp_path}:{ROOT}"}, exit_code=-signal.SIGINT
+    )
     assert loading.stderr == ""
 
 
-def test_a_signal_ends_it_though_nobody_reads_its_output(shared_cluster: list[Agent]) -> None:
+def test_a_signal_ends_a_command_whose_output_is_blocked(shared_cluster: list[Agent]) -> None:
     agent = shared_cluster[0]
-    with piped("events", "-a", agent.rpc) as running:
-        assert running.stdout is not None
-        fcntl.fcntl(running.stdout, fcntl.F_SETPIPE_SZ, 4096)
-        while not has_written(running):
+    with piped("events", "-a", agent.rpc) as process:
+        assert process.stdout is not None
+        fcntl.fcntl(process.stdout, fcntl.F_SETPIPE_SZ, 4096)
+        while not has_output(process):
             agent.serf("event", "-coalesce=false", "x")
         for _ in range(20):
             agent.serf("event", "-coalesce=false", "x", "y" * 400)
-        running.terminate()
-        assert running.wait(timeout=20) == 143
+
+        process.terminate()
+        assert process.wait(timeout=20) == 143
 
 
-def test_a_pipe_that_is_closed_ends_it_quietly(shared_cluster: list[Agent]) -> None:
+def test_a_closed_pipe_ends_a_command_quietly(shared_cluster: list[Agent]) -> None:
     command = f'"{sys.executable}" -m txserf monitor -a {shared_cluster[0].rpc} -o jsonl | head -1'
-    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with subprocess.Popen(["sh", "-c", command], env=environment(), text=True, **pipes) as running:  # type: ignore[call-overload]
-        while running.poll() is None:
-            shared_cluster[0].serf(
-                "members"
-            )  # so that the agent logs one more line, which can't be written
-        printed, errors = running.communicate()
+    with subprocess.Popen(
+        ["sh", "-c", command],
+        env=environment(),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as process:
+        while process.poll() is None:
+            # This makes the agent log another line, which txserf cannot write.
+            shared_cluster[0].serf("members")
+        printed, errors = process.communicate()
     assert printed.count("\n") == 1
     assert errors == ""
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("argv", [["members", "-o", "json"], ["--help"]], ids=" ".join)
-def test_an_output_of_which_only_the_beginning_can_be_written_is_1_and_one_line(
+def test_a_partial_write_gives_a_one_line_error(
     shared_cluster: list[Agent], tmp_path: Path, argv: list[str], unbuffered: str
 ) -> None:
     environ = {"SERF_RPC_ADDR": shared_cluster[0].rpc, "PYTHONUNBUFFERED": unbuffered}
     with open(tmp_path / "out", "w") as file:
-        done = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-m", "txserf", *argv],
-            env=environment(environ), stdout=file, stderr=subprocess.PIPE, text=True, timeout=30,
+            env=environment(environ),
+            stdout=file,
+            stderr=subprocess.PIPE,
+            text=True,
+            timeout=30,
             preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (100, 100)),
-        )  # fmt: skip
-    assert done.stderr == "txserf: cannot write the output: File too large\n"
-    assert done.returncode == 1
+        )
+    assert result.stderr == "txserf: cannot write the output: File too large\n"
+    assert result.returncode == 1
 
 
 # -- completion
@@ -234,29 +263,39 @@ def test_bash_completes_commands_names_of_members_and_statuses(
     (tmp_path / "txserf").chmod(0o700)
     script = """
         eval "$(txserf completion bash)"
-        COMP_WORDS=(txserf sh) COMP_CWORD=1; COMPREPLY=(); _txserf_completion txserf; echo "${COMPREPLY[@]}"
-        COMP_WORDS=(txserf show n) COMP_CWORD=2; COMPREPLY=(); _txserf_completion txserf; echo "${COMPREPLY[@]}"
-        COMP_WORDS=(txserf members l) COMP_CWORD=2; COMPREPLY=(); _txserf_completion txserf; echo "${COMPREPLY[@]}"
+        press_tab() {
+            COMP_WORDS=(txserf "$@")
+            COMP_CWORD=$#
+            COMPREPLY=()
+            _txserf_completion txserf
+            echo "${COMPREPLY[@]}"
+        }
+        press_tab sh
+        press_tab show n
+        press_tab members l
     """
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
     environ = environment({"SERF_RPC_ADDR": shared_cluster[0].rpc, "PATH": path})
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-c", script], env=environ, capture_output=True, text=True, timeout=30
     )
-    assert (done.stdout, done.stderr) == ("show\nn1 n2\nleaving left\n", "")
+    assert (result.stdout, result.stderr) == ("show\nn1 n2\nleaving left\n", "")
 
 
 # -- run and demo
 
 
-def test_the_demo_shows_a_cluster_without_serf_and_its_page() -> None:
-    with piped("demo") as running:
-        assert running.stdout is not None
-        shown = ""
-        while "member web-12" not in shown and (line := running.stdout.readline()):
-            shown += line
-        page = re.search(r"^Web page: (http://127\.0\.0\.1:\d+/)$", shown, re.MULTILINE)
-        assert page is not None, shown
-        with urlopen(page[1], timeout=10) as answer:
-            assert b"<html" in answer.read()
-    assert "member web-12" in shown
+def test_the_demo_prints_members_and_serves_the_page() -> None:
+    with piped("demo") as process:
+        assert process.stdout is not None
+        output = ""
+        for line in process.stdout:
+            output += line
+            if "member web-12" in line:
+                break
+
+        page = re.search(r"^Web page: (http://127\.0\.0\.1:\d+/)$", output, re.MULTILINE)
+        assert page is not None, output
+        with urlopen(page[1], timeout=10) as response:
+            assert b"<html" in response.read()
+    assert "member web-12" in output

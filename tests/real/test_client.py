@@ -10,14 +10,15 @@ from twisted.internet.endpoints import UNIXClientEndpoint, UNIXServerEndpoint
 
 import txserf
 from tests.agents import Agent
+from tests.in_reactor import LIMIT, in_reactor, reactor
 from tests.real.conftest import Listen, NewClient
-from tests.real.helpers import LIMIT, Proxy, Seen, fails, in_reactor, reactor, round_trip
+from tests.real.helpers import Proxy, ResponseRecorder, fails, round_trip
 from txserf.client.requests import Response
 from txserf.connection.factory import SerfClientFactory
 
 
 @in_reactor
-async def test_commands_of_one_request_are_answered_in_their_order(
+async def test_chained_commands_are_answered_in_order(
     new_client: NewClient, shared_cluster: list[Agent]
 ) -> None:
     client = new_client(shared_cluster[0].rpc).members().stream(Type="nonsense").stats()
@@ -25,37 +26,41 @@ async def test_commands_of_one_request_are_answered_in_their_order(
     client.event(Name="chained", Payload="é").join(Existing=["127.0.0.1:1"]).respond(ID=99)
     responses = await client.request(timeout=LIMIT)
     members, refused, stats, filtered, coordinate, event, join, respond = responses
-    assert [response.seq for response in responses] == sorted(
-        response.seq for response in responses
-    )
+
+    seqs = [response.seq for response in responses]
+    assert seqs == sorted(seqs)
     assert len(members.body["Members"]) == 2
     assert refused.error == "Invalid event filter"
     assert stats.body["agent"] == {"name": "n1"}
     assert [member["Name"] for member in filtered.body["Members"]] == ["n2"]
-    assert coordinate.body["Ok"] and event.is_success
-    assert "Failed to join" in join.error and join.body == {"Num": 0}
+    assert coordinate.body["Ok"]
+    assert event.is_success
+    assert "Failed to join" in join.error
+    assert join.body == {"Num": 0}
     assert respond.error == "No pending queries matching ID"
 
 
 @in_reactor
-async def test_a_watch_gets_each_event_until_its_callback_has_enough(
+async def test_a_watch_receives_events_until_its_callback_stops_it(
     new_client: NewClient, shared_cluster: list[Agent]
 ) -> None:
-    client, seen = new_client(shared_cluster[0].rpc), Seen()
+    client = new_client(shared_cluster[0].rpc)
+    recorder = ResponseRecorder()
 
     def callback(response: Response) -> None:
-        seen(response)
+        recorder(response)
         if response.body is not None and response.body["Payload"] == b"last":
             raise txserf.StopReceiveData
 
-    watched = client.stream(Type="user:watched").add_callback(callback).watch()
+    watch = client.stream(Type="user:watched").add_callback(callback).watch()
     await round_trip(client)
+
     payloads: list[Any] = [b"\x00\xff\xc1", b"last", b"later"]
     for payload in payloads:
         client.event(Name="watched", Payload=payload, Coalesce=False)
     await client.request()
-    assert [type(response).__name__ for response in await watched] == ["ResponseStream"]
-    assert [record["Payload"] for record in seen.records] == payloads[:2]
+    assert [type(response).__name__ for response in await watch] == ["ResponseStream"]
+    assert [record["Payload"] for record in recorder.records] == payloads[:2]
     assert (await client.members().request()).is_success
 
 
@@ -63,7 +68,7 @@ async def test_a_watch_gets_each_event_until_its_callback_has_enough(
 
 
 @in_reactor
-async def test_a_factory_of_connect_tcp_reconnects_to_its_agent(
+async def test_a_factory_reconnects_with_connect_tcp(
     agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(SerfClientFactory, "maxDelay", 0.2)
@@ -72,10 +77,13 @@ async def test_a_factory_of_connect_tcp_reconnects_to_its_agent(
     reactor.connectTCP(host, int(port), factory)
     protocol = await factory.when_connected()
     assert (await protocol.call("members")).error == ""
+
     agent.kill()
     await fails(protocol.call("members"), txserf.ConnectionLost)
+
     agent.start()
-    assert (await (await factory.when_connected()).call("members")).error == ""
+    protocol = await factory.when_connected()
+    assert (await protocol.call("members")).error == ""
     await factory.disconnect()
 
 
@@ -84,11 +92,13 @@ async def test_hosts_may_be_unix_sockets_and_names(
     new_client: NewClient, shared_cluster: list[Agent], listen: Listen, tmp_path: Path
 ) -> None:
     near, far = shared_cluster
-    proxy, path = Proxy(near), str(tmp_path / "serf.sock")
+    proxy = Proxy(near)
+    path = str(tmp_path / "serf.sock")
     listen(proxy, UNIXServerEndpoint(reactor, path))
     missing = UNIXClientEndpoint(reactor, f"{path}.not")
     hosts = [missing, UNIXClientEndpoint(reactor, path), f"localhost:{far.rpc.partition(':')[2]}"]
     client = new_client(hosts, auto_reconnect=True)
+
     names = []
     for _ in range(2):
         (stats,) = await client.stats().request(timeout=LIMIT)

@@ -10,7 +10,7 @@ import pytest
 
 from tests.real.commands import environment
 
-# A clock that always runs backwards: no timer that trusts it is ever due.
+# A clock that always runs backwards, so a timer that relies on it never fires.
 PROGRAM = """
 import sys, time
 now = time.monotonic
@@ -21,7 +21,7 @@ sys.exit(main(sys.argv[1:]))
 
 
 @pytest.mark.parametrize("command", [["wait", "1"], ["run"]])
-def test_an_agent_is_tried_again_though_the_clock_of_the_system_is_set_back(
+def test_retries_continue_when_the_system_clock_is_set_back(
     command: list[str],
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:

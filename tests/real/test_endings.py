@@ -1,4 +1,4 @@
-"""Ctrl-C and SIGTERM end every documented program in silence, quickly, and leave no advertised tag."""
+"""Ctrl-C and SIGTERM end documented programs quickly and quietly, and remove advertised tags."""
 
 from __future__ import annotations
 
@@ -14,21 +14,22 @@ import pytest
 from tests.agents import Agent
 from tests.test_docs import blocks, environment, with_addresses
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
 SIGNALS = [signal.SIGINT, signal.SIGTERM]
 
 #: Runs a program, and sends this signal to itself as soon as the program has written a line.
-STARTER = """\
+SIGNAL_AFTER_FIRST_LINE = """\
 import os, runpy, sys
 
 class Output:
     def __init__(self, number):
-        self.number, self.real = number, sys.stdout
+        self.number = number
+        self.real = sys.stdout
 
     def write(self, text):
         self.real.write(text)
         if "\\n" in text and self.number:
-            number, self.number = self.number, 0
+            number = self.number
+            self.number = 0
             os.kill(os.getpid(), number)
 
     def __getattr__(self, name):
@@ -39,8 +40,8 @@ del sys.argv[:2]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
 
-#: A program that waits for an agent at its end, in every way that is documented.
-BUSY = """\
+#: A program that needs its agent during shutdown. Tests replace WAIT with one of `WAITS`.
+BUSY_PROGRAM = """\
 from twisted.internet.defer import Deferred
 from twisted.internet.task import react
 import txserf
@@ -68,8 +69,8 @@ WAITS = {
 }
 
 
-def programs() -> list[object]:
-    """Return the programs of the docs that print something, except for the one that logs to standard error."""
+def documented_programs() -> list[object]:
+    """Return the programs of the docs that print something, but do not log to standard error."""
     return [
         pytest.param(block.code, id=block.location)
         for block in blocks()
@@ -80,63 +81,65 @@ def programs() -> list[object]:
     ]
 
 
-def ended(path: Path, *arguments: str, agents: list[Agent]) -> None:
-    """Run a program twice, end it by both signals, and check that it says nothing about that."""
+def assert_exits_quietly(path: Path, agents: list[Agent]) -> None:
+    """Check that a program exits successfully and silently on each of the signals."""
     environ = environment() | {"SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents)}
     for number in SIGNALS:
-        argv = [sys.executable, "-c", STARTER, str(int(number)), str(path), *arguments]
-        done = subprocess.run(
+        argv = [sys.executable, "-c", SIGNAL_AFTER_FIRST_LINE, str(int(number)), str(path)]
+        result = subprocess.run(
             argv, env=environ, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=20
         )
-        assert (done.stderr, done.returncode) == ("", 0), (number, done.stdout)
+        assert (result.stderr, result.returncode) == ("", 0), (number, result.stdout)
 
 
-@pytest.mark.parametrize("code", programs())
-def test_a_program_of_the_docs_ends_in_silence(
+@pytest.mark.parametrize("code", documented_programs())
+def test_a_documented_program_exits_quietly(
     code: str, shared_cluster: list[Agent], tmp_path: Path
 ) -> None:
     (tmp_path / "program.py").write_text(with_addresses(shared_cluster, code))
-    ended(tmp_path / "program.py", agents=shared_cluster)
+    assert_exits_quietly(tmp_path / "program.py", agents=shared_cluster)
 
 
 @pytest.mark.parametrize("wait", WAITS)
-def test_the_advertised_tag_is_deleted_wherever_the_program_was(
+def test_advertised_tags_are_removed_whatever_the_program_awaits(
     wait: str, two_agents: list[Agent], tmp_path: Path
 ) -> None:
-    (tmp_path / "program.py").write_text(BUSY.replace("WAIT", WAITS[wait]))
-    ended(tmp_path / "program.py", agents=two_agents[:1])
+    (tmp_path / "program.py").write_text(BUSY_PROGRAM.replace("WAIT", WAITS[wait]))
+    assert_exits_quietly(tmp_path / "program.py", agents=two_agents[:1])
     assert "http=8080" not in two_agents[0].serf("members", "-detailed")
 
 
-def test_a_change_that_was_not_answered_is_no_error(
-    two_agents: list[Agent], tmp_path: Path
-) -> None:
-    program = BUSY.replace('await serf.advertise({"http": "8080"}).when_set()', "")
+def test_an_unanswered_change_is_not_an_error(two_agents: list[Agent], tmp_path: Path) -> None:
+    program = BUSY_PROGRAM.replace('await serf.advertise({"http": "8080"}).when_set()', "")
     (tmp_path / "program.py").write_text(
         program.replace("WAIT", "await serf.set_tags({'role': 'web'})")
     )
-    ended(tmp_path / "program.py", agents=two_agents)
+    assert_exits_quietly(tmp_path / "program.py", agents=two_agents)
 
 
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
-def test_an_agent_that_is_gone_is_not_waited_for(
+def test_shutdown_does_not_wait_for_an_unreachable_agent(
     number: signal.Signals, two_agents: list[Agent], tmp_path: Path
 ) -> None:
     agent = two_agents[0]
     environ = environment() | {"SERF_RPC_ADDR": agent.rpc}
-    argv = [sys.executable, "-c", BUSY.replace("WAIT", WAITS["events"])]
+    argv = [sys.executable, "-c", BUSY_PROGRAM.replace("WAIT", WAITS["events"])]
     with subprocess.Popen(
         argv, env=environ, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as program:
-        assert (
-            program.stdout is not None and program.stderr is not None and agent.process is not None
-        )
+        assert program.stdout is not None
+        assert program.stderr is not None
+        assert agent.process is not None
         assert program.stdout.readline() == "ready\n"
+
         agent.process.send_signal(number)
         # The agent may answer until it has really stopped.
         os.waitid(os.P_PID, agent.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        began = time.monotonic()
+
+        started_at = time.monotonic()
         program.terminate()
         assert (program.wait(20), program.stderr.read()) == (0, "")
-        assert time.monotonic() - began < 2.5  # a second, and the end of Python on a busy machine
+        assert (
+            time.monotonic() - started_at < 2.5
+        )  # a second, and the end of Python on a busy machine
     agent.process.send_signal(signal.SIGCONT)

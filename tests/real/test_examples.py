@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred
 from twisted.internet.error import ProcessTerminated
 from twisted.internet.interfaces import IProcessTransport
 from twisted.internet.protocol import ProcessProtocol
@@ -20,29 +20,30 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.agents import Agent, holds_in_time, new_encrypt_key
-from tests.real.helpers import Watched, in_reactor, reactor
+from tests.in_reactor import in_reactor, reactor
+from tests.real.helpers import Waitable
 from tests.real.web_servers import WebProcess
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = sorted(path.name for path in (ROOT / "examples").glob("*.py"))
 
 
-class Program(ProcessProtocol, Watched):
+class Program(ProcessProtocol, Waitable):
     """
     A running example.
 
     :ivar output: its output so far, with its standard error.
-    :ivar code: its exit code; None until it has ended.
+    :ivar exit_code: its exit code; None until it has ended.
     """
 
     def __init__(self, name: str, *arguments: str, agents: list[Agent]) -> None:
         super().__init__()
         self.output = ""
-        self.code: int | None = None
+        self.exit_code: int | None = None
         environ = {
             **os.environ,
             "PYTHONPATH": str(ROOT),
-            "SERF_RPC_ADDR": ",".join(a.rpc for a in agents),
+            "SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents),
         }
         argv = [sys.executable, str(ROOT / "examples" / name), *arguments]
         self.process: IProcessTransport = reactor.spawnProcess(self, sys.executable, argv, environ)
@@ -52,43 +53,45 @@ class Program(ProcessProtocol, Watched):
         self.changed()
 
     def processEnded(self, reason: Failure) -> None:
-        value = reason.value
-        self.code = value.exitCode if isinstance(value, ProcessTerminated) else 0
+        if isinstance(reason.value, ProcessTerminated):
+            self.exit_code = reason.value.exitCode
+        else:
+            self.exit_code = 0
         self.changed()
 
-    async def says(self, pattern: str) -> None:
+    async def wait_for_output(self, pattern: str) -> None:
         """Wait until its output matches *pattern*."""
         await self.until(
-            lambda: re.search(pattern, self.output) is not None or self.code is not None
+            lambda: re.search(pattern, self.output) is not None or self.exit_code is not None
         )
         assert re.search(pattern, self.output), self.output
 
-    def ended(self) -> Deferred[None]:
-        return self.until(lambda: self.code is not None)
+    def wait_for_exit(self) -> Deferred[None]:
+        return self.until(lambda: self.exit_code is not None)
 
-    async def interrupted(self) -> None:
+    async def interrupt(self) -> None:
         """End it as Ctrl-C does, and check that it ends without an error."""
         self.process.signalProcess("INT")
-        await self.ended()
-        assert self.code == 0, self.output
+        await self.wait_for_exit()
+        assert self.exit_code == 0, self.output
         assert "Traceback" not in self.output, self.output
 
 
 @pytest.fixture
 def programs() -> Iterator[list[Program]]:
     """A list for the programs of a test. Those that still run after the test are killed."""
-    running: list[Program] = []
-    yield running
-    for program in running:
-        if program.code is None and program.process.pid is not None:
+    service: list[Program] = []
+    yield service
+    for program in service:
+        if program.exit_code is None and program.process.pid is not None:
             os.kill(program.process.pid, signal.SIGKILL)
 
 
-async def finishes(name: str, *arguments: str, agents: list[Agent], code: int = 0) -> str:
+async def run_example(name: str, *arguments: str, agents: list[Agent], exit_code: int = 0) -> str:
     """Run an example to its end, and return its output."""
     program = Program(name, *arguments, agents=agents)
-    await program.ended()
-    assert program.code == code, program.output
+    await program.wait_for_exit()
+    assert program.exit_code == exit_code, program.output
     assert "Traceback" not in program.output, program.output
     return program.output
 
@@ -100,58 +103,65 @@ async def test_the_deploy_listener_runs_its_command_for_each_event(
     near, far = two_agents
     listener = Program("deploy_listener.py", "/bin/sh", "-c", "echo got $(cat)", agents=[near])
     programs.append(listener)
-    await listener.says("waiting")
+    await listener.wait_for_output("waiting")
+
     far.serf("event", "-coalesce=false", "deploy", "v1")
     far.serf("event", "-coalesce=false", "deploy", "v2")
-    await listener.says(r"(?s)exit code 0: 'got v1\\n'.*exit code 0: 'got v2\\n'")
-    await listener.interrupted()
+    await listener.wait_for_output(r"(?s)exit code 0: 'got v1\\n'.*exit code 0: 'got v2\\n'")
+    await listener.interrupt()
 
 
 @in_reactor
-async def test_the_node_handlers_deploy_and_answer_and_finish_what_they_began(
+async def test_the_node_handlers_deploy_answer_and_drain(
     two_agents: list[Agent], programs: list[Program], tmp_path: Path
 ) -> None:
     near, far = two_agents
     script = (
-        f"cd {tmp_path}; read version; touch begun-$version; "
+        f"cd {tmp_path}; read version; touch started-$version; "
         "until [ $version = v1 ] || [ -e go ]; do sleep 0.02; done; echo $version >>versions"
     )
     node = Program("node_handlers.py", script, agents=[near])
     programs.append(node)
-    await node.says("waiting")
+    await node.wait_for_output("waiting")
+
     far.serf("event", "-coalesce=false", "deploy", "v1")
-    await node.says("deploy 1 is done")
+    await node.wait_for_output("deploy 1 is done")
+
     async with txserf.Serf(far.rpc) as serf:
         answers = (await serf.query("load", expect=1, timeout=5)).responses
-        assert list(answers) == ["n1"] and float(answers["n1"]) >= 0
+        assert list(answers) == ["n1"]
+        assert float(answers["n1"]) >= 0
     far.serf("event", "-coalesce=false", "deploy", "v2")
-    await deferToThread(holds_in_time, (tmp_path / "begun-v2").exists)
+    await deferToThread(holds_in_time, (tmp_path / "started-v2").exists)
+
     node.process.signalProcess("INT")
-    await node.says("finishing")
+    await node.wait_for_output("finishing")
     (tmp_path / "go").touch()
-    await node.ended()
-    assert (node.code, (tmp_path / "versions").read_text()) == (0, "v1\nv2\n"), node.output
-    assert "deploy 2 is done" in node.output and "Traceback" not in node.output
+    await node.wait_for_exit()
+    assert (node.exit_code, (tmp_path / "versions").read_text()) == (0, "v1\nv2\n"), node.output
+    assert "deploy 2 is done" in node.output
+    assert "Traceback" not in node.output
 
 
 @in_reactor
-async def test_the_cluster_query_prints_each_answer_and_the_nodes_without_one(
+async def test_the_cluster_query_prints_answers_and_missing_nodes(
     two_agents: list[Agent],
 ) -> None:
     near, far = two_agents
 
     def respond(event: Any) -> Deferred[None]:
-        done: Deferred[None] = event.respond(b"0.3 and " + event.payload)
-        return done
+        result: Deferred[None] = event.respond(b"0.3 and " + event.payload)
+        return result
 
-    async with txserf.Serf(near.rpc) as one, txserf.Serf(far.rpc) as other:
-        await one.stream("query:load").add_callback(respond).when_active()
-        output = await finishes(
-            "cluster_query.py", "load", "more", "--timeout", "1", agents=[near], code=1
+    async with txserf.Serf(near.rpc) as near_serf, txserf.Serf(far.rpc) as far_serf:
+        await near_serf.stream("query:load").add_callback(respond).when_active()
+        output = await run_example(
+            "cluster_query.py", "load", "more", "--timeout", "1", agents=[near], exit_code=1
         )
         assert output.splitlines() == ["n1: 0.3 and more", "n2: no answer"]
-        await other.stream("query:load").add_callback(respond).when_active()
-        output = await finishes(
+
+        await far_serf.stream("query:load").add_callback(respond).when_active()
+        output = await run_example(
             "cluster_query.py", "load", "more", "--timeout", "30", agents=[near]
         )
         assert sorted(output.splitlines()) == ["n1: 0.3 and more", "n2: 0.3 and more"]
@@ -164,14 +174,16 @@ async def test_the_health_watcher_prints_failures_even_if_its_agent_dies(
     near, far = two_agents
     watcher = Program("health_watcher.py", agents=[near, far])
     programs.append(watcher)
-    await watcher.says(r"n1 \(127.0.0.1\): unknown -> alive")
-    await watcher.says(r"n2 \(127.0.0.1\): unknown -> alive")
+    await watcher.wait_for_output(r"n1 \(127.0.0.1\): unknown -> alive")
+    await watcher.wait_for_output(r"n2 \(127.0.0.1\): unknown -> alive")
+
     near.kill()
-    await watcher.says("s without an agent")
-    await watcher.says("n1 .*: alive -> failed")
+    await watcher.wait_for_output("s without an agent")
+    await watcher.wait_for_output("n1 .*: alive -> failed")
+
     near.start(join=[far])
-    await watcher.says("n1 .*: failed -> alive")
-    await watcher.interrupted()
+    await watcher.wait_for_output("n1 .*: failed -> alive")
+    await watcher.interrupt()
 
 
 @in_reactor
@@ -180,23 +192,27 @@ async def test_the_hosts_file_has_the_members_that_are_alive(
 ) -> None:
     near, far = two_agents
     target = tmp_path / "hosts"
-    keeper = Program(
+    program = Program(
         "hosts_file.py", str(target), f"echo reloaded; cp {target} {target}.copy", agents=[near]
     )
-    programs.append(keeper)
+    programs.append(program)
     copy = tmp_path / "hosts.copy"
 
     def lines() -> list[str]:
-        return copy.read_text().splitlines()[2:] if copy.exists() else []
+        if not copy.exists():
+            return []
+        return copy.read_text().splitlines()[2:]
 
     both = [f"127.0.0.1 {agent.name}.serf" for agent in two_agents]
-    assert await deferToThread(holds_in_time, lambda: lines() == both), keeper.output
+    assert await deferToThread(holds_in_time, lambda: lines() == both), program.output
+
     far.kill()
-    assert await deferToThread(holds_in_time, lambda: lines() == both[:1]), keeper.output
+    assert await deferToThread(holds_in_time, lambda: lines() == both[:1]), program.output
+
     far.start(join=[near])
-    assert await deferToThread(holds_in_time, lambda: lines() == both), keeper.output
+    assert await deferToThread(holds_in_time, lambda: lines() == both), program.output
     assert "as n1 sees the cluster" in target.read_text()
-    await keeper.interrupted()
+    await program.interrupt()
 
 
 @in_reactor
@@ -209,34 +225,39 @@ async def test_the_config_push_brings_a_file_to_all_nodes(
     targets = [tmp_path / agent.name for agent in two_agents]
     for agent, target in zip(two_agents, targets, strict=True):
         programs.append(Program("config_push.py", "follow", str(target), agents=[agent]))
-    await gatherResults([Deferred.fromCoroutine(program.says("following")) for program in programs])
-    assert (
-        await finishes("config_push.py", "push", str(source), agents=[far])
-        == "2 nodes have app.conf\n"
-    )
+    for program in programs:
+        await program.wait_for_output("following")
+
+    output = await run_example("config_push.py", "push", str(source), agents=[far])
+    assert output == "2 nodes have app.conf\n"
     assert [target.read_bytes() for target in targets] == [source.read_bytes()] * 2
+
     source.write_bytes(b"x" * 600)
-    output = await finishes("config_push.py", "push", str(source), agents=[near], code=1)
+    output = await run_example("config_push.py", "push", str(source), agents=[near], exit_code=1)
     assert "the agent says: user event exceeds" in output
     for program in programs:
-        await program.interrupted()
+        await program.interrupt()
 
 
 @in_reactor
 async def test_the_key_rotation_leaves_one_key_everywhere(encrypted_agents: list[Agent]) -> None:
     near, far = encrypted_agents
     key = new_encrypt_key()
+
     far.kill()
     await deferToThread(holds_in_time, lambda: "failed" in near.serf("members"))
-    assert "n2: down" in await finishes("key_rotation.py", key, agents=[near], code=1)
+    assert "n2: down" in await run_example("key_rotation.py", key, agents=[near], exit_code=1)
+
     far.start(join=[near])  # it can still come back
     await deferToThread(holds_in_time, lambda: "failed" not in near.serf("members"))
-    output = await finishes("key_rotation.py", key, agents=[near])
+    output = await run_example("key_rotation.py", key, agents=[near])
     assert "2 nodes have it, and no other" in output
+
     async with txserf.Serf(far.rpc) as serf:
         assert (await serf.list_keys()).keys == {key: 2}
-    assert "2 nodes have it" in await finishes("key_rotation.py", agents=[far])
-    output = await finishes("key_rotation.py", "bad", agents=[near], code=1)
+    assert "2 nodes have it" in await run_example("key_rotation.py", agents=[far])
+
+    output = await run_example("key_rotation.py", "bad", agents=[near], exit_code=1)
     assert "install-key failed: illegal base64" in output
 
 
@@ -247,19 +268,21 @@ async def test_the_rtt_matrix_has_a_row_and_a_column_for_each_member(
     async with txserf.Serf(shared_cluster[0].rpc) as serf:
         while await serf.coordinate("n2") is None:  # until n1 has probed n2 once
             pass
-    head, *rows = (await finishes("rtt_matrix.py", agents=shared_cluster[:1])).splitlines()
-    assert head.split() == ["n1", "n2"]
+
+    header, *rows = (await run_example("rtt_matrix.py", agents=shared_cluster[:1])).splitlines()
+    assert header.split() == ["n1", "n2"]
     assert [row.split()[0] for row in rows] == ["n1", "n2"]
     for row in rows:
         assert all(re.fullmatch(r"\d+\.\d{3}", cell) for cell in row.split()[1:]), row
 
 
 @in_reactor
-async def test_the_web_client_asks_the_members_of_a_role_whose_servers_live(
+async def test_the_web_client_uses_only_working_servers(
     two_agents: list[Agent],
 ) -> None:
     arguments = ("web_client.py", "web", "http", "/", "4")
-    assert "no member is alive" in await finishes(*arguments, agents=two_agents, code=1)
+    assert "no member is alive" in await run_example(*arguments, agents=two_agents, exit_code=1)
+
     servers = [WebProcess(agent) for agent in two_agents]
     try:
         for server in servers:
@@ -267,18 +290,23 @@ async def test_the_web_client_asks_the_members_of_a_role_whose_servers_live(
         await deferToThread(
             holds_in_time, lambda: "role=web" in two_agents[0].serf("members", "-name=n2")
         )
-        assert await finishes(*arguments, agents=two_agents) == "200 n1\n200 n2\n200 n1\n200 n2\n"
+        assert (
+            await run_example(*arguments, agents=two_agents) == "200 n1\n200 n2\n200 n1\n200 n2\n"
+        )
+
         servers[0].kill()
-        assert await finishes(*arguments, agents=two_agents) == "200 n2\n" * 4
+        assert await run_example(*arguments, agents=two_agents) == "200 n2\n" * 4
     finally:
         for server in servers:
             server.kill()
-    assert "cannot connect to any member" in await finishes(*arguments, agents=two_agents, code=1)
+    assert "cannot connect to any member" in await run_example(
+        *arguments, agents=two_agents, exit_code=1
+    )
 
 
 def test_there_is_a_test_for_each_example() -> None:
     source = Path(__file__).read_text()
     assert [name for name in EXAMPLES if f'"{name}"' not in source] == []
-    assert [
-        name for name in EXAMPLES if name not in (ROOT / "examples" / "README.rst").read_text()
-    ] == []
+
+    readme = (ROOT / "examples" / "README.rst").read_text()
+    assert [name for name in EXAMPLES if name not in readme] == []

@@ -1,4 +1,4 @@
-"""Routers on real agents: no event is lost when agents die, and scripts can't tell who runs them."""
+"""Routers on real agents: restarts lose no events, and scripts run just as they do under Serf."""
 
 from __future__ import annotations
 
@@ -11,35 +11,38 @@ from typing import Any
 import pytest
 
 from tests.agents import Agent, cluster, holds_in_time
-from tests.real.helpers import in_reactor
-from tests.real.routers import Handled, Run
+from tests.in_reactor import in_reactor
+from tests.real.routers import EventRecorder, NewHarness
 from txserf.handlers import Outcome
 
 # -- losses
 
 
 @in_reactor
-async def test_a_lone_agent_can_repeat_an_event_after_its_restart(run: Run, agent: Agent) -> None:
-    handled = Handled()
-    running = run(agent)
-    running.router.user_event("deploy")(handled)
-    await running.start()
-    await running.serf.event("deploy", b"v1")
-    await handled.count(1)
+async def test_a_lone_agent_can_repeat_an_event_after_its_restart(
+    new_harness: NewHarness, agent: Agent
+) -> None:
+    recorder = EventRecorder()
+    harness = new_harness(agent)
+    harness.router.user_event("deploy")(recorder)
+    await harness.start()
+    await harness.serf.event("deploy", b"v1")
+    await recorder.wait_for(1)
+
     agent.kill()
     agent.start()
-    await running.serf.ping()
-    await running.service.when_active()
-    await running.serf.event("deploy", b"v1")
-    await handled.count(2)
-    assert [event.ltime for event in handled.events] == [1, 1]
+    await harness.serf.ping()
+    await harness.service.when_active()
+    await harness.serf.event("deploy", b"v1")
+    await recorder.wait_for(2)
+    assert [event.ltime for event in recorder.events] == [1, 1]
 
 
 # -- scripts: environment and input
 
 #: A script that saves the environment that it was started with, and its standard input.
-KEEP = (
-    'd=$KEPT/$SIDE; n=$SERF_EVENT-$SERF_USER_LTIME$SERF_QUERY_LTIME; mkdir -p "$d"; '
+SAVE_INPUT = (
+    'd=$SAVE_TO/$SIDE; n=$SERF_EVENT-$SERF_USER_LTIME$SERF_QUERY_LTIME; mkdir -p "$d"; '
     'cat /proc/$$/environ > "$d/$n.env"; cat > "$d/$n.tmp"; mv "$d/$n.tmp" "$d/$n.in"'
 )
 
@@ -66,26 +69,28 @@ EVENTS = [
 
 
 def environment(folder: Path, name: str) -> set[bytes]:
-    """Return the environment that a script got, without the differences that the test itself makes."""
+    """Return the environment that a script got, without the expected differences."""
     lines = set((folder / f"{name}.env").read_bytes().split(b"\0"))
-    # LINES and COLUMNS: readline, which pytest loads, sets them only for the agent. Only txserf tells the agent's address.
-    return {
-        line
-        for line in lines
-        if not line.startswith((b"SIDE=", b"LINES=", b"COLUMNS=", b"SERF_RPC_"))
-    }
+    ignored = (
+        b"SIDE=",
+        b"SERF_RPC_",  # only txserf passes the agent's address
+        b"LINES=",  # readline, which pytest loads, sets this and COLUMNS only for the agent
+        b"COLUMNS=",
+    )
+    return {line for line in lines if not line.startswith(ignored)}
 
 
 def standard_input(folder: Path, name: str) -> bytes | list[list[bytes]]:
-    """Return a script's input. For member events in sorted parts, because Serf writes members and tags in any order."""
+    """Return a script's input. Members and tags are sorted, because their order is random."""
     text = (folder / f"{name}.in").read_bytes()
     if not name.startswith("member-"):
         return text
-    return sorted(sorted(re.split(b"([\t,\n])", line)) for line in text.splitlines(keepends=True))
+    rows = [re.split(b"([\t,\n])", line) for line in text.splitlines(keepends=True)]
+    return sorted(sorted(row) for row in rows)
 
 
 @contextlib.contextmanager
-def joined(agent: Agent, folder: Path, **config: Any) -> Iterator[Agent]:
+def second_agent(agent: Agent, folder: Path, **config: Any) -> Iterator[Agent]:
     """Start another agent, ``n2``, which joins this one."""
     other = Agent("n2", folder, **config)
     other.start(join=[agent])
@@ -98,37 +103,43 @@ def joined(agent: Agent, folder: Path, **config: Any) -> Iterator[Agent]:
 
 @in_reactor
 async def test_a_script_gets_the_same_environment_and_input_byte_by_byte(
-    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    new_harness: NewHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    theirs, ours = tmp_path / "agent", tmp_path / "txserf"
-    monkeypatch.setenv("KEPT", str(tmp_path))
+    theirs = tmp_path / "agent"
+    ours = tmp_path / "txserf"
+    monkeypatch.setenv("SAVE_TO", str(tmp_path))
     monkeypatch.setenv("SIDE", theirs.name)
-    spec = f"user,query,member-update,member-join={KEEP}"
+    spec = f"user,query,member-update,member-join={SAVE_INPUT}"
     with cluster(1, tags=[ODD_TAGS], event_handlers=[spec]) as (agent,):
         monkeypatch.setenv("SIDE", ours.name)
         # The agent's own join comes before ours has started.
         assert holds_in_time((theirs / "member-join-.in").exists)
-        running = run(agent)
-        await running.start(spec)
-        await running.ended.count(1)
+        harness = new_harness(agent)
+        await harness.start(spec)
+        await harness.outcomes.wait_for(1)
         assert standard_input(ours, "member-join-") == standard_input(theirs, "member-join-")
         (theirs / "member-join-.in").unlink()
+
         for number, (name, payload) in enumerate(EVENTS, 2):
-            await running.serf.event(name, payload, coalesce=False)
-            await running.ended.count(number)
-        await running.serf.query("load", b"15m", timeout=0.5)
-        await running.ended.count(len(EVENTS) + 2)
+            await harness.serf.event(name, payload, coalesce=False)
+            await harness.outcomes.wait_for(number)
+        await harness.serf.query("load", b"15m", timeout=0.5)
+        await harness.outcomes.wait_for(len(EVENTS) + 2)
+
         # The environment has the tags that the node has when the script starts.
-        await running.serf.set_tags({"new": "1"}, delete=["straße"])
-        await running.serf.event("after", coalesce=False)
-        with joined(agent, tmp_path, tags={"role": "db"}):
-            assert await running.ended.count(len(EVENTS) + 5) == [Outcome.OK] * (len(EVENTS) + 5)
+        await harness.serf.set_tags({"new": "1"}, delete=["straße"])
+        await harness.serf.event("after", coalesce=False)
+        with second_agent(agent, tmp_path, tags={"role": "db"}):
+            total = len(EVENTS) + 5
+            assert await harness.outcomes.wait_for(total) == [Outcome.OK] * total
             names = [f"user-{number}" for number in range(1, len(EVENTS) + 2)]
             names += ["query-1", "member-update-", "member-join-"]
             assert holds_in_time(lambda: len(list(theirs.glob("*.in"))) == len(names))
+
     for name in names:
         assert environment(ours, name) == environment(theirs, name), name
         assert standard_input(ours, name) == standard_input(theirs, name), name
+
     after = environment(ours, f"user-{len(EVENTS) + 1}")
     assert {b"SERF_TAG_NEW=1", b"SERF_TAG_MY_TAG_X=v=1,2 'q'", "SERF_TAG__=ü$(x)".encode()} <= after
     assert not any(line.startswith(b"SERF_TAG_STRA_E=") for line in after)
@@ -139,7 +150,7 @@ async def test_a_script_gets_the_same_environment_and_input_byte_by_byte(
 # -- scripts: answers
 
 #: Scripts by the name of their query. Serf's answers are the expected ones.
-ANSWERS = {
+QUERY_SCRIPTS = {
     "plain": "echo 0.31",
     "exactly": "printf 'no newline'",
     "both": "echo out; echo err >&2; echo out",
@@ -161,32 +172,35 @@ ANSWERS = {
 
 
 @in_reactor
-async def test_a_script_gives_the_same_answers(run: Run, tmp_path: Path) -> None:
-    specs = [f"query:{name}={script}" for name, script in ANSWERS.items()]
+async def test_a_script_gives_the_same_answers(new_harness: NewHarness, tmp_path: Path) -> None:
+    specs = [f"query:{name}={script}" for name, script in QUERY_SCRIPTS.items()]
     # Two filters match, so it runs twice.
     specs.append(f'query:plain,query:plain=echo x >> "{tmp_path}/$SERF_SELF_NAME"')
-    with cluster(1, event_handlers=specs) as (agent,), joined(agent, tmp_path) as plain:
-        running = run(plain)
-        await running.start(*specs)
-        asked = [running.serf.query(name, b"payload", timeout=2.0) for name in ANSWERS]
-        answers = {
-            name: (await query).responses for name, query in zip(ANSWERS, asked, strict=True)
+    with cluster(1, event_handlers=specs) as (agent,), second_agent(agent, tmp_path) as plain:
+        harness = new_harness(plain)
+        await harness.start(*specs)
+        queries = {
+            name: harness.serf.query(name, b"payload", timeout=2.0) for name in QUERY_SCRIPTS
         }
-    assert {name: by for name, by in answers.items() if by.get("n1") != by.get("n2")} == {}
-    assert sum("n2" in by for by in answers.values()) == 10
+        results = {name: await query for name, query in queries.items()}
+
+    for name, result in results.items():
+        assert result.responses.get("n1") == result.responses.get("n2"), name
+    assert sum("n2" in result.responses for result in results.values()) == 10
     assert (tmp_path / "n1").read_text() == (tmp_path / "n2").read_text() == "x\nx\n"
 
 
 @in_reactor
-async def test_a_script_whose_background_process_keeps_its_output_open_is_told_to_redirect_it(
-    run: Run, agent: Agent, log: list[str]
+async def test_a_timeout_caused_by_a_background_process_gives_advice(
+    new_harness: NewHarness, agent: Agent, log: list[str]
 ) -> None:
-    running = run(agent, timeout=0.5)
-    await running.start("user:daemon=sleep 1000 &")
-    await running.serf.event("daemon", coalesce=False)
-    assert await running.ended.count(1) == [Outcome.TIMEOUT]
-    await running.service.stopService()
-    (said,) = [line for line in log if "took too long" in line]
-    assert said.endswith(
+    harness = new_harness(agent, timeout=0.5)
+    await harness.start("user:daemon=sleep 1000 &")
+    await harness.serf.event("daemon", coalesce=False)
+    assert await harness.outcomes.wait_for(1) == [Outcome.TIMEOUT]
+
+    await harness.service.stopService()
+    (message,) = [line for line in log if "took too long" in line]
+    assert message.endswith(
         "its output is still open; start background processes with '>/dev/null 2>&1 &'"
     )

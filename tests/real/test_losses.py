@@ -10,96 +10,113 @@ from twisted.internet.defer import Deferred, DeferredList
 
 import txserf
 from tests.agents import Agent
+from tests.in_reactor import LIMIT, in_reactor
 from tests.real.conftest import NewClient
-from tests.real.helpers import LIMIT, Seen, fails, in_reactor, round_trip
+from tests.real.helpers import ResponseRecorder, fails, round_trip
 from txserf.client.requests import Responses
 from txserf.connection.factory import SerfClientFactory
 
 
 @pytest.fixture(autouse=True)
-def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Limit the wait between two rounds over the hosts, because some tests kill agents again and again."""
+def short_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the backoff, because some tests restart their agents."""
     monkeypatch.setattr(SerfClientFactory, "maxDelay", 0.2)
 
 
-async def tally(results: list[Deferred[Responses]]) -> Counter[str]:
+async def count_outcomes(results: list[Deferred[Responses]]) -> Counter[str]:
     """Wait for all results, and count the successes and the errors by class."""
     outcomes: Any = await DeferredList(results, consumeErrors=True)
-    return Counter(
-        "success" if good else type(failure.value).__name__ for good, failure in outcomes
-    )
+    counts: Counter[str] = Counter()
+    for succeeded, result in outcomes:
+        if succeeded:
+            counts["success"] += 1
+        else:
+            counts[type(result.value).__name__] += 1
+    return counts
 
 
 @in_reactor
-async def test_ten_kills_in_a_row_end_neither_watch_nor_requests(
+async def test_watches_and_requests_survive_ten_kills(
     new_client: NewClient, two_agents: list[Agent]
 ) -> None:
-    seen = Seen()
-    client = new_client(",".join(each.rpc for each in two_agents), auto_reconnect=True)
-    watched = client.stream(Type="user").add_callback(seen).watch()
+    recorder = ResponseRecorder()
+    client = new_client(",".join(agent.rpc for agent in two_agents), auto_reconnect=True)
+    watch = client.stream(Type="user").add_callback(recorder).watch()
     await round_trip(client)
+
     names = []
     for number in range(10):
         (stats,) = await client.stats().request(timeout=LIMIT)
         names.append(stats.body["agent"]["name"])
-        victim = next(each for each in two_agents if each.name == names[-1])
-        reading = [client.members().request(timeout=LIMIT) for _ in range(5)]
+        victim = next(agent for agent in two_agents if agent.name == names[-1])
+
+        reads = [client.members().request(timeout=LIMIT) for _ in range(5)]
         victim.kill()
-        assert await tally(reading) == {"success": 5}
-        await seen.opened(number + 2)  # the reply tells the callbacks that there was a gap
+        assert await count_outcomes(reads) == {"success": 5}
+        await recorder.wait_until_opened(number + 2)  # the stream has opened again
+
         victim.start()
         await round_trip(client)
         await client.event(Name=f"event-{number}", Coalesce=False).request(timeout=LIMIT)
-        await seen.until(lambda: len(seen.records) > number)  # noqa: B023  # it is called in this turn of the loop
+        await recorder.until(lambda: len(recorder.records) > number)  # noqa: B023  # awaited here
+
     assert len(set(names)) == 2
-    assert seen.names == [f"event-{number}" for number in range(10)]
-    assert not watched.called
+    assert recorder.names == [f"event-{number}" for number in range(10)]
+    assert not watch.called
+
     client.disconnect()
-    await fails(watched, txserf.Disconnected)
+    await fails(watch, txserf.Disconnected)
 
 
 @in_reactor
-async def test_an_agent_that_is_killed_in_the_middle_of_writes_runs_none_twice(
+async def test_no_write_runs_twice_when_the_agent_is_killed(
     new_client: NewClient, two_agents: list[Agent]
 ) -> None:
     near, far = two_agents
-    heard, answered, listening = Seen(), Seen(), new_client(far.rpc)
-    watched = listening.stream(Type="user").add_callback(heard).watch()
-    await round_trip(listening)
+    received = ResponseRecorder()
+    replies = ResponseRecorder()
+    listener = new_client(far.rpc)
+    watch = listener.stream(Type="user").add_callback(received).watch()
+    await round_trip(listener)
+
     client = new_client(f"{near.rpc},{far.rpc}", auto_reconnect=True)
     await client.members().request()
     requests = []
     for number in range(100):
-        client.event(Name=f"write-{number}", Coalesce=False).add_callback(answered)
+        client.event(Name=f"write-{number}", Coalesce=False).add_callback(replies)
         requests.append(client.request(timeout=LIMIT))
-    await answered.until(lambda: len(answered.responses) >= 10)
+    await replies.until(lambda: len(replies.responses) >= 10)
+
     near.kill()
-    outcomes = await tally(requests)
+    outcomes = await count_outcomes(requests)
     assert set(outcomes) <= {"success", "ConnectionLost"}
     assert outcomes["success"] >= 10
-    await client.members().request(
-        timeout=LIMIT
-    )  # a read is sent again, so it finds the other host
+
+    # A read is sent again, so it finds the other host.
+    await client.members().request(timeout=LIMIT)
     await client.event(Name="end", Coalesce=False).request(timeout=LIMIT)
-    await heard.until(lambda: "end" in heard.names)
-    assert set(Counter(heard.names).values()) == {1}
-    listening.disconnect()
-    await fails(watched, txserf.Disconnected)
+    await received.until(lambda: "end" in received.names)
+    assert set(Counter(received.names).values()) == {1}
+
+    listener.disconnect()
+    await fails(watch, txserf.Disconnected)
 
 
 @in_reactor
-async def test_disconnecting_while_all_hosts_are_away_leaves_nothing_behind(
+async def test_disconnecting_without_an_agent_leaves_nothing_behind(
     new_client: NewClient, two_agents: list[Agent]
 ) -> None:
-    client = new_client(",".join(each.rpc for each in two_agents), auto_reconnect=True)
-    watched = client.stream().watch()
+    client = new_client(",".join(agent.rpc for agent in two_agents), auto_reconnect=True)
+    watch = client.stream().watch()
     await round_trip(client)
-    for each in two_agents:
-        each.kill()
+
+    for agent in two_agents:
+        agent.kill()
     waiting = client.members().request(timeout=LIMIT)
     await fails(client.members().request(timeout=0.3), txserf.RequestTimeout)
     connected = client.connect().when_connected()
+
     client.disconnect()
-    for each_result in (waiting, connected, watched):
-        await fails(each_result, txserf.Disconnected)
-    # The fixture `nothing_is_left` checks the reactor.
+    for result in (waiting, connected, watch):
+        await fails(result, txserf.Disconnected)
+    # The fixture `clean_reactor` checks the reactor.

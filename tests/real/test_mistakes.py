@@ -11,33 +11,35 @@ from twisted.internet.endpoints import TCP4ServerEndpoint
 from twisted.internet.protocol import Factory, Protocol
 
 from tests.agents import Agent
+from tests.in_reactor import in_reactor, reactor
 from tests.mistakes import MESSAGES
 from tests.real.commands import PROGRAM, environment
-from tests.real.helpers import fails, in_reactor, reactor
+from tests.real.helpers import fails
 from txserf.client.client import Client
 from txserf.errors import ConnectError
 
 
-async def message(host: str) -> str:
+async def connect_error(host: str) -> str:
     """Return the text of the error that a request to that host fails with."""
     return str(await fails(Client(host).members().request(), ConnectError))
 
 
 @in_reactor
 async def test_no_agent() -> None:
-    assert (await message("127.0.0.1:1")).replace("127.0.0.1:1", "127.0.0.1:7373") == MESSAGES[
-        "No agent is running at this address."
-    ]
+    message = await connect_error("127.0.0.1:1")
+    message = message.replace("127.0.0.1:1", "127.0.0.1:7373")
+    assert message == MESSAGES["No agent is running at this address."]
 
 
 @in_reactor
-async def test_the_port_of_gossip(agent: Agent) -> None:
-    told = (await message(agent.bind)).replace(agent.bind, "127.0.0.1:7946")
-    assert told == MESSAGES["Port 7946 is for the gossip between agents."]
+async def test_the_gossip_port(agent: Agent) -> None:
+    message = await connect_error(agent.bind)
+    message = message.replace(agent.bind, "127.0.0.1:7946")
+    assert message == MESSAGES["Port 7946 is for the gossip between agents."]
 
 
-class Web(Protocol):
-    """Answers what is no HTTP as nginx does."""
+class BadRequestProtocol(Protocol):
+    """Rejects a request that is not HTTP, as nginx does."""
 
     def dataReceived(self, data: bytes) -> None:
         assert self.transport is not None
@@ -47,39 +49,39 @@ class Web(Protocol):
 
 @in_reactor
 async def test_an_http_server() -> None:
-    port = await TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1").listen(
-        Factory.forProtocol(Web)
-    )
+    endpoint = TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1")
+    port = await endpoint.listen(Factory.forProtocol(BadRequestProtocol))
     host = f"127.0.0.1:{port.getHost().port}"
     try:
-        told = await message(host)
+        message = await connect_error(host)
     finally:
         await port.stopListening()
-    assert (
-        told.replace(host, "127.0.0.1:8500")
-        == MESSAGES["Another program, such as Consul, uses this port."]
-    )
+
+    message = message.replace(host, "127.0.0.1:8500")
+    assert message == MESSAGES["Another program, such as Consul, uses this port."]
 
 
-def test_a_pid_file_of_another_life(tmp_path: Path) -> None:
-    """The process that it names runs, as process 1 of a container always does. ``txserf run`` ignores the file."""
+def test_a_stale_pid_file_stops_twistd_but_not_txserf_run(tmp_path: Path) -> None:
+    """The file names a running process, as it does with process 1 in a container."""
     (tmp_path / "twistd.pid").write_text(str(os.getpid()))
     twistd = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()", "-n", "txserf"]
     refused = subprocess.run(
         twistd, cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=30
     )
-    told = (refused.stdout + refused.stderr).partition("\n")[0].replace(str(os.getpid()), "1")
-    assert told == MESSAGES["``twistd`` found an old pid file in a container."]
-    run = [*PROGRAM, "run", "--embedded", "1"]
+    first_line, _, _ = (refused.stdout + refused.stderr).partition("\n")
+    message = first_line.replace(str(os.getpid()), "1")
+    assert message == MESSAGES["``twistd`` found an old pid file in a container."]
+
+    argv = [*PROGRAM, "run", "--embedded", "1"]
     with subprocess.Popen(
-        run,
+        argv,
         cwd=tmp_path,
         env=environment(),
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         text=True,
-    ) as running:
-        assert running.stdout is not None
-        assert running.stdout.readline().startswith("This is a simulated cluster of 1 agent")
-        running.terminate()
+    ) as process:
+        assert process.stdout is not None
+        assert process.stdout.readline().startswith("This is a simulated cluster of 1 agent")
+        process.terminate()
     assert (tmp_path / "twistd.pid").read_text() == str(os.getpid())

@@ -1,7 +1,7 @@
 """
-A real Prometheus takes its targets from ``/sd``, scrapes ``/metrics``, and evaluates the queries of the dashboard.
+A real Prometheus reads ``/sd``, scrapes ``/metrics``, and evaluates the dashboard's queries.
 
-``prometheus`` is looked for in ``$PROMETHEUS_BINARY`` and on PATH; Debian has it in the package of that name.
+The test needs ``prometheus`` in ``$PROMETHEUS_BINARY`` or on PATH. Debian has a package for it.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from tests.agents import Agent
-from tests.real.helpers import in_reactor, reactor
-from tests.real.processes import ROOT, Start
-from tests.real.test_service import ANY_PORT, pages
+from tests.in_reactor import in_reactor, reactor
+from tests.real.processes import ROOT, ServiceLauncher
+from tests.real.test_service import ANY_PORT, wait_for_base_url
 from txserf import Serf
 
 EXAMPLE = ROOT / "examples" / "prometheus"
@@ -36,15 +36,17 @@ pytestmark = pytest.mark.skipif(
 
 
 class Prometheus:
-    """A running Prometheus with the configuration of the example, which is changed to a port and to short intervals."""
+    """A running Prometheus with the configuration of the example, but shorter intervals."""
 
     def __init__(self, folder: Path, site: str) -> None:
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             port = free.getsockname()[1]
+
         text = (EXAMPLE / "prometheus.yml").read_text()
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text("global: {scrape_interval: 1s}\n" + text)
+
         self._url = f"http://127.0.0.1:{port}/api/v1"
         self._log = open(folder / "prometheus.log", "wb")
         self._process = subprocess.Popen(
@@ -58,20 +60,22 @@ class Prometheus:
             stderr=self._log,
         )
 
-    async def until(self, path: str, fits: Callable[[Any], object], **parameters: str) -> Any:
-        """Ask until an answer fits, and return its data."""
+    async def poll_until(
+        self, path: str, condition: Callable[[Any], object], **parameters: str
+    ) -> Any:
+        """Poll the API until its data meets the condition, and return that data."""
         url = f"{self._url}/{path}?{urlencode(parameters)}"
         while True:
             assert self._process.poll() is None, "prometheus has ended"
             try:
-                answer = await deferToThread(lambda: json.load(urlopen(url, timeout=5)))
+                response = await deferToThread(lambda: json.load(urlopen(url, timeout=5)))
             except OSError:  # it does not listen yet
-                answer = {"status": "no answer"}
-            if answer["status"] == "success" and fits(answer["data"]):
-                return answer["data"]
+                response = {"status": "no answer"}
+            if response["status"] == "success" and condition(response["data"]):
+                return response["data"]
             await deferLater(reactor, 0.2)
 
-    def end(self) -> None:
+    def kill(self) -> None:
         self._process.kill()
         self._process.wait()
         self._log.close()
@@ -86,29 +90,34 @@ def prometheus(tmp_path: Path) -> Iterator[Callable[[str], Prometheus]]:
         return started[0]
 
     yield start
-    for each in started:
-        each.end()
+    for server in started:
+        server.kill()
+
+
+def member_targets(data: Any) -> list[Any]:
+    return [target for target in data["activeTargets"] if target["labels"]["job"] == "members"]
+
+
+def has_result(data: Any) -> bool:
+    return bool(data["result"])
 
 
 @in_reactor
-async def test_members_become_targets_and_the_queries_of_the_dashboard_have_results(
-    agent: Agent, twistd: Start, prometheus: Callable[[str], Prometheus]
+async def test_members_become_targets_and_the_dashboard_has_data(
+    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[[str], Prometheus]
 ) -> None:
-    running = twistd("--agent", agent.rpc, "--http", ANY_PORT, "--handler", "user=true")
-    site = await pages(running)
-    await running.logged("ready: ")
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT, "--handler", "user=true")
+    site = await wait_for_base_url(service)
+    await service.wait_for_log("ready: ")
+
     async with Serf(agent.rpc) as serf:
         await serf.set_tags({"role": "web", "metrics": site.rpartition(":")[2]})
         server = prometheus(site)
-        found = await server.until(
-            "targets",
-            lambda data: [t for t in data["activeTargets"] if t["labels"]["job"] == "members"],
-        )
-        (target,) = [t for t in found["activeTargets"] if t["labels"]["job"] == "members"]
+        data = await server.poll_until("targets", member_targets)
+        (target,) = member_targets(data)
         assert (target["labels"]["instance"], target["labels"]["role"]) == ("n1", "web")
-        await server.until(
-            "query", lambda data: data["result"], query='up{job="members",instance="n1"} == 1'
-        )
+        await server.poll_until("query", has_result, query='up{job="members",instance="n1"} == 1')
+
         dashboard = json.loads((EXAMPLE / "dashboard.json").read_text())
         queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
         for number in range(3):  # a rate needs a growing count
@@ -117,10 +126,8 @@ async def test_members_become_targets_and_the_queries_of_the_dashboard_have_resu
         for query in queries:
             query = query.replace("$instance", ".*").replace("$__rate_interval", "1m")
             assert "$" not in query
-            await server.until("query", lambda data: data["result"], query=query)
-        # Without the tag it is no target any more.
+            await server.poll_until("query", has_result, query=query)
+
+        # Without the tag, the member is no longer a target.
         await serf.set_tags(delete=["metrics"])
-        await server.until(
-            "targets",
-            lambda data: all(t["labels"]["job"] != "members" for t in data["activeTargets"]),
-        )
+        await server.poll_until("targets", lambda data: not member_targets(data))

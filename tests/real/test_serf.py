@@ -15,15 +15,16 @@ from twisted.internet.task import deferLater
 
 import txserf
 from tests.agents import Agent, cluster
+from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen
-from tests.real.helpers import fails, in_reactor, reactor
+from tests.real.helpers import fails
 from txserf import Gap, Member, MemberEvent, UserEvent
 from txserf.connection.factory import SerfClientFactory
 
 
 @pytest.fixture(autouse=True)
-def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Limit the wait between two rounds over the hosts, because some tests restart an agent."""
+def short_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the backoff, because some tests restart their agents."""
     monkeypatch.setattr(SerfClientFactory, "maxDelay", 0.2)
 
 
@@ -40,15 +41,13 @@ def stranger(tmp_path: Path) -> Iterator[Agent]:
 
 
 @in_reactor
-async def test_a_node_that_joins_is_told_and_listed_and_can_be_removed(
-    agent: Agent, stranger: Agent
-) -> None:
+async def test_a_node_joins_fails_leaves_and_is_reaped(agent: Agent, stranger: Agent) -> None:
     async with txserf.Serf(agent.rpc) as serf:
         events = serf.stream("member-join,member-failed,member-leave,member-reap")
         await events.when_active()
 
-        async def told(kind: str) -> Member:
-            """Return the stranger as the next event of that kind has it."""
+        async def next_member_event(kind: str) -> Member:
+            """Wait for an event of that kind about the stranger, and return its member."""
             async for event in events:
                 assert isinstance(event, MemberEvent)
                 for member in event.members:
@@ -57,42 +56,48 @@ async def test_a_node_that_joins_is_told_and_listed_and_can_be_removed(
             raise AssertionError
 
         assert await serf.join([f"stranger/{stranger.bind}"]) == 1
-        member = await told("join")
+        member = await next_member_event("join")
         assert f"{member.address}:{member.port}" == stranger.bind
         assert (member.status, member.tags) == ("alive", {})
         assert (member.protocol, member.delegate) == ((1, 5, 2), (2, 5, 5))
         assert await serf.members(name="str.*") == [member]
+
         stranger.kill()
-        assert (await told("failed")).status == "failed"
+        assert (await next_member_event("failed")).status == "failed"
+
         await serf.force_leave("stranger")
-        await told("leave")
+        await next_member_event("leave")
         assert [member.name for member in await serf.members(status="left")] == ["stranger"]
+
         await serf.force_leave("stranger", prune=True)
-        await told("reap")
+        await next_member_event("reap")
         assert [member.name for member in await serf.members()] == ["n1"]
 
 
 @in_reactor
-async def test_a_closed_serf_that_has_advertised_tags_is_forgotten(agent: Agent) -> None:
+async def test_a_closed_serf_with_advertised_tags_is_garbage_collected(agent: Agent) -> None:
     serf = txserf.Serf(agent.rpc)
     await serf.advertise({"http": "8080"}).when_set()
     await serf.close()
-    forgotten = weakref.ref(serf.factory)
+    reference = weakref.ref(serf.factory)
     del serf
     await deferLater(reactor, 0)  # the functions that have closed it are still running
     gc.collect()
-    assert forgotten() is None
+    assert reference() is None
 
 
 @in_reactor
-async def test_the_estimated_round_trip_is_the_one_that_serf_rtt_prints(
+async def test_rtt_agrees_with_the_serf_program(
     shared_cluster: list[Agent],
 ) -> None:
     near, _ = shared_cluster
     async with txserf.Serf(near.rpc) as serf:
         while await serf.coordinate("n2") is None:  # until n1 has probed n2 once
             pass
-        before, after, printed = 0.0, 1.0, ""
+
+        before = 0.0
+        after = 1.0
+        printed = ""
         while before != after:  # the coordinates move with each probe
             before = await serf.rtt("n1", "n2")
             printed = near.serf("rtt", "n1", "n2")
@@ -101,36 +106,39 @@ async def test_the_estimated_round_trip_is_the_one_that_serf_rtt_prints(
         assert (await serf.stats())["agent"]["name"] == "n1"
 
 
-# -- calls beside each other
+# -- concurrent calls
 
 
 @in_reactor
 async def test_other_calls_are_answered_while_a_join_hangs(agent: Agent, listen: Listen) -> None:
-    heard: Deferred[None] = Deferred()
+    connected: Deferred[None] = Deferred()
 
     class Silent(Protocol):
         def connectionMade(self) -> None:
-            if not heard.called:
-                heard.callback(None)
+            if not connected.called:
+                connected.callback(None)
 
     async with txserf.Serf(agent.rpc) as serf:
         joining = serf.join([listen(Factory.forProtocol(Silent)), "127.0.0.1:1"])
-        await heard  # the agent has connected, and waits for an answer
+        await connected  # the agent has connected, and waits for an answer
+
         calls: list[Deferred[Any]] = [serf.members(), serf.event("go"), serf.set_tags({"a": "b"})]
         await gatherResults(calls)
         assert not joining.called
+
         error = await fails(joining, txserf.JoinError)
         assert error.joined == 0
         assert "connection refused" in error.message
 
 
 @in_reactor
-async def test_a_filter_that_is_no_regular_expression_harms_no_other_call(agent: Agent) -> None:
+async def test_an_invalid_filter_harms_no_other_call(agent: Agent) -> None:
     async with txserf.Serf(agent.rpc) as serf:
         await serf.ping()
         query = serf.query("slow", timeout=0.3)
         bad = [serf.members(name="("), serf.members(status="a)"), serf.members(tags={"a": "[" * 9})]
         good = serf.members(name="n[0-9]+")
+
         for call in bad:
             assert (await fails(call, txserf.RpcError)).command == "members-filtered"
         assert [member.name for member in await good] == ["n1"]
@@ -141,7 +149,7 @@ async def test_a_filter_that_is_no_regular_expression_harms_no_other_call(agent:
 # -- streams
 
 
-async def user_events(stream: txserf.EventStream, number: int) -> list[str]:
+async def next_event_names(stream: txserf.EventStream, number: int) -> list[str]:
     """Return the names of the next events."""
     names = []
     for _ in range(number):
@@ -161,12 +169,12 @@ async def test_no_event_is_missed_once_a_stream_is_active(shared_cluster: list[A
             stream = serf.stream(f"user:e{number}")
             await stream.when_active()
             await sender.event(f"e{number}", coalesce=False)
-            assert await user_events(stream, 1) == [f"e{number}"]
+            assert await next_event_names(stream, 1) == [f"e{number}"]
             await stream.stop()
 
 
 @in_reactor
-async def test_a_stream_goes_on_with_another_agent_and_tells_the_gap(
+async def test_a_stream_fails_over_and_reports_the_gap(
     two_agents: list[Agent],
 ) -> None:
     near, far = two_agents
@@ -174,12 +182,13 @@ async def test_a_stream_goes_on_with_another_agent_and_tells_the_gap(
         stream = serf.stream("user", gaps=True)
         await stream.when_active()
         await serf.event("before", coalesce=False)
-        assert await user_events(stream, 1) == ["before"]
+        assert await next_event_names(stream, 1) == ["before"]
+
         near.kill()
         assert isinstance(await anext(stream), Gap)
         await stream.when_active()
         await serf.event("after", coalesce=False)
-        assert await user_events(stream, 1) == ["after"]
+        assert await next_event_names(stream, 1) == ["after"]
 
 
 # -- queries
@@ -200,10 +209,10 @@ def three_agents() -> Iterator[list[Agent]]:
 
 
 @in_reactor
-async def test_tags_select_the_members_that_are_asked_as_those_that_are_listed(
+async def test_tags_select_the_same_members_for_queries_and_lists(
     three_agents: list[Agent],
 ) -> None:
-    """`Serf.query` lists the members that it waits for. Serf has different rules for the patterns of the two."""
+    """Serf has different rules for patterns in queries and in lists of members."""
     patterns = [
         "web",
         "^web$",
@@ -215,8 +224,10 @@ async def test_tags_select_the_members_that_are_asked_as_those_that_are_listed(
         "w..b",
         r"\.2$",
         r"\Q.2",
+        "[é]",
+        "web|db",
+        r"\bweb\z",
     ]
-    patterns += ["[é]", "web|db", r"\bweb\z"]
     filters = [{"role": pattern} for pattern in patterns]
     filters += [{"dc": pattern} for pattern in ("^$", ".+", "^(?:east|west)$")]
     filters += [{}, {"none": "^$"}, {"none": "."}, {"role": "b", "dc": "s"}]
@@ -227,9 +238,9 @@ async def test_tags_select_the_members_that_are_asked_as_those_that_are_listed(
             listed = [member.name for member in await serf.members(tags=tags)]
             for _ in range(5):  # gossip may lose an acknowledgement
                 result = await serf.query("nobody answers", expect="all", tags=tags, timeout=0.5)
-                # Only agents take a missing tag for an empty text.
-                having = [name for name in result.missing if all_tags[name].keys() >= tags.keys()]
-                if result.missing == sorted(result.acks) and having == listed:
+                # Only agents treat a missing tag as an empty one.
+                tagged = [name for name in result.missing if all_tags[name].keys() >= tags.keys()]
+                if result.missing == sorted(result.acks) and tagged == listed:
                     return
             raise AssertionError(
                 f"{tags}: {listed} are listed, {result.missing} waited for, {result.acks} asked"

@@ -1,4 +1,4 @@
-"""`txserf run` as a process: what it shows and handles, its reload and its end. Most of it on real agents."""
+"""``txserf run`` as a process: its output, its handlers, reloading and shutdown."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from twisted.internet.defer import gatherResults
 from twisted.internet.threads import deferToThread
 
 from tests.agents import Agent, holds_in_time
-from tests.real.helpers import in_reactor
-from tests.real.processes import ROOT, Start, Twistd
+from tests.in_reactor import in_reactor
+from tests.real.processes import ROOT, ServiceLauncher, ServiceProcess
 from txserf import Serf
 
 ANY_PORT = "tcp:0:interface=127.0.0.1"
@@ -39,131 +39,140 @@ async def load(query):
 """
 
 
-async def pages(running: Twistd) -> str:
+async def wait_for_base_url(service: ServiceProcess) -> str:
     """Wait until the pages are served, and return their base URL."""
-    found = re.compile(r"serving the cluster on (http://[0-9.:]+)/\n")
-    await running.until(lambda: found.search(running.log) is not None)
-    return str(found.findall(running.log)[0])
+    pattern = re.compile(r"serving the cluster on (http://[0-9.:]+)/\n")
+    await service.until(lambda: pattern.search(service.log) is not None)
+    return str(pattern.findall(service.log)[0])
 
 
-def handled(running: Twistd) -> list[str]:
+def handled_events(service: ServiceProcess) -> list[str]:
     """Return the names of the handled user events, in order, from the JSON log."""
-    done = [
-        record
-        for record in running.logged_records
-        if record.get("type") == "user" and "result" in record
-    ]
-    return [record["event"].split("'")[1] for record in done]
+    names = []
+    for record in service.logged_records:
+        if record.get("type") == "user" and "result" in record:
+            _, name, _ = record["event"].split("'")
+            names.append(name)
+    return names
 
 
-# -- what it shows and handles
+# -- output and handlers
 
 
 @in_reactor
-async def test_without_handlers_it_shows_members_and_events_through_the_death_of_its_agent(
-    agent: Agent, twistd: Start
+async def test_events_are_printed_across_a_restart_of_the_agent(
+    agent: Agent, start_service: ServiceLauncher
 ) -> None:
-    running = twistd("--agent", agent.rpc)
-    await running.line(f"member {agent.name} 127.0.0.1:")
+    service = start_service("--agent", agent.rpc)
+    await service.wait_for_line(f"member {agent.name} 127.0.0.1:")
     agent.serf("event", "before", "v2")
-    await running.line("user before ltime=1 v2")
+    await service.wait_for_line("user before ltime=1 v2")
+
     agent.restart()
-    await running.line("gap of ")
+    await service.wait_for_line("gap of ")
     agent.serf("event", "after")
-    await running.line("user after")
-    running.process.signalProcess("TERM")
-    await running.ended
-    assert "Server Shut Down" in running.log and "Traceback" not in running.log
+    await service.wait_for_line("user after")
+
+    service.process.signalProcess("TERM")
+    await service.ended
+    assert "Server Shut Down" in service.log
+    assert "Traceback" not in service.log
 
 
 @in_reactor
 async def test_scripts_and_functions_handle_events_and_answer_queries(
-    two_agents: list[Agent], twistd: Start, tmp_path: Path
+    two_agents: list[Agent], start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
     (tmp_path / "ops.py").write_text(APP)
-    running = [
-        twistd(
-            "--agent",
-            agent.rpc,
-            "--app",
-            "ops:router",
-            "--handler",
-            f"user:deploy=cat >{agent.name}",
+    services = []
+    for agent in two_agents:
+        handler = f"user:deploy=cat >{agent.name}"
+        services.append(
+            start_service("--agent", agent.rpc, "--app", "ops:router", "--handler", handler)
         )
-        for agent in two_agents
-    ]
-    for each in running:
-        await each.logged("ready: ")
+    for service in services:
+        await service.wait_for_log("ready: ")
+
     answers = two_agents[0].serf("query", "-format=json", "-timeout=1s", "load")
     two_agents[0].serf("event", "deploy", "v2")
-    for each in running:
-        await each.logged("user 'deploy' (LTime 1) handled in ")
+    for service in services:
+        await service.wait_for_log("user 'deploy' (LTime 1) handled in ")
+
     assert json.loads(answers)["Responses"] == {agent.name: "0.31" for agent in two_agents}
     assert [(tmp_path / agent.name).read_text() for agent in two_agents] == ["v2\n", "v2\n"]
-    assert [line for each in running for line in each.lines] == []
+    assert [service.lines for service in services] == [[], []]
 
 
 @in_reactor
-async def test_a_json_log_has_a_line_for_each_event_and_neither_payload_nor_key(
-    auth_agent: Agent, twistd: Start, tmp_path: Path
+async def test_the_json_log_records_events_without_payloads_or_keys(
+    auth_agent: Agent, start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
     key = auth_agent.rpc_auth or ""
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text(f"{key}\n")
     options = ("--agent", f"tcp:{auth_agent.rpc}", "--auth-key-file", "key", "--log-format", "json")
-    running = twistd(*options, "--handler", "user=cat", "--handler", "user=cat; exit 3")
-    await running.logged("ready: ")
+    service = start_service(*options, "--handler", "user=cat", "--handler", "user=cat; exit 3")
+    await service.wait_for_log("ready: ")
     auth_agent.serf("event", "deploy", "pay-load")
-    await running.logged(" handled in ")
-    running.process.signalProcess("TERM")
-    await running.ended
-    (record,) = [record for record in running.logged_records if "result" in record]
+    await service.wait_for_log(" handled in ")
+
+    service.process.signalProcess("TERM")
+    await service.ended
+
+    (record,) = [record for record in service.logged_records if "result" in record]
     assert (record["type"], record["result"]) == ("user", "failed")
-    (failure,) = [record for record in running.logged_records if record["level"] == "error"]
+    (failure,) = [record for record in service.logged_records if record["level"] == "error"]
     assert (failure["handler"], failure["reason"]) == ("cat; exit 3", "exit code 3")
-    assert "pay-load" not in running.log and key not in running.log
+    assert "pay-load" not in service.log
+    assert key not in service.log
+
     (tmp_path / "key").write_text("wr0ng")
-    wrong = twistd(*options)
+    wrong = start_service(*options)
     assert await wrong.ended == 1
-    assert "refused the key" in wrong.log and "wr0ng" not in wrong.log
+    assert "refused the key" in wrong.log
+    assert "wr0ng" not in wrong.log
 
 
 @in_reactor
-async def test_it_handles_events_and_ends_though_nobody_reads_its_log(
-    agent: Agent, twistd: Start, tmp_path: Path
+async def test_a_blocked_log_delays_neither_events_nor_shutdown(
+    agent: Agent, start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
     (tmp_path / "ops.py").write_text(APP)
-    running = twistd(
+    service = start_service(
         "--agent", agent.rpc, "--app", "ops:router", "--handler", "user:last=touch last"
     )
-    await running.logged("ready")
-    running.process.pauseProducing()
+    await service.wait_for_log("ready")
+
+    service.process.pauseProducing()
     async with Serf(agent.rpc) as serf:
         await gatherResults([serf.event("long" * 50, coalesce=False) for _ in range(400)])
         await serf.event("last", coalesce=False)
     assert await deferToThread(holds_in_time, (tmp_path / "last").exists)
-    running.process.signalProcess("TERM")
-    assert await deferToThread(holds_in_time, lambda: running.process.pid is None)
+
+    service.process.signalProcess("TERM")
+    assert await deferToThread(holds_in_time, lambda: service.process.pid is None)
 
 
 @in_reactor
-async def test_an_embedded_cluster_listens_from_the_port_that_was_asked_for_and_scripts_can_reach_it(
-    twistd: Start,
+async def test_an_embedded_cluster_listens_on_the_requested_ports(
+    start_service: ServiceLauncher,
 ) -> None:
     handler = ("--handler", "query:where=printf %s $SERF_RPC_ADDR")
-    running = twistd("--embedded", "2", "--embedded-quiet", "--embedded-port", "17373", *handler)
-    await running.logged("ready: handling events")
+    service = start_service(
+        "--embedded", "2", "--embedded-quiet", "--embedded-port", "17373", *handler
+    )
+    await service.wait_for_log("ready: handling events")
     async with Serf("127.0.0.1:17374") as serf:
         assert (await serf.stats())["agent"]["name"] == "db-01"
         assert (await serf.query("where", expect=1)).responses == {"web-01": b"127.0.0.1:17373"}
 
 
-# -- a reload
+# -- reloading
 
 
 @in_reactor
-async def test_reloads_lose_no_event_and_double_none(
-    agent: Agent, twistd: Start, tmp_path: Path
+async def test_reloads_neither_lose_nor_repeat_events(
+    agent: Agent, start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
     def configure(number: int) -> None:
         handlers = ["user:never=true", "member-leave=true"][: number % 3]
@@ -172,29 +181,33 @@ async def test_reloads_lose_no_event_and_double_none(
 
     (tmp_path / "ops.py").write_text(APP)
     configure(0)
-    running = twistd("--agent", agent.rpc, "--config", "txserf.toml", "--log-format", "json")
-    await running.logged("ready: ")
+    service = start_service("--agent", agent.rpc, "--config", "txserf.toml", "--log-format", "json")
+    await service.wait_for_log("ready: ")
+
     sent = 0
     async with Serf(agent.rpc) as serf:
         for number in range(1, 7):
             configure(number)
-            running.process.signalProcess("HUP")
-            while running.log.count("reloaded: ") < number or sent < 60 * number:
+            service.process.signalProcess("HUP")
+            while service.log.count("reloaded: ") < number or sent < 60 * number:
                 await serf.event(f"e{sent}", coalesce=False)
                 sent += 1
         await serf.event("last", coalesce=False)
-        await running.until(lambda: "last" in handled(running))
-    assert sorted(handled(running)) == sorted([*(f"e{number}" for number in range(sent)), "last"])
-    assert running.log.count("connected to") == 1
-    assert "Traceback" not in running.log and '"failed"' not in running.log
+        await service.until(lambda: "last" in handled_events(service))
+
+    expected = [f"e{number}" for number in range(sent)] + ["last"]
+    assert sorted(handled_events(service)) == sorted(expected)
+    assert service.log.count("connected to") == 1
+    assert "Traceback" not in service.log
+    assert '"failed"' not in service.log
 
 
-# -- its end
+# -- shutdown
 
 
 @in_reactor
-async def test_a_failure_at_the_start_ends_it_and_exit_functions_of_an_application_run(
-    twistd: Start, tmp_path: Path
+async def test_a_failed_start_runs_the_exit_hooks_of_the_application(
+    start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
     hooks = """
 import atexit, logging.handlers, pathlib
@@ -204,38 +217,39 @@ logging.error("held back")
 atexit.register(pathlib.Path("done").touch)
 """
     (tmp_path / "ops.py").write_text(APP + hooks)
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = str(taken.getsockname()[1])
-        running = twistd(
+    with socket.create_server(("127.0.0.1", 0)) as occupied:
+        port = str(occupied.getsockname()[1])
+        service = start_service(
             "--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--http", port
         )
-        assert await running.ended == 1
-    assert "--http: Couldn't listen on 127.0.0.1:" in running.log
-    assert "Traceback" not in running.log
+        assert await service.ended == 1
+
+    assert "--http: Couldn't listen on 127.0.0.1:" in service.log
+    assert "Traceback" not in service.log
     assert (tmp_path / "done").exists()
     assert (tmp_path / "logged").read_text() == "held back\n"
 
 
 @in_reactor
 async def test_on_sigterm_running_handlers_are_finished(
-    agent: Agent, twistd: Start, tmp_path: Path
+    agent: Agent, start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
     os.mkfifo(tmp_path / "fifo")
-    running = twistd("--agent", agent.rpc, "--handler", "query=cat fifo")
-    await running.logged("ready: ")
+    service = start_service("--agent", agent.rpc, "--handler", "query=cat fifo")
+    await service.wait_for_log("ready: ")
     async with Serf(agent.rpc) as serf:
         answer = serf.query("slow", timeout=20.0, expect=1)
         await serf.ping()  # after this round trip the agent has the query
         with open(tmp_path / "fifo", "w") as fifo:  # blocks until the script opens its end
-            running.process.signalProcess("TERM")
-            await running.logged("Received SIGTERM")
+            service.process.signalProcess("TERM")
+            await service.wait_for_log("Received SIGTERM")
             fifo.write("done")
         assert (await answer).responses == {"n1": b"done"}
-    await running.ended
-    assert "query 'slow' (LTime 1) handled in" in running.log
+    await service.ended
+    assert "query 'slow' (LTime 1) handled in" in service.log
 
 
-HANGS = """
+BLOCKING_APP = """
 import time, pathlib, txserf
 
 router = txserf.Router()
@@ -248,64 +262,71 @@ def hang(event):
 
 
 @in_reactor
-async def test_a_second_signal_ends_it_immediately_and_kills_scripts(
-    twistd: Start, tmp_path: Path
+async def test_a_second_signal_exits_immediately_and_kills_scripts(
+    start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
     script = "user=echo $$ >pid.new; mv pid.new pid; sleep 1000"
-    running = twistd(
+    service = start_service(
         "--embedded", "1", "--handler", script, "--handler-timeout", "0", "--drain-timeout", "1000"
     )
     await deferToThread(holds_in_time, (tmp_path / "pid").exists)
-    running.process.signalProcess("TERM")
-    await running.logged("Received SIGTERM")
-    assert not running.is_gone
-    running.process.signalProcess("INT")
-    await running.gone()
-    assert running.killed_by == signal.SIGINT
-    assert "received SIGINT while stopping" in running.log
+
+    service.process.signalProcess("TERM")
+    await service.wait_for_log("Received SIGTERM")
+    assert not service.has_exited
+
+    service.process.signalProcess("INT")
+    await service.wait_for_exit()
+    assert service.killed_by == signal.SIGINT
+    assert "received SIGINT while stopping" in service.log
     pid = int((tmp_path / "pid").read_text())
     assert holds_in_time(lambda: not Path(f"/proc/{pid}").exists())
 
 
 @in_reactor
-async def test_a_second_signal_ends_it_in_a_function_that_hangs(
-    twistd: Start, tmp_path: Path
+async def test_a_second_signal_interrupts_a_blocking_handler(
+    start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
-    (tmp_path / "ops.py").write_text(HANGS)
-    running = twistd("--embedded", "1", "--app", "ops:router")
+    (tmp_path / "ops.py").write_text(BLOCKING_APP)
+    service = start_service("--embedded", "1", "--app", "ops:router")
     await deferToThread(holds_in_time, (tmp_path / "pid").exists)
-    running.process.signalProcess("INT")
-    await running.logged("Received SIGINT")
-    running.process.signalProcess("TERM")
-    await running.gone()
-    assert running.killed_by == signal.SIGTERM
+
+    service.process.signalProcess("INT")
+    await service.wait_for_log("Received SIGINT")
+
+    service.process.signalProcess("TERM")
+    await service.wait_for_exit()
+    assert service.killed_by == signal.SIGTERM
 
 
 @in_reactor
-async def test_systemd_learns_of_the_start_a_reload_and_the_stop(
-    twistd: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_systemd_is_notified_of_start_reload_and_stop(
+    start_service: ServiceLauncher, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "notify"))
         systemd.settimeout(20)
 
-        async def told(part: str) -> str:
+        async def wait_for_notification(part: str) -> str:
             message = ""
             while part not in message:
                 message = (await deferToThread(systemd.recv, 4096)).decode()
             return message
 
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        running = twistd("--embedded", "1", "--handler", "true")
-        assert "STATUS=connected to " in await told("READY=1")
-        await running.logged("ready: ")
-        running.process.signalProcess("HUP")
-        assert re.fullmatch(r"RELOADING=1\nMONOTONIC_USEC=\d+", await told("RELOADING=1"))
-        await told("READY=1")
-        await running.logged("reloaded: ")
-        running.process.signalProcess("TERM")
-        await told("STOPPING=1")
-        await running.gone()
+        service = start_service("--embedded", "1", "--handler", "true")
+        assert "STATUS=connected to " in await wait_for_notification("READY=1")
+        await service.wait_for_log("ready: ")
+        service.process.signalProcess("HUP")
+        assert re.fullmatch(
+            r"RELOADING=1\nMONOTONIC_USEC=\d+", await wait_for_notification("RELOADING=1")
+        )
+        await wait_for_notification("READY=1")
+        await service.wait_for_log("reloaded: ")
+
+        service.process.signalProcess("TERM")
+        await wait_for_notification("STOPPING=1")
+        await service.wait_for_exit()
 
 
 # -- as a daemon
@@ -313,22 +334,25 @@ async def test_systemd_learns_of_the_start_a_reload_and_the_stop(
 
 @pytest.fixture
 def daemon(agent: Agent, tmp_path: Path) -> Iterator[int]:
-    """Start a daemon whose working directory is not the one it was started in. Give its process ID."""
+    """Start a daemon that changes its working directory, and yield its process ID."""
     (tmp_path / "work").mkdir()
     (tmp_path / "txserf.toml").write_text(
-        f'agent = "{agent.rpc}"\nhandler = ["user:deploy=cat >out"]\nstate = "state"\nlog-format = "json"\n'
+        f'agent = "{agent.rpc}"\n'
+        'handler = ["user:deploy=cat >out"]\n'
+        'state = "state"\n'
+        'log-format = "json"\n'
     )
-    twistd = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
-    own = ["--pidfile", "pid", "--logfile", "log", "--rundir", "work"]
+    program = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
+    options = ["--pidfile", "pid", "--logfile", "log", "--rundir", "work"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-    command = [*twistd, *own, "txserf", "--config", "txserf.toml"]
+    command = [*program, *options, "txserf", "--config", "txserf.toml"]
     subprocess.run(
         command, cwd=tmp_path, env=environment, check=True, timeout=30, stdin=subprocess.DEVNULL
     )
-    process = int((tmp_path / "pid").read_text())
-    yield process
+    pid = int((tmp_path / "pid").read_text())
+    yield pid
     if (tmp_path / "pid").exists():
-        os.kill(process, signal.SIGKILL)
+        os.kill(pid, signal.SIGKILL)
 
 
 def test_a_daemon_finds_its_files_reloads_and_ends(
@@ -341,12 +365,17 @@ def test_a_daemon_finds_its_files_reloads_and_ends(
     agent.serf("event", "deploy", "v2")
     assert logged("user 'deploy' (LTime 1) handled in ")
     assert (tmp_path / "work" / "out").read_text() == "v2\n"
+
     os.kill(daemon, signal.SIGHUP)
     assert logged("reloaded: ")
+
     os.kill(daemon, signal.SIGUSR1)
     assert holds_in_time((tmp_path / "log.1").exists)
+
     os.kill(daemon, signal.SIGTERM)
     assert holds_in_time(lambda: not (tmp_path / "pid").exists())
-    for line in ((tmp_path / "log.1").read_text() + (tmp_path / "log").read_text()).splitlines():
+
+    log = (tmp_path / "log.1").read_text() + (tmp_path / "log").read_text()
+    for line in log.splitlines():
         assert json.loads(line)["level"] != "error", line
     assert (tmp_path / "state").read_text().splitlines()[-1].startswith("1 ")

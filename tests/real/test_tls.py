@@ -1,4 +1,4 @@
-"""An agent behind a TLS proxy, with one of Twisted's endpoints as the host, or with an endpoint string of `twistd txserf`."""
+"""Connect to an agent behind a TLS proxy, with an endpoint or with an endpoint string."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from twisted.internet.ssl import Certificate, PrivateCertificate, optionsForClie
 
 import txserf
 from tests.agents import Agent
+from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen, NewClient
-from tests.real.helpers import Proxy, Seen, fails, in_reactor, reactor, round_trip
-from tests.real.processes import Start
+from tests.real.helpers import Proxy, ResponseRecorder, fails, round_trip
+from tests.real.processes import ServiceLauncher
 
 
 def new_certificate() -> PrivateCertificate:
@@ -37,14 +38,15 @@ def new_certificate() -> PrivateCertificate:
         .sign(key, hashes.SHA256())
     )
     pem = serialization.Encoding.PEM
-    both: PrivateCertificate = PrivateCertificate.loadPEM(
+    with_key: PrivateCertificate = PrivateCertificate.loadPEM(
         certificate.public_bytes(pem) + private_pem(key)
     )
-    return both
+    return with_key
 
 
 def private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    pem, pkcs8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    pem = serialization.Encoding.PEM
+    pkcs8 = serialization.PrivateFormat.PKCS8
     return key.private_bytes(pem, pkcs8, serialization.NoEncryption())
 
 
@@ -66,28 +68,31 @@ def listen_with_tls(listen: Listen, proxy: Proxy, certificate: PrivateCertificat
 
 
 @in_reactor
-async def test_a_proxy_with_tls_is_a_host_whose_streams_outlive_a_loss(
+async def test_a_stream_over_tls_survives_a_lost_connection(
     new_client: NewClient,
     shared_cluster: list[Agent],
     listen: Listen,
     certificate: PrivateCertificate,
 ) -> None:
-    proxy, seen = Proxy(shared_cluster[0]), Seen()
+    proxy = Proxy(shared_cluster[0])
+    recorder = ResponseRecorder()
     address = listen_with_tls(listen, proxy, certificate)
     client = new_client(tls_endpoint(address, certificate), auto_reconnect=True)
-    watched = client.stream(Type="user:tls").add_callback(seen).watch()
+    watch = client.stream(Type="user:tls").add_callback(recorder).watch()
     await round_trip(client)
+
     proxy.cut()
-    await seen.opened(2)
+    await recorder.wait_until_opened(2)
     await round_trip(client)
     await client.event(Name="tls", Coalesce=False).request()
-    await seen.until(lambda: len(seen.records) == 1)
+    await recorder.until(lambda: len(recorder.records) == 1)
+
     client.disconnect()
-    await fails(watched, txserf.Disconnected)
+    await fails(watch, txserf.Disconnected)
 
 
 @in_reactor
-async def test_a_certificate_that_is_not_trusted_is_a_connect_error(
+async def test_an_untrusted_certificate_is_a_connect_error(
     new_client: NewClient,
     shared_cluster: list[Agent],
     listen: Listen,
@@ -102,7 +107,7 @@ async def test_a_certificate_that_is_not_trusted_is_a_connect_error(
 # -- twistd txserf --agent
 
 
-def pem(folder: Path, certificate: Certificate) -> str:
+def trust(folder: Path, certificate: Certificate) -> str:
     """Write a certificate, and return the options of an endpoint string that trusts it."""
     folder.mkdir()
     (folder / "trusted.pem").write_bytes(certificate.dumpPEM())
@@ -110,17 +115,24 @@ def pem(folder: Path, certificate: Certificate) -> str:
 
 
 @in_reactor
-async def test_twistd_reaches_an_agent_by_an_endpoint_string_with_the_right_certificate_only(
-    twistd: Start, agent: Agent, listen: Listen, tmp_path: Path, certificate: PrivateCertificate
+async def test_an_endpoint_string_connects_only_with_the_right_certificate(
+    start_service: ServiceLauncher,
+    agent: Agent,
+    listen: Listen,
+    tmp_path: Path,
+    certificate: PrivateCertificate,
 ) -> None:
     port = listen_with_tls(listen, Proxy(agent), certificate).partition(":")[2]
     name = f"tls:localhost:{port}"
-    right = twistd("--agent", f"{name}:{pem(tmp_path / 'right', certificate)}")
-    await right.line("member")
-    await right.logged(f"connected to {name}\n")
-    wrong = twistd("--agent", f"{name}:{pem(tmp_path / 'wrong', new_certificate())}")
-    await wrong.logged(f"cannot connect to {name}: ")
-    await wrong.logged("certificate verify failed")
+
+    right = start_service("--agent", f"{name}:{trust(tmp_path / 'right', certificate)}")
+    await right.wait_for_line("member")
+    await right.wait_for_log(f"connected to {name}\n")
+
+    wrong = start_service("--agent", f"{name}:{trust(tmp_path / 'wrong', new_certificate())}")
+    await wrong.wait_for_log(f"cannot connect to {name}: ")
+    await wrong.wait_for_log("certificate verify failed")
     assert wrong.lines == []
-    for running in (right, wrong):
-        assert str(tmp_path) not in running.log
+
+    for service in (right, wrong):
+        assert str(tmp_path) not in service.log

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 
 from tests.agents import Agent, cluster
 from tests.cluster.view_case import ChangeRecorder
-from tests.real.helpers import in_reactor, reactor
+from tests.in_reactor import in_reactor, reactor
 from txserf import ClusterView, Serf
 
 
@@ -20,19 +20,20 @@ def twelve_agents() -> Iterator[list[Agent]]:
 
 
 @in_reactor
-async def test_after_kills_starts_and_new_tags_it_is_what_a_fresh_connection_says(
+async def test_the_view_converges_after_kills_restarts_and_tag_changes(
     twelve_agents: list[Agent],
 ) -> None:
     first, second, third = twelve_agents[:3]
     killed = [first, *twelve_agents[-3:]]
     serf = Serf(f"{first.rpc},{second.rpc},{third.rpc}")
-    view, replay = ClusterView(serf, resync=3.0), ChangeRecorder()
-    view.on_change(replay)
+    view = ClusterView(serf, resync=3.0)
+    recorder = ChangeRecorder()
+    view.on_change(recorder)
     await view.when_ready()
     assert list(view.members) == sorted(agent.name for agent in twelve_agents)
     assert serf.factory.open_connection is not None
 
-    for agent in killed:  # with the first one, which the view is connected to
+    for agent in killed:  # including the first one, which the view is connected to
         agent.kill()
     for agent in twelve_agents[3:7]:
         other = Serf(agent.rpc)
@@ -42,7 +43,8 @@ async def test_after_kills_starts_and_new_tags_it_is_what_a_fresh_connection_say
     assert [member.name for member in web] == ["n4", "n5", "n6", "n7"]
     await view.wait_for(4, status="failed")
     assert [member.name for member in view.select(status="failed")] == ["n1", "n10", "n11", "n12"]
-    assert view.members["n1"].status == "failed" and not view.stale
+    assert view.members["n1"].status == "failed"
+    assert not view.stale
 
     second.kill()  # the next one, while the others start
     for agent in killed:
@@ -52,11 +54,11 @@ async def test_after_kills_starts_and_new_tags_it_is_what_a_fresh_connection_say
 
     async with Serf(third.rpc) as fresh:
         while True:
-            told = {member.name: member for member in await fresh.members()}
-            if dict(view.members) == told and not view.stale:
+            expected = {member.name: member for member in await fresh.members()}
+            if dict(view.members) == expected and not view.stale:
                 break
             await deferLater(reactor, 0.2)
-    assert [str(member.status) for member in told.values()] == ["alive"] * 12
-    assert replay.members == told
+    assert [str(member.status) for member in expected.values()] == ["alive"] * 12
+    assert recorder.members == expected
     await view.stopService()
     await serf.close()

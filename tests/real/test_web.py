@@ -22,61 +22,60 @@ from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 from tests.agents import Agent
-from tests.real.helpers import Watched, in_reactor, reactor, wait_for
+from tests.in_reactor import in_reactor, reactor, wait_for
+from tests.real.helpers import Waitable
 from tests.real.processes import ROOT
 from txserf import Serf
 from txserf.web.app import WebApp
 
 
-class Served:
+class WebServer:
     """A site, served on a port of 127.0.0.1."""
 
     def __init__(self, *hosts: str) -> None:
         self.serf = Serf(",".join(hosts))
         app = WebApp(self.serf)
-        self.live = app.monitor
+        self.monitor = app.monitor
         self.site = app.site
         self._port: Any = reactor.listenTCP(0, self.site, interface="127.0.0.1")
         self.port: int = self._port.getHost().port
         self.serf.startService()
-        self.live.startService()
+        self.monitor.startService()
 
     async def ready(self) -> None:
-        await self.live.view.when_ready()
+        await self.monitor.view.when_ready()
 
     async def get(self, path: str) -> tuple[int, Any]:
-        """Get a path; return the status and the JSON, or the text of another answer."""
+        """Return the status and the body of a path. JSON is decoded."""
 
-        def ask() -> tuple[int, Any]:
+        def fetch() -> tuple[int, Any]:
             try:
-                with urlopen(f"http://localhost:{self.port}{path}", timeout=20) as reply:
-                    status, text, kind = reply.status, reply.read(), reply.headers["content-type"]
-            except HTTPError as refusal:
-                with refusal:
-                    status, text, kind = (
-                        refusal.code,
-                        refusal.read(),
-                        refusal.headers["content-type"],
-                    )
-            return status, json.loads(text) if kind == "application/json" else text.decode()
+                response = urlopen(f"http://localhost:{self.port}{path}", timeout=20)
+            except HTTPError as error:
+                response = error
 
-        return await deferToThread(ask)
+            with response:
+                body = response.read().decode()
+            if response.headers["content-type"] == "application/json":
+                return response.status, json.loads(body)
+            return response.status, body
 
-    async def follow(self, path: str = "/events") -> Followed:
-        reader: Followed = await connectProtocol(
-            TCP4ClientEndpoint(reactor, "127.0.0.1", self.port), Followed(path)
-        )
+        return await deferToThread(fetch)
+
+    async def subscribe(self, path: str = "/events") -> SSEReader:
+        endpoint = TCP4ClientEndpoint(reactor, "127.0.0.1", self.port)
+        reader: SSEReader = await connectProtocol(endpoint, SSEReader(path))
         await reader.until(lambda: reader.text.endswith(":\n\n\r\n"))
         return reader
 
     async def close(self) -> None:
         self.site.close()
         await self._port.stopListening()
-        await self.live.stopService()
+        await self.monitor.stopService()
         await self.serf.close()
 
 
-class Followed(Watched, Protocol):
+class SSEReader(Waitable, Protocol):
     """A reader of server-sent events."""
 
     def __init__(self, path: str) -> None:
@@ -97,10 +96,10 @@ class Followed(Watched, Protocol):
         self.lost = True
         self.changed()
 
-    async def sees(self, part: str) -> None:
+    async def wait_for_text(self, part: str) -> None:
         await self.until(lambda: part in self.text)
 
-    async def end(self) -> None:
+    async def disconnect(self) -> None:
         transport: Any = self.transport
         transport.abortConnection()
         await self.until(lambda: self.lost)
@@ -108,67 +107,77 @@ class Followed(Watched, Protocol):
 
 @pytest.fixture
 def serve() -> Iterator[Any]:
-    served: list[Served] = []
+    servers: list[WebServer] = []
 
-    def start(*hosts: str) -> Served:
-        served.append(Served(*hosts))
-        return served[-1]
+    def start(*hosts: str) -> WebServer:
+        servers.append(WebServer(*hosts))
+        return servers[-1]
 
     yield start
-    for each in served:
-        wait_for(Deferred.fromCoroutine(each.close()))
+    for server in servers:
+        wait_for(Deferred.fromCoroutine(server.close()))
 
 
 @in_reactor
-async def test_what_happens_in_the_cluster_is_seen_by_all_readers(
+async def test_all_readers_receive_the_events_of_the_cluster(
     two_agents: list[Agent], serve: Any
 ) -> None:
-    served = serve(two_agents[0].rpc)
-    await served.ready()
-    status, members = await served.get("/members")
-    assert status == 200 and [member["name"] for member in members] == ["n1", "n2"]
-    readers = [await served.follow() for _ in range(3)]
+    server = serve(two_agents[0].rpc)
+    await server.ready()
+    status, members = await server.get("/members")
+    assert status == 200
+    assert [member["name"] for member in members] == ["n1", "n2"]
+
+    readers = [await server.subscribe() for _ in range(3)]
     two_agents[1].serf("event", "deploy", "v2")
     for reader in readers:
-        await reader.sees('"name": "deploy", "payload": "v2"')
+        await reader.wait_for_text('"name": "deploy", "payload": "v2"')
+
     two_agents[1].kill()
     for reader in readers:
-        await reader.sees('{"type": "member-failed"')
-    assert [member["name"] for member in (await served.get("/members?status=failed"))[1]] == ["n2"]
-    assert len((await served.get("/sd?port=9100"))[1]) == 1
+        await reader.wait_for_text('{"type": "member-failed"')
+    _, failed = await server.get("/members?status=failed")
+    assert [member["name"] for member in failed] == ["n2"]
+    _, targets = await server.get("/sd?port=9100")
+    assert len(targets) == 1
+
     for reader in readers:
-        await reader.end()
+        await reader.disconnect()
 
 
 @in_reactor
-async def test_the_death_of_the_agent_is_seen_as_bad_health_and_then_as_a_gap(
-    agent: Agent, serve: Any
-) -> None:
-    served = serve(agent.rpc)
-    await served.ready()
-    reader = await served.follow()
-    assert (await served.get("/health"))[0] == 200
+async def test_a_dead_agent_causes_bad_health_and_then_a_gap(agent: Agent, serve: Any) -> None:
+    server = serve(agent.rpc)
+    await server.ready()
+    reader = await server.subscribe()
+    status, health = await server.get("/health")
+    assert status == 200
+
     agent.kill()
-    while (answer := await served.get("/health"))[0] == 200:
-        pass
-    assert answer[0] == 503 and answer[1]["reason"].startswith("not connected")
-    assert (await served.get("/members"))[0] == 200  # the last known ones
+    while status == 200:
+        status, health = await server.get("/health")
+    assert status == 503
+    assert health["reason"].startswith("not connected")
+    status, _ = await server.get("/members")  # the last known ones
+    assert status == 200
+
     agent.restart()
-    await reader.sees("event: gap\ndata: {")
-    await reader.end()
-    assert (await served.get("/state"))[1]["gaps"] == 1
+    await reader.wait_for_text("event: gap\ndata: {")
+    await reader.disconnect()
+    _, state = await server.get("/state")
+    assert state["gaps"] == 1
 
 
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="no nginx on PATH")
 @in_reactor
-async def test_it_works_in_a_folder_of_nginx_with_the_block_of_the_docs(
+async def test_the_documented_nginx_configuration_works(
     agent: Agent, serve: Any, tmp_path: Path
 ) -> None:
-    served = serve(agent.rpc)
-    await served.ready()
-    (block,) = re.findall(
-        r"code-block:: nginx\n\n((?:    .*\n)+)", (ROOT / "docs" / "http.rst").read_text()
-    )
+    server = serve(agent.rpc)
+    await server.ready()
+
+    guide = (ROOT / "docs" / "http.rst").read_text()
+    (block,) = re.findall(r"code-block:: nginx\n\n((?:    .*\n)+)", guide)
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -177,9 +186,10 @@ async def test_it_works_in_a_folder_of_nginx_with_the_block_of_the_docs(
     (tmp_path / "nginx.conf").write_text(
         f"daemon off; master_process off; pid {tmp_path}/pid; events {{}}\n"
         f"http {{ access_log off; {paths} server {{ listen 127.0.0.1:{port};\n"
-        + block.replace("9100", str(served.port))
+        + block.replace("9100", str(server.port))
         + "}}"
     )
+
     log = str(tmp_path / "error.log")
     nginx = subprocess.Popen(
         ["nginx", "-e", log, "-c", str(tmp_path / "nginx.conf"), "-p", str(tmp_path)]
@@ -188,13 +198,15 @@ async def test_it_works_in_a_folder_of_nginx_with_the_block_of_the_docs(
         while not (tmp_path / "pid").exists():
             assert nginx.poll() is None, Path(log).read_text()
             await deferLater(reactor, 0.05)
-        served.port = port
+
+        server.port = port
         for path in ("/serf/", "/serf/members"):
-            assert (await served.get(path))[0] == 200
-        reader = await served.follow("/serf/events")
+            status, _ = await server.get(path)
+            assert status == 200
+        reader = await server.subscribe("/serf/events")
         agent.serf("event", "deploy")
-        await reader.sees('"name": "deploy"')
-        await reader.end()
+        await reader.wait_for_text('"name": "deploy"')
+        await reader.disconnect()
     finally:
         nginx.terminate()
         nginx.wait()

@@ -1,4 +1,4 @@
-"""The web server of a member, in a process of its own: it says the member's name, and can be killed."""
+"""A web server that answers with the name of its member, in a process that a test can kill."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ server.serve_forever()
 
 
 class WebProcess:
-    """The web server of an agent's node, which the node's tags name: ``role=web`` and ``http``."""
+    """The web server of an agent's node, advertised with the tags ``role`` and ``http``."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
