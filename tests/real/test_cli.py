@@ -18,7 +18,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.agents import Agent, cluster, holds_in_time
-from tests.real.commands import ROOT, environment, has_output, in_terminal, piped, txserf
+from tests.real.cli_process import ROOT, environment, has_output, in_terminal, piped, txserf
 
 # -- the cluster
 

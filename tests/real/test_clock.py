@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.real.commands import environment
+from tests.real.cli_process import environment
 
 # A clock that always runs backwards, so a timer that relies on it never fires.
 PROGRAM = """

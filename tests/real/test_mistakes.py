@@ -13,7 +13,7 @@ from twisted.internet.protocol import Factory, Protocol
 from tests.agents import Agent
 from tests.in_reactor import in_reactor, reactor
 from tests.mistakes import MESSAGES
-from tests.real.commands import PROGRAM, environment
+from tests.real.cli_process import PROGRAM, environment
 from tests.real.helpers import fails
 from txserf.client.client import Client
 from txserf.errors import ConnectError

@@ -23,7 +23,7 @@ from twisted.internet.threads import deferToThread
 
 from tests.agents import Agent
 from tests.in_reactor import in_reactor, reactor
-from tests.real.processes import ROOT, ServiceLauncher
+from tests.real.service_process import ROOT, ServiceLauncher
 from tests.real.test_service import ANY_PORT, wait_for_base_url
 from txserf import Serf
 

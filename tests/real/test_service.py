@@ -18,7 +18,7 @@ from twisted.internet.threads import deferToThread
 
 from tests.agents import Agent, holds_in_time
 from tests.in_reactor import in_reactor
-from tests.real.processes import ROOT, ServiceLauncher, ServiceProcess
+from tests.real.service_process import ROOT, ServiceLauncher, ServiceProcess
 from txserf import Serf
 
 ANY_PORT = "tcp:0:interface=127.0.0.1"

@@ -16,7 +16,7 @@ from twisted.web.static import Data
 
 from tests.agents import Agent, holds_in_time
 from tests.in_reactor import in_reactor, reactor
-from tests.real.processes import ServiceLauncher
+from tests.real.service_process import ServiceLauncher
 
 ROOT = Path(__file__).parents[2]
 NAMES_TEMPLATE = "{% for member in select() %}{{ member.name }} {% endfor %}"

@@ -18,7 +18,7 @@ from tests.agents import Agent
 from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen, NewClient
 from tests.real.helpers import Proxy, ResponseRecorder, fails, round_trip
-from tests.real.processes import ServiceLauncher
+from tests.real.service_process import ServiceLauncher
 
 
 def new_certificate() -> PrivateCertificate:

@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 from tests.agents import Agent
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.real.helpers import Waitable
-from tests.real.processes import ROOT
+from tests.real.service_process import ROOT
 from txserf import Serf
 from txserf.web.app import WebApp
 

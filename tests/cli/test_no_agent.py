@@ -1,0 +1,35 @@
+"""How commands fail if no agent answers."""
+
+from __future__ import annotations
+
+from twisted.internet.error import ConnectionRefusedError
+
+from tests.cli.cli_case import CliCase
+from tests.fakes import Endpoint
+
+
+class TimeoutTests(CliCase):
+    def test_a_silent_agent_fails_the_command_at_its_timeout(self) -> None:
+        self.cluster.agents["n1"].pause()
+        self.hosts = self.hosts[:1]
+        command = self.start("members", "--timeout", "2")
+        self.advance(1.9)
+        self.assertFalse(command.has_ended)
+        self.assertEqual(command.exit_code(0.2), 1)
+
+
+class UsageErrorTests(CliCase):
+    def test_usage_errors_are_reported_without_an_agent(self) -> None:
+        self.hosts = [Endpoint(fail_with=ConnectionRefusedError())]
+        for line, expected in (
+            ("query load --expect most", "--expect"),
+            ("events nonsense", "nonsense"),
+            ("monitor loud", "'LOUD'"),
+            ("wait 1 role=(", "tag 'role'"),
+            ("members --watch -o ansible", "-o ansible"),
+            ("template /nowhere/a.j2 out", "cannot read /nowhere/a.j2"),
+            ("template a.j2 out --mode rw", "--mode"),
+        ):
+            command = self.start(*line.split())
+            self.assertEqual(command.exit_code(), 2, line)
+            self.assertIn(expected, command.errors)

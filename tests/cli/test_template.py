@@ -1,0 +1,41 @@
+"""``txserf template``, with and without ``--watch``."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import CancelledError
+
+from tests.cli.cli_case import CliCase
+from tests.fakes import new_folder
+
+
+class TemplateTests(CliCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.folder = new_folder(self)
+        self.source = self.folder / "hosts.j2"
+        self.destination = self.folder / "hosts"
+        self.source.write_text("{% for member in select() %}\n{{ member.name }}\n{% endfor %}\n")
+
+    def argv(self, *options: str) -> list[str]:
+        return ["template", str(self.source), str(self.destination), *options]
+
+    def test_it_writes_the_file_once(self) -> None:
+        self.run_command(*self.argv("--mode", "0600"))
+        self.assertEqual(self.destination.read_text().split(), ["n1", "n2", "n3"])
+        self.assertEqual(self.destination.stat().st_mode & 0o777, 0o600)
+
+    def test_watch_keeps_the_file_up_to_date(self) -> None:
+        command = self.start(*self.argv("--watch"))
+        self.advance(2)
+        self.cluster.add("web1")
+        self.advance(5)
+        self.assertIn("web1", self.destination.read_text())
+        self.failureResultOf(command.cancel(), CancelledError)
+
+    def test_a_template_error_names_its_line(self) -> None:
+        self.source.write_text("fine\n{{ nothing.there }}\n")
+        command = self.start(*self.argv())
+        self.assertEqual(command.exit_code(1), 1)
+        self.assertIn("line 2", command.errors)
+        self.assertEqual(command.errors.count("\n"), 1)
+        self.assertFalse(self.destination.exists())
