@@ -37,9 +37,9 @@ class SendEventTests(CliCase):
         self.assertEqual(command.output, "")
         self.assertIn("run 'txserf query deploy role=web'", command.errors)
 
-        self.assertEqual(
-            self.start("event", "deploy", "version=2", out=Terminal()).exit_code(0.2), 0
-        )
+        command = self.start("event", "deploy", "version=2", out=Terminal())
+        self.assertEqual(command.exit_code(0.2), 0)
+
         command = self.run_command("event", "deploy", "role=web")
         self.assertEqual(command.lines, ["sent the event deploy"])
 

@@ -55,7 +55,9 @@ def demo(**values: Any) -> int:
 def _run_twistd(values: dict[str, Any]) -> int:
     """Do what ``twistd -n txserf`` does, but without a pid file or a search for plugins."""
     from twisted.application.service import ServiceMaker
-    from twisted.scripts import twistd
+
+    # ServerOptions exists on every system, but mypy does not see it as exported.
+    from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-defined]
 
     from txserf.config.settings import ConfigError
     from txserf.service.options import Options
@@ -67,7 +69,7 @@ def _run_twistd(values: dict[str, Any]) -> int:
 
     _install_asyncio_reactor()
 
-    twistd_options: Any = twistd.ServerOptions()  # type: ignore[attr-defined]  # not in __all__
+    twistd_options: Any = ServerOptions()
     twistd_options.parseOptions(["--nodaemon", "--no_save"])
     twistd_options["pidfile"] = ""  # on Windows, there is no such option
 
@@ -82,7 +84,7 @@ def _run_twistd(values: dict[str, Any]) -> int:
     twistd_options.loadedPlugins = {"txserf": plugin}
     twistd_options.subCommand = "txserf"
     twistd_options.subOptions = options
-    twistd.runApp(twistd_options)
+    runApp(twistd_options)
     return 0
 
 
