@@ -129,11 +129,6 @@ class Command:
             return self._has_body_after_error
         return self._has_body
 
-    @property
-    def wire(self) -> str:
-        """The name of the command. Users read it as ``response.request.command.wire``."""
-        return self.name
-
     def arguments(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """
         Check and convert arguments.
