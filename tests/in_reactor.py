@@ -12,24 +12,25 @@ from twisted.internet.defer import Deferred
 
 T = TypeVar("T")
 
+# Twisted's interfaces lack much that these tests use, such as the number of a listening port.
 reactor: Any = _reactor
 
 #: Seconds that a test may take. Then it is cancelled, so that its traceback shows where it waited.
-LIMIT = 40.0
+TEST_TIMEOUT = 40.0
 
 #: A Seq that is never used. Stopping it has no effect, except for a round trip to the agent.
-UNUSED = 2**63
+UNUSED_SEQ = 2**63
 
 
 def in_reactor(test: Callable[..., Awaitable[None]]) -> Callable[..., Deferred[None]]:
-    """Run an async test in the reactor, for at most `LIMIT` seconds."""
+    """Run an async test in the reactor, for at most `TEST_TIMEOUT` seconds."""
 
     @functools.wraps(test)
     def with_timeout(*args: Any, **kwargs: Any) -> Deferred[None]:
         async def run() -> None:
             await test(*args, **kwargs)
 
-        return Deferred.fromCoroutine(run()).addTimeout(LIMIT, reactor)
+        return Deferred.fromCoroutine(run()).addTimeout(TEST_TIMEOUT, reactor)
 
     marked: Callable[..., Deferred[None]] = pytest_twisted.ensureDeferred(with_timeout)
     return marked

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import CLOSED, UNUSED, Harness, RawClient, on_agents
+from tests.contract.harness import CLOSED, UNUSED_SEQ, Harness, RawClient, on_agents
 
 REFUSED = "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused"
 REFUSED_BY_NEWER = REFUSED.replace("join 127.0.0.1:", "join 127.0.0.1:1:")
@@ -228,7 +228,7 @@ async def test_a_quick_restart_causes_no_event(pair: Harness) -> None:
     client = await pair.connect()
     stream = await client.subscribe("stream", {"Type": "member-failed,member-join,member-leave"})
     await pair.sleep(1.2)  # until the stream has reported the first joins
-    await client.check_call("stop", {"Stop": UNUSED})
+    await client.check_call("stop", {"Stop": UNUSED_SEQ})
     client.records[stream].clear()
     pair.backend.fail(1)
     pair.backend.recover(1)

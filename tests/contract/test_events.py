@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import UNUSED, Harness, RawClient, on_agents
+from tests.contract.harness import UNUSED_SEQ, Harness, RawClient, on_agents
 
 
 async def send_event(
@@ -154,7 +154,7 @@ async def test_a_stream_is_filtered_by_its_type(
         await client.reply("query", query)
     await send_event(client, "end")
     await client.next_record(end)
-    await client.check_call("stop", {"Stop": UNUSED})
+    await client.check_call("stop", {"Stop": UNUSED_SEQ})
     await client.check_call("stop", {"Stop": seq})
 
     # Events with other names may come from earlier tests.
@@ -244,7 +244,7 @@ async def test_a_slow_client_loses_only_the_newest_events(single: Harness) -> No
     await client.check_call("members")
 
     slow.transport.resumeProducing()
-    await slow.check_call("stop", {"Stop": UNUSED})
+    await slow.check_call("stop", {"Stop": UNUSED_SEQ})
     delivered = [int(record["Name"]) for record in slow.records[seq]]
     assert 512 <= len(delivered) < count
     assert delivered[:512] == list(range(512))

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.contract.harness import UNUSED, Harness, on_agents
+from tests.contract.harness import UNUSED_SEQ, Harness, on_agents
 
 LINE = re.compile(r"\d{4}/\d\d/\d\d \d\d:\d\d:\d\d \[(TRACE|DEBUG|INFO|WARN|ERR)\] .+", re.DOTALL)
 
@@ -54,7 +54,7 @@ async def test_a_monitor_omits_lower_levels(single: Harness) -> None:
         seq,
         lambda record: "[ERR]" in record["Log"] and "'unheard-of' not recognized" in record["Log"],
     )
-    await client.check_call("stop", {"Stop": UNUSED})
+    await client.check_call("stop", {"Stop": UNUSED_SEQ})
     for record in client.records[seq]:
         assert "[INFO]" not in record["Log"]
         assert "[DEBUG]" not in record["Log"]

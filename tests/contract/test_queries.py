@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import CLOSED, UNUSED, Harness, RawClient, on_agents
+from tests.contract.harness import CLOSED, UNUSED_SEQ, Harness, RawClient, on_agents
 
 QUERY_TIMEOUT = 300_000_000  # nanoseconds
 
@@ -326,5 +326,5 @@ async def test_a_paused_agent_accepts_connections_and_replies_later(pair: Harnes
         pair.backend.agents[0].resume()
     assert await client.read() == {"Error": "", "Seq": 7}
     assert await late.read() == {"Error": "", "Seq": 1}
-    assert await late.call("stop", {"Stop": UNUSED}, seq=2) == ("", None)
+    assert await late.call("stop", {"Stop": UNUSED_SEQ}, seq=2) == ("", None)
     assert CLOSED not in client.unread

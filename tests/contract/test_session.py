@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from tests.contract.conftest import AUTH_KEY
-from tests.contract.harness import CLOSED, UNUSED, Harness, on_agents
+from tests.contract.harness import CLOSED, UNUSED_SEQ, Harness, on_agents
 
-STOP = {"Stop": UNUSED}
+STOP = {"Stop": UNUSED_SEQ}
 
 
 def header(seq: int, error: str = "") -> dict[str, Any]:

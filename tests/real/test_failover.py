@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, DeferredList
 
 import txserf
 from tests.agents import Agent
-from tests.in_reactor import LIMIT, in_reactor
+from tests.in_reactor import TEST_TIMEOUT, in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import ResponseRecorder, fails, round_trip
 from txserf.client.requests import Responses
@@ -46,18 +46,18 @@ async def test_watches_and_requests_survive_ten_kills(
 
     names = []
     for number in range(10):
-        (stats,) = await client.stats().request(timeout=LIMIT)
+        (stats,) = await client.stats().request(timeout=TEST_TIMEOUT)
         names.append(stats.body["agent"]["name"])
         victim = next(agent for agent in two_agents if agent.name == names[-1])
 
-        reads = [client.members().request(timeout=LIMIT) for _ in range(5)]
+        reads = [client.members().request(timeout=TEST_TIMEOUT) for _ in range(5)]
         victim.kill()
         assert await count_outcomes(reads) == {"success": 5}
         await recorder.wait_until_opened(number + 2)  # the stream has opened again
 
         victim.start()
         await round_trip(client)
-        await client.event(Name=f"event-{number}", Coalesce=False).request(timeout=LIMIT)
+        await client.event(Name=f"event-{number}", Coalesce=False).request(timeout=TEST_TIMEOUT)
         await recorder.until(lambda: len(recorder.records) > number)  # noqa: B023  # awaited here
 
     assert len(set(names)) == 2
@@ -84,7 +84,7 @@ async def test_no_write_runs_twice_when_the_agent_is_killed(
     requests = []
     for number in range(100):
         client.event(Name=f"write-{number}", Coalesce=False).add_callback(replies)
-        requests.append(client.request(timeout=LIMIT))
+        requests.append(client.request(timeout=TEST_TIMEOUT))
     await replies.until(lambda: len(replies.responses) >= 10)
 
     near.kill()
@@ -93,8 +93,8 @@ async def test_no_write_runs_twice_when_the_agent_is_killed(
     assert outcomes["success"] >= 10
 
     # A read is sent again, so it finds the other host.
-    await client.members().request(timeout=LIMIT)
-    await client.event(Name="end", Coalesce=False).request(timeout=LIMIT)
+    await client.members().request(timeout=TEST_TIMEOUT)
+    await client.event(Name="end", Coalesce=False).request(timeout=TEST_TIMEOUT)
     await received.until(lambda: "end" in received.names)
     assert set(Counter(received.names).values()) == {1}
 
@@ -112,7 +112,7 @@ async def test_disconnecting_without_an_agent_leaves_nothing_behind(
 
     for agent in two_agents:
         agent.kill()
-    waiting = client.members().request(timeout=LIMIT)
+    waiting = client.members().request(timeout=TEST_TIMEOUT)
     await fails(client.members().request(timeout=0.3), txserf.RequestTimeout)
     connected = client.connect().when_connected()
 
