@@ -83,7 +83,7 @@ class MembersTests(WebCase):
         # Unchanged members are not encoded again, even for a client without the ETag.
         with mock.patch("txserf.rpc.model.Member.as_dict", side_effect=AssertionError):
             response = self.get("/members", If_None_Match=etag)
-            self.assertEqual(self.get("/members"), first)
+            self.assertEqual(self.get("/members").body, first.body)
         self.assertEqual(response.status, 200)
         self.assertEqual(len(response.json), 3)
 

@@ -112,8 +112,13 @@ async def test_the_timeline_starts_when_txserf_started(
 ) -> None:
     cluster.fail("n3")
     await deferLater(reactor, 3.0)
-    began = time.strftime("%H:%M")
-    page = await serve().open()
+    server = serve()
+    page = await server.open()
+    await page.wait_for_text("#headline", "1 failed")
+
+    began_ms = server.monitor.history.began
+    assert began_ms is not None
+    began = time.strftime("%H:%M", time.localtime(began_ms / 1000))
     await page.wait_for_text("#chart-caption", f"Since {began}: up to 1 failed")
     await page.wait_until(
         "document.querySelector('#timeline .failures').getAttribute('d').startsWith('M0 ')"
