@@ -64,6 +64,8 @@ async function loadCoordinates(names) {
 }
 
 function render(sample, { members, localNode, tag, onSelect }) {
+  if (byId("network").hidden) return; // the user has closed the map during a request
+
   const svg = byId("map");
   const located = sample.filter(({ name }) => coordinates.has(name));
   if (located.length < 2 || !coordinates.has(localNode)) {
@@ -82,6 +84,8 @@ function render(sample, { members, localNode, tag, onSelect }) {
   }));
   points.sort((a, b) => a.color - b.color);
 
+  // The legend comes first, because it changes the size of the map.
+  renderLegend(values, located.some(isFailed));
   const scale = new RadialScale(svg, points);
   const markers = points.map((point, index) => {
     const angle = (2 * Math.PI * index) / points.length;
@@ -90,7 +94,6 @@ function render(sample, { members, localNode, tag, onSelect }) {
   addLabels(markers, svg.clientWidth);
 
   svg.replaceChildren(...createRings(scale), ...markers.map(({ element }) => element));
-  renderLegend(values, located.some(isFailed));
 }
 
 function coloredValues(members, tag) {
