@@ -274,6 +274,16 @@ async def test_markup_from_the_cluster_stays_text(serve: Serve, cluster: Embedde
 
 
 @in_reactor
+async def test_an_event_name_cannot_reverse_the_text_after_it(serve: Serve) -> None:
+    server = serve()
+    page = await server.open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    await server.serf.event("deploy\u202e", b"v2")
+    assert r"deploy\u202e v2" in await page.wait_for_text("#feed", "deploy")
+
+
+@in_reactor
 async def test_an_empty_name_does_not_open_the_details(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:

@@ -105,7 +105,7 @@ function createEntry(time, { icon, title, note, sections = [] }, isOpen) {
 }
 
 function createTitle(title) {
-  if (!Array.isArray(title)) return createElement("b", [title]);
+  if (!Array.isArray(title)) return createElement("b", title);
 
   const [first, ...others] = title.map(createMemberLink);
   const element = createElement("b", [first]);

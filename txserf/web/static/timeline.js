@@ -247,7 +247,7 @@ function drawFailures(plot, samples, knownUntil) {
 function drawUserEvents(plot, events) {
   const marks = events.map(({ time, name, payload }) => ({
     x: Math.min(plot.x(time), plot.width - 5),
-    label: `${name} ${payload}`.slice(0, MAX_LABEL_LENGTH),
+    label: format.printable(`${name} ${payload}`).slice(0, MAX_LABEL_LENGTH),
   }));
   for (const { x } of marks) {
     const line = `M${x} ${TOP_PX - 5}V${plot.baseline}`;
