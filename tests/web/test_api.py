@@ -84,6 +84,13 @@ class MembersTests(WebCase):
         with mock.patch("txserf.rpc.model.Member.as_dict", side_effect=AssertionError):
             response = self.get("/members", If_None_Match=etag)
             self.assertEqual(self.get("/members").body, first.body)
+        self.assertEqual(response.status, 304)
+        self.assertEqual(response.body, "")
+        self.assertEqual(response.headers["etag"], etag)
+
+        self.set_tags("n2", role="web")
+        self.run_for(3.0)
+        response = self.get("/members", If_None_Match=etag)
         self.assertEqual(response.status, 200)
         self.assertEqual(len(response.json), 3)
 
