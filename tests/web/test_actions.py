@@ -28,17 +28,22 @@ class EventTests(ActionCase):
         events: list[UserEvent] = []
         self.serf.stream("user").add_callback(events.append)
         self.run_for(0.5)
+
         response = self.post_and_wait("/event", {"name": "deploy", "payload": "v2\udcff"})
         self.assertEqual(response.status, 200)
+
         self.assertEqual(response.json, {})
         (event,) = events
         self.assertEqual(event.name, "deploy")
+
         self.assertEqual(event.payload, b"v2\xff")
+
         self.assertFalse(event.coalesce)
 
     def test_an_error_of_the_agent_causes_502(self) -> None:
         response = self.post_and_wait("/event", {"name": "deploy", "payload": "x" * 1000})
         self.assertEqual(response.status, 502)
+
         self.assertIn("limit", response.json["error"])
 
     def test_invalid_fields_are_refused_by_name(self) -> None:
@@ -76,6 +81,7 @@ class EventTests(ActionCase):
         self.nodes.fail("n1")
         self.nodes.fail("n2")
         self.run_for(1.0)
+
         client = self.post("/event", {"name": "deploy"})
         self.run_for(12.0)
         self.assertEqual(client.response.status, 504)
@@ -98,15 +104,22 @@ class QueryTests(ActionCase):
             client.response.headers["content-type"], "text/event-stream; charset=utf-8"
         )
         self.run_for(1.0)
+
         *records, (kind, result) = client.events
         received = sorted((data["type"], data["node"]) for _, data in records)
         expected = itertools.product(["ack", "answer"], ["n1", "n2", "n3"])
         self.assertEqual(received, list(expected))
+
         self.assertEqual(kind, "result")
+
         self.assertEqual(result["responses"], {"n1": "n1:x", "n2": "n2:x", "n3": "n3:x"})
+
         self.assertEqual(sorted(result["acks"]), ["n1", "n2", "n3"])
+
         self.assertTrue(result["complete"])
+
         self.assertEqual(result["missing"], [])
+
         self.assertTrue(client.transport.disconnecting)
 
     def test_only_the_given_nodes_are_queried(self) -> None:
@@ -118,8 +131,10 @@ class QueryTests(ActionCase):
     def test_a_failed_query_sends_an_error_event(self) -> None:
         client = self.post("/query", {"name": "load", "payload": "x" * 2000})
         self.run_for(0.5)
+
         ((kind, data),) = client.events
         self.assertEqual(kind, "error")
+
         self.assertIn("exceeds limit", data["error"])
 
     def test_closing_the_site_ends_a_query_with_an_error_event(self) -> None:
@@ -142,7 +157,9 @@ class QueryTests(ActionCase):
         error_event = 'event: error\ndata: {"error": "txserf is stopping"}\n\n'
         last_chunk = "\r\n0\r\n\r\n"
         self.assertTrue(client.text.endswith(error_event + last_chunk), client.text)
+
         self.assertIn("127.0.0.1 requested query 'load': interrupted", log.texts)
+
         self.assertTrue(client.transport.disconnecting)
 
     def test_a_disconnect_cancels_the_query(self) -> None:
@@ -156,9 +173,11 @@ class QueryTests(ActionCase):
         self.patch(self.serf, "query", recording_query)
         client = self.post("/query", {"name": "never", "timeout": 60})
         self.run_for(0.5)
+
         before = client.text
         waiting = queries[0].when_done()
         self.assertNoResult(waiting)
+
         client.disconnect()
         self.failureResultOf(waiting, CancelledError)
         self.assertEqual(client.text, before)
@@ -169,8 +188,10 @@ class ForceLeaveTests(ActionCase):
         self.nodes.fail("n3")
         self.run_for(10.0)
         self.assertEqual(self.post_and_wait("/force-leave", {"node": "n3"}).status, 200)
+
         self.run_for(3.0)
         self.assertEqual(self.statuses_of(self.monitor.view)["n3"], "left")
+
         self.assertEqual(
             self.post_and_wait("/force-leave", {"node": "n3", "prune": True}).status, 200
         )
@@ -183,12 +204,15 @@ class ForceLeaveTests(ActionCase):
         self.nodes.fail("w\udcff")
         self.run_for(10.0)
         self.assertEqual(self.post_and_wait("/force-leave", {"node": r"w\xff"}).status, 200)
+
         self.run_for(3.0)
         self.assertEqual(self.statuses_of(self.monitor.view)["w\udcff"], "left")
 
     def test_an_unknown_or_alive_member_is_refused(self) -> None:
         self.assertEqual(self.post_and_wait("/force-leave", {"node": "n33"}).status, 404)
+
         self.assertEqual(self.post_and_wait("/force-leave", {"node": "n3"}).status, 409)
+
         self.run_for(3.0)
         self.assertEqual(self.statuses_of(self.monitor.view)["n3"], "alive")
 
@@ -205,8 +229,10 @@ class AuditTests(ActionCase):
         self.log.events.clear()
         self.post_and_wait(path, fields)
         self.run_for(12.0)
+
         (event,) = [event for event in self.log.events if "outcome" in event]
         self.assertEqual(event["log_level"], LogLevel.info)
+
         for secret in (TOKEN, "p4yload"):
             self.assertNotIn(secret, self.log.everything)
         return str(formatEvent(event))
@@ -293,6 +319,7 @@ class AuthorizationTests(ActionCase):
         client.send("0\r\n\r\n")
         self.run_for(0.5)
         self.assertEqual(client.response.status, 413)
+
         self.assertEqual(self.monitor.event_counts["user"], 0)
 
     def test_reprs_do_not_contain_the_token(self) -> None:

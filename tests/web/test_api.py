@@ -19,15 +19,22 @@ class MembersTests(WebCase):
     def test_members_are_listed_by_name_with_their_fields(self) -> None:
         self.set_tags("n2", role="web")
         self.run_for(3.0)
+
         response = self.get("/members")
         self.assertEqual(response.status, 200)
+
         self.assertEqual(response.headers["content-type"], "application/json")
+
         self.assertEqual([member["name"] for member in response.json], ["n1", "n2", "n3"])
         member = response.json[1]
         self.assertEqual(member["address"], "127.0.0.1")
+
         self.assertEqual(member["status"], "alive")
+
         self.assertEqual(member["tags"], {"role": "web"})
+
         self.assertEqual(member["port"], self.monitor.view.members["n2"].port)
+
         self.assertEqual(member["versions"]["protocol"], {"min": 1, "max": 5, "current": 2})
 
     def test_a_member_must_match_one_value_of_every_parameter(self) -> None:
@@ -35,6 +42,7 @@ class MembersTests(WebCase):
         self.set_tags("n2", role="web")
         self.nodes.fail("n3")
         self.run_for(10.0)
+
         cases = {
             "status=failed": ["n3"],
             "tag.role=web": ["n2"],
@@ -73,6 +81,7 @@ class MembersTests(WebCase):
         request_time = time.thread_time() - start
 
         self.assertLess(request_time, backtracking_time / 2)
+
         self.assertEqual(self.member_names("/members?tag.x=a.*b|7.%2Bbb"), ["w7"])
 
     def test_the_etag_is_valid_until_a_member_changes(self) -> None:
@@ -85,22 +94,29 @@ class MembersTests(WebCase):
             response = self.get("/members", If_None_Match=etag)
             self.assertEqual(self.get("/members").body, first.body)
         self.assertEqual(response.status, 304)
+
         self.assertEqual(response.body, "")
+
         self.assertEqual(response.headers["etag"], etag)
 
         self.set_tags("n2", role="web")
         self.run_for(3.0)
+
         response = self.get("/members", If_None_Match=etag)
         self.assertEqual(response.status, 200)
+
         self.assertEqual(len(response.json), 3)
 
     def test_hostile_names_and_tags_are_valid_json(self) -> None:
         tags = {"html": "<script>alert(1)</script>\u2028\n", "bytes": "\udcff"}
         self.nodes.add("<script>\udcff", tags)
         self.run_for(5.0)
+
         response = self.get(r"/members?name=%3Cscript%3E\\xff")  # the name as it is shown
         self.assertTrue(response.body.isascii())
+
         self.assertEqual(response.json[0]["tags"], {**tags, "bytes": r"\xff"})
+
         self.assertEqual(self.member_names("/members?tag.bytes=%ff"), [r"<script>\xff"])
 
 
@@ -118,6 +134,7 @@ class TargetTests(WebCase):
     def test_a_member_is_a_target_with_its_name_and_tags_as_labels(self) -> None:
         self.set_tags("n2", role="web", **{"a.b-c": "x"})
         self.run_for(3.0)
+
         labels = {
             "__meta_serf_name": "n2",
             "__meta_serf_status": "alive",
@@ -131,6 +148,7 @@ class TargetTests(WebCase):
         for name, port in {"n1": "9100", "n2": "0x1", "n3": "65536"}.items():
             self.set_tags(name, metrics=port)
         self.run_for(3.0)
+
         response = self.get("/sd?port_tag=metrics")
         self.assertEqual([group["targets"] for group in response.json], [["127.0.0.1:9100"]])
 
@@ -138,6 +156,7 @@ class TargetTests(WebCase):
         self.nodes.fail("n3")
         self.run_for(10.0)
         self.assertEqual(len(self.get("/sd?port=1").json), 2)
+
         self.assertEqual(len(self.get("/sd?port=1&status=failed").json), 1)
 
     def test_exactly_one_valid_port_or_port_tag_is_required(self) -> None:
@@ -161,8 +180,10 @@ class CoordinatesTests(WebCase):
 
     def test_every_member_with_a_coordinate_is_listed(self) -> None:
         self.run_for(5.0)
+
         coordinates = self.coordinates()
         self.assertEqual([item["name"] for item in coordinates], ["n1", "n2", "n3"])
+
         self.assertEqual(set(coordinates[0]), {"name", "vec", "height", "adjustment", "error"})
 
     def test_a_coordinate_that_is_not_finite_is_omitted(self) -> None:
@@ -178,6 +199,7 @@ class CoordinatesTests(WebCase):
         self.nodes.add("")
         self.run_for(5.0)
         self.assertEqual(self.member_names("/members"), ["", "n1", "n2", "n3"])
+
         self.assertEqual([item["name"] for item in self.coordinates()], ["n1", "n2", "n3"])
         nearest = self.monitor.view.nearest("n1")
         self.run_for(0.5)
@@ -204,20 +226,29 @@ class StateTests(WebCase):
 
     def test_health_is_503_with_the_reason_while_the_agent_is_unreachable(self) -> None:
         self.run_for(60.0)
+
         health = self.get("/health").json
         self.assertTrue(health["healthy"])
+
         self.assertEqual(health["agent"], "n1 (embedded)")
+
         self.assertIsNone(health["reason"])
 
         self.nodes.fail("n1")
         self.nodes.fail("n2")
         self.run_for(10.0)
+
         response = self.get("/health")
         self.assertEqual(response.status, 503)
+
         self.assertFalse(response.json["healthy"])
+
         self.assertIsNone(response.json["agent"])
+
         self.assertIn("not connected", response.json["reason"])
+
         self.assertIn("T00:01:00", response.json["since"])  # when the agent last answered
+
         self.nodes.recover("n1")
         self.run_for(60.0)
         self.assertEqual(self.get("/health").status, 200)
@@ -226,6 +257,7 @@ class StateTests(WebCase):
         self.reason = "no stream: é"
         response = self.get("/health")
         self.assertEqual(response.status, 503)
+
         self.assertEqual(response.json["reason"], "no stream: é")
 
     def test_the_state_describes_the_connection_view_and_subscribers(self) -> None:
@@ -235,6 +267,7 @@ class StateTests(WebCase):
         self.successResultOf(done)
         self.nodes.agents["n1"].drop_connections()
         self.run_for(2.0)
+
         state = self.get("/state").json
         expected = {
             "healthy": True,
@@ -255,16 +288,20 @@ class StateTests(WebCase):
             "actions": False,
         }
         self.assertEqual({name: state[name] for name in expected}, expected)
+
         self.assertEqual(state["events"]["user"], 1)
 
     def test_metrics_follow_the_accept_header(self) -> None:
         response = self.get("/metrics", Accept="x/\xff")
         self.assertEqual(response.status, 200)
+
         self.assertEqual(response.headers["content-type"], "text/x-metrics")
+
         self.assertEqual(response.body, "metrics as x/\xff")
 
     def test_missing_metrics_name_the_package_to_install(self) -> None:
         self.site = WebApp(self.serf).site
         response = self.get("/metrics")
         self.assertEqual(response.status, 501)
+
         self.assertIn("pip install prometheus_client", response.json["error"])

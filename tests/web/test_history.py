@@ -33,21 +33,28 @@ class HistoryTests(EventCase):
 
     def test_a_member_has_its_last_change_with_the_status_before_it(self) -> None:
         self.assertIsNone(self.last_change("n3"))
+
         self.run_for(100.0)
         self.nodes.fail("n3")
         self.run_for(20.0)
+
         failed = self.last_change("n3")
         self.assertEqual(failed["type"], "member-failed")
+
         self.assertEqual(failed["before"], "alive")
+
         self.assertTrue(100_000 < failed["time"] < 120_000)
+
         self.nodes.recover("n3")
         self.run_for(60.0)
         self.assertEqual(self.last_change("n3")["type"], "member-join")
+
         self.assertEqual(self.last_change("n3")["before"], "failed")
 
         self.nodes.add("n4")
         self.run_for(5.0)
         self.assertEqual(self.last_change("n4")["type"], "member-join")
+
         self.assertIsNone(self.last_change("n4")["before"])
 
     def test_the_history_matches_the_event_stream(self) -> None:
@@ -55,14 +62,21 @@ class HistoryTests(EventCase):
         self.send("deploy", b"v2")
         self.nodes.fail("n3")
         self.run_for(10.0)
+
         sent = [data for _, data in client.events]
         stored = self.history()["records"]
         self.assertEqual([item["id"] for item in stored], [item["id"] for item in sent])
+
         self.assertIn(f"id: {stored[0]['id']}\n", client.response.body)
+
         self.assertEqual(stored[0]["name"], "deploy")
+
         self.assertEqual(stored[0]["payload"], "v2")
+
         self.assertEqual(stored[1]["type"], "member-failed")
+
         self.assertEqual(stored[1]["members"], ["n3"])
+
         self.assertIsInstance(stored[1]["time"], int)
 
     def test_records_are_limited_per_type(self) -> None:
@@ -72,7 +86,9 @@ class HistoryTests(EventCase):
             self.send(f"e{number}")
         failed, *events = self.history()["records"]
         self.assertEqual(failed["members"], ["n3"])
+
         self.assertEqual(len(events), 300)
+
         self.assertEqual(events[0]["name"], "e1")
 
     def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
@@ -81,12 +97,16 @@ class HistoryTests(EventCase):
         client = self.start_request()
         self.post("/query", {"name": "load", "expect": "all", "timeout": 2})
         self.run_for(1.0)
+
         (record,) = self.history()["records"]
         self.assertFalse(record["done"])
+
         self.run_for(9.0)
+
         (record,) = self.history()["records"]
         answers = {text: sorted(nodes) for text, nodes in record.pop("answers").items()}
         self.assertEqual(answers, {"0.31": ["n1", "n2"]})
+
         self.assertIsInstance(record.pop("time"), int)
         record_id = record.pop("id")
         expected = {
@@ -98,6 +118,7 @@ class HistoryTests(EventCase):
             "done": True,
         }
         self.assertEqual(record, expected)
+
         self.assertEqual({data["id"] for _, data in client.events}, {record_id})
         done_flags = [data["done"] for _, data in client.events]
         self.assertEqual(done_flags.index(True), len(done_flags) - 1)
@@ -142,6 +163,7 @@ class PrivateAnswerTests(EventCase):
         self.token = TOKEN.encode()
         self.ask_for_secret()
         self.assertIn('"done": true', stream.text)
+
         self.assertNotIn("hunter2", stream.text)
 
 
@@ -152,12 +174,17 @@ class EventsTests(EventCase):
             client.response.headers["content-type"], "text/event-stream; charset=utf-8"
         )
         self.assertEqual(client.response.headers["cache-control"], "no-store")
+
         self.assertEqual(client.response.body, ":\n\n")
+
         self.send("deploy", b"v2")
         ((kind, data),) = client.events
         self.assertEqual(kind, "message")
+
         self.assertEqual(data["type"], "user")
+
         self.assertEqual(data["payload"], "v2")
+
         self.assertRegex(data["time"], r"^1970-01-01T00:00:00\.[0-9]{6}\+00:00$")
 
     def test_the_type_parameter_filters_events(self) -> None:
@@ -171,6 +198,7 @@ class EventsTests(EventCase):
         self.run_for(10.0)
         self.successResultOf(query.when_done())
         self.assertEqual(event_names(clients[0]), ["deploy", "load"])
+
         self.assertEqual(event_names(clients[1]), ["deploy", "other", "load"])
 
         for wrong in ("type=nonsense", "type=", "tipe=user"):
@@ -196,7 +224,9 @@ class EventsTests(EventCase):
             self.run_for(50.0)
         self.send("deploy")
         self.assertEqual({len(client.events) for client in clients}, {1})
+
         self.assertEqual(spies["stream"].call_count, 0)
+
         self.assertLessEqual(spies["members"].call_count, 600 / 5)  # only the resync
 
     def test_a_reconnecting_client_receives_missed_events_or_a_gap(self) -> None:
@@ -209,11 +239,14 @@ class EventsTests(EventCase):
         (last_id,) = (str(data["id"]) for _, data in client.events)
         reconnected = self.start_request("/events?type=user:three,query", Last_Event_ID=last_id)
         self.assertEqual(event_names(reconnected), ["three"])
+
         for number in range(4):  # more than is stored
             self.send(f"e{number}")
         ((kind, gap),) = self.start_request(Last_Event_ID=last_id).events
         self.assertEqual(kind, "gap")
+
         self.assertEqual(round(gap["seconds"]), 3)
+
         self.assertEqual(self.start_request(Last_Event_ID=str(gap["id"])).events, [])
 
     def test_a_keepalive_is_sent_every_fifteen_seconds(self) -> None:
@@ -227,8 +260,11 @@ class EventsTests(EventCase):
         refused = self.new_client()
         refused.send("GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
         self.assertEqual(refused.response.status, 503)
+
         self.assertTrue(refused.transport.disconnecting)
+
         self.assertEqual(self.post_and_wait("/query", {"name": "load", "timeout": 0.1}).status, 200)
+
         for path in ("/health", "/sd?port=1"):
             self.assertEqual(self.get(path).status, 200)
         clients[0].disconnect()
@@ -246,14 +282,19 @@ class EventsTests(EventCase):
             self.send("deploy", b"x" * 300)
             producer.resumeProducing()
         self.assertFalse(slow.transport.aborted)
+
         for _ in range(5):
             producer.pauseProducing()  # as Twisted does at every write
             self.send("deploy", b"x" * 300)
         self.assertTrue(slow.transport.aborted)
+
         self.assertEqual(len(fast.events), 10)
+
         self.assertFalse(fast.transport.aborted)
+
         slow.disconnect()
         self.assertIn("disconnected 127.0.0.1, because it reads events too slowly", log.texts)
         state = self.get("/state").json
         self.assertEqual(state["readers"], 1)
+
         self.assertEqual(state["cut_off"], 1)

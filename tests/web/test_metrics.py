@@ -66,6 +66,7 @@ class ConnectionTests(MetricsCase):
     def test_the_connected_gauge_follows_the_connection(self) -> None:
         self.advance(0.5)
         self.assertEqual(self.value("txserf_connected"), 1)
+
         self.cluster.agents["n1"].drop_connections()
         self.cluster.fail("n1")
         self.advance(0.2)
@@ -78,17 +79,20 @@ class ConnectionTests(MetricsCase):
         serf.startService()
         self.advance(0.5)
         self.assertEqual(self.value("txserf_connections_total"), 1)
+
         self.assertEqual(self.value("txserf_failovers_total"), 0)
 
         self.cluster.agents["n1"].drop_connections()
         self.advance(0.5)
         self.assertEqual(self.value("txserf_connections_total"), 2)
+
         self.assertEqual(self.value("txserf_failovers_total"), 1)
 
         self.cluster.fail("n1")
         self.cluster.agents["n2"].drop_connections()
         self.advance(5.0)
         self.assertEqual(self.value("txserf_connections_total"), 3)
+
         self.assertEqual(self.value("txserf_failovers_total"), 1)
 
 
@@ -99,7 +103,9 @@ class HandlerTests(MetricsCase):
         self.send("secret-name", "b")
         self.query("load-name")
         self.assertEqual(self.value('txserf_events_total{type="user"}'), 2)
+
         self.assertEqual(self.value('txserf_events_total{type="query"}'), 1)
+
         self.assertNotIn("-name", self.scrape())
 
     def test_handlers_are_timed_and_their_failures_counted(self) -> None:
@@ -127,6 +133,7 @@ class HandlerTests(MetricsCase):
             self.value(f"txserf_handler_seconds_sum{{{works_label}}}"), 0.3, delta=0.03
         )
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.1"}}'), 0)
+
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.5"}}'), 1)
 
     def test_queue_metrics_are_current_at_every_scrape(self) -> None:
@@ -140,10 +147,13 @@ class HandlerTests(MetricsCase):
         self.start_router(buffer=2)
         self.send("a", "b", "c", "d")
         self.assertEqual(self.value("txserf_working"), 1)
+
         self.assertEqual(self.value("txserf_queued"), 2)
+
         self.assertEqual(self.value("txserf_dropped_total"), 1)
         pending[0].callback(None)
         self.assertEqual(self.value("txserf_working"), 1)
+
         self.assertEqual(self.value("txserf_queued"), 1)
 
     def test_unreadable_records_are_counted(self) -> None:
@@ -161,6 +171,7 @@ class HandlerTests(MetricsCase):
         self.router.any(self.received.append)
         self.start_router()
         self.assertEqual(self.value("txserf_gaps_total"), 0)
+
         self.cluster.agents["n1"].drop_connections()
         self.advance(1.0)
         self.assertEqual(self.value("txserf_gaps_total"), 1)
@@ -172,6 +183,7 @@ class HandlerTests(MetricsCase):
         service._event_received(self.received[0])
         self.advance(0.1)
         self.assertEqual(self.value('txserf_duplicates_total{type="user"}'), 1)
+
         self.assertEqual(len(self.received), 1)
 
 
@@ -179,13 +191,18 @@ class ClusterTests(MetricsCase):
     def test_members_are_counted_by_status(self) -> None:
         self.start_monitor()
         self.assertNotIn("serf_members{", self.scrape())  # none is known yet
+
         self.advance(0.5)
+
         alive = len(self.cluster.agents)
         self.assertEqual(self.value('serf_members{status="alive"}'), alive)
+
         self.assertEqual(self.value('serf_members{status="failed"}'), 0)
+
         self.cluster.fail("n2")
         self.advance(10.0)
         self.assertEqual(self.value('serf_members{status="alive"}'), alive - 1)
+
         self.assertEqual(self.value('serf_members{status="failed"}'), 1)
 
     def test_unknown_statuses_are_counted_as_other(self) -> None:
@@ -195,22 +212,28 @@ class ClusterTests(MetricsCase):
             self.monitor, "count_by_status", lambda: Counter({"alive": 1, "evil": 2, "odd": 3})
         )
         self.assertEqual(self.value('serf_members{status="other"}'), 5)
+
         self.assertNotIn("evil", self.scrape())
 
     def test_events_of_the_agent_are_counted_by_type(self) -> None:
         self.start_monitor()
         self.advance(0.5)
         self.assertEqual(self.value('serf_events_total{type="user"}'), 0)
+
         self.send("secret-name", "b")
         self.assertEqual(self.value('serf_events_total{type="user"}'), 2)
+
         self.assertEqual(self.value('serf_events_total{type="member-reap"}'), 0)
+
         self.assertNotIn("-name", self.scrape())
 
     def test_the_agent_is_up_while_its_stream_is_open(self) -> None:
         self.start_monitor()
         self.assertEqual(self.value("serf_agent_up"), 0)
+
         self.advance(0.5)
         self.assertEqual(self.value("serf_agent_up"), 1)
+
         self.cluster.agents["n1"].drop_connections()
         self.cluster.fail("n1")
         self.advance(0.2)
@@ -225,9 +248,11 @@ class ExpositionTests(MetricsCase):
         self.send("a")
         service._event_received(self.received[0])
         self.advance(0.5)
+
         exposed = dict(re.findall(r"^# TYPE (\S+) (\S+)$", self.scrape(), re.MULTILINE))
         exposed = {name: kind for name, kind in exposed.items() if not name.endswith("_created")}
         self.assertEqual(exposed, {spec.name: spec.kind for spec in METRICS})
+
         for spec in METRICS:
             self.assertIn(f"# HELP {spec.name} {spec.help}\n", self.scrape())
 
@@ -236,12 +261,14 @@ class ExpositionTests(MetricsCase):
         names = re.findall(r"\b(?:tx)?serf_[a-z_]+", dashboard.read_text())
         used = {name.removesuffix("_bucket") for name in names}
         self.assertEqual(used - {spec.name for spec in METRICS}, set())
+
         self.assertGreater(len(used), 8)
 
     def test_a_scraper_gets_the_format_that_it_asks_for(self) -> None:
         self.assertIn("text/plain", self.metrics.exposition("")[1])
         body, content_type = self.metrics.exposition("application/openmetrics-text; version=1.0.0")
         self.assertIn("application/openmetrics-text", content_type)
+
         self.assertTrue(body.endswith(b"# EOF\n"))
 
     def test_importing_txserf_does_not_import_prometheus_client(self) -> None:

@@ -70,6 +70,7 @@ class OpenAPITests(ActionCase):
         client = self.new_client()
         client.request(request.path_url, request.method, body.decode("latin-1"), **headers)
         self.run_for(0.3)
+
         status, response_headers, text = client.response
         client.disconnect()
 

@@ -24,6 +24,7 @@ class ConnectionLimitTests(ActionCase):
         self.run_for(1.0)
         clients[1].send(MEMBERS)
         self.assertEqual(self.get("/health").status, 200)
+
         self.assertEqual([client.transport.aborted for client in clients], [False, False, True])
 
     def test_the_limit_also_holds_if_there_are_files_for_more_connections(self) -> None:
@@ -60,12 +61,16 @@ class InputTests(ActionCase):
         client = self.new_client()
         client.send(f"POST /event HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{MEMBERS}")
         self.assertEqual(client.response.status, 401)
+
         self.assertEqual(count_responses(client), 0)
+
         self.assertTrue(client.transport.disconnecting)
 
     def test_huge_numbers_in_headers_cause_no_traceback(self) -> None:
         self.assertEqual(self.start_request(Last_Event_ID="9" * 5000).response.body, ":\n\n")
+
         self.assertEqual(self.get("/state").json["readers"], 1)
+
         self.assertTrue(self.start_request(Content_Length="9" * 5000).transport.disconnecting)
 
     def test_a_request_cannot_have_many_lines(self) -> None:
@@ -81,6 +86,7 @@ class InputTests(ActionCase):
         client.protocol.resumeProducing()
         self.run_for(0.1)
         self.assertEqual(count_responses(client), 1)
+
         self.assertTrue(client.transport.disconnecting)
 
 
@@ -98,6 +104,7 @@ class OutputTests(ActionCase):
         client.send(MEMBERS * 300)
         self.run_for(1.0)
         self.assertEqual(count_responses(client), 0)
+
         client.protocol.resumeProducing()
         self.run_for(0.1)
         self.assertEqual(count_responses(client), 300)
@@ -108,9 +115,12 @@ class OutputTests(ActionCase):
         self.stalled_subscriber()
         waiting = self.start_request("/members")
         self.assertEqual(waiting.text, "")
+
         self.assertEqual(self.get("/health").status, 200)
+
         self.run_for(3.0)
         self.assertTrue(stalled.transport.aborted)
+
         self.assertEqual(waiting.response.status, 200)
 
     def test_at_the_limit_the_client_that_is_furthest_behind_is_disconnected(self) -> None:
@@ -133,6 +143,7 @@ class OutputTests(ActionCase):
         client = self.new_client()
         client.send("GET /state HTTP/1.1\r\n\r\n" * 3)
         self.assertEqual(count_responses(client), 1)
+
         self.run_for(0.1)
         self.assertEqual(count_responses(client), 3)
 
@@ -140,5 +151,6 @@ class OutputTests(ActionCase):
         for _ in range(api.COORDINATE_REQUESTS_LIMIT):
             self.start_request("/coordinates")
         self.assertEqual(self.get("/coordinates").status, 503)
+
         self.run_for(1.0)
         self.assertEqual(self.get("/coordinates").status, 200)

@@ -27,6 +27,7 @@ class EndpointTests(SynchronousTestCase):
         parse_endpoint(reactor, "9100").listen(Factory())
         ((port, _, _, interface),) = reactor.tcpServers
         self.assertEqual(port, 9100)
+
         self.assertEqual(interface, "127.0.0.1")
 
     def test_twisted_endpoint_strings_are_accepted(self) -> None:
@@ -69,14 +70,17 @@ class ServiceTests(SynchronousTestCase):
         service = WebService(parse_endpoint(self.reactor, "80"), self.site, self.failures.append)
         service.privilegedStartService()
         self.assertEqual(len(self.reactor.tcpServers), 1)
+
         service.startService()
         self.assertEqual(len(self.reactor.tcpServers), 1)
+
         self.successResultOf(service.stopService())
 
     def test_a_failure_to_listen_is_reported(self) -> None:
         service = WebService(FailingEndpoint(), self.site, self.failures.append)
         service.startService()
         self.assertEqual([type(failure) for failure in self.failures], [error.CannotListenError])
+
         self.successResultOf(service.stopService())
 
 
@@ -96,9 +100,13 @@ class RequestValidationTests(WebCase):
             return self.get(path, Sec_Fetch_Site=site, Sec_Fetch_Mode=mode).status
 
         self.assertEqual(status("/members", "cross-site", "no-cors"), 403)
+
         self.assertEqual(status("/members", "cross-site", "navigate"), 403)
+
         self.assertEqual(status("/", "cross-site", "no-cors"), 403)
+
         self.assertEqual(status("/?tag.role=web", "cross-site", "navigate"), 200)
+
         self.assertEqual(status("/members", "same-origin", "cors"), 200)
 
     def test_a_404_lists_the_known_paths(self) -> None:
@@ -145,6 +153,7 @@ class RequestValidationTests(WebCase):
         for path in ("/members?", "/sd?port=1&", "/coordinates?"):
             self.assertEqual(self.get(path + "&".join(tags)).status, 400, path)
         self.assertEqual(self.get("/members?" + "&".join(tags[:32])).status, 200)
+
         self.assertEqual(self.get("/events?type=" + ",".join(["user"] * 33)).status, 400)
 
 
@@ -177,7 +186,9 @@ class ResponseTests(WebCase):
         self.patch(self.monitor, "count_by_status", mock.Mock(side_effect=KeyError("s3cret")))
         response = self.get("/state")
         self.assertEqual(response.status, 500)
+
         self.assertNotIn("s3cret", response.body)
+
         self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
 
 
@@ -198,10 +209,12 @@ class ConnectionTests(WebCase):
         client = self.start_request()
         self.run_for(server.IDLE_TIMEOUT + 1.0)
         self.assertTrue(idle.transport.disconnecting)
+
         self.assertFalse(client.transport.disconnecting)
 
     def test_closing_the_site_ends_responses_and_connections(self) -> None:
         clients = [self.new_client(), self.start_request()]
         self.site.close()
         self.assertEqual([client.transport.disconnecting for client in clients], [True, True])
+
         self.assertEqual(self.app.broadcaster.subscribers, [])

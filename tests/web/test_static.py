@@ -36,6 +36,7 @@ class PageTests(WebCase):
             r'(?:fetchJson|fetch|EventSource)\([`"]([^`"]*)', "".join(_MODULES.values())
         )
         self.assertIn("events", requested)
+
         self.assertEqual([path for path in requested if path.startswith("/")], [])
 
     def test_static_files_have_an_etag(self) -> None:

@@ -32,7 +32,9 @@ class MetricSpec:
 
 CONNECTED = MetricSpec("txserf_connected", "gauge", "Whether txserf is connected to an agent.")
 CONNECTIONS = MetricSpec(
-    "txserf_connections_total", "counter", "Connections to agents since the start."
+    "txserf_connections_total",
+    "counter",
+    "Connections to agents since the start.",
 )
 FAILOVERS = MetricSpec(
     "txserf_failovers_total",
@@ -45,7 +47,10 @@ GAPS = MetricSpec(
     "Interruptions of the event stream, during which events may have been missed.",
 )
 EVENTS = MetricSpec(
-    "txserf_events_total", "counter", "Events that arrived and have a handler.", ("type",)
+    "txserf_events_total",
+    "counter",
+    "Events that arrived and have a handler.",
+    ("type",),
 )
 DUPLICATES = MetricSpec(
     "txserf_duplicates_total",
@@ -66,7 +71,10 @@ UNREADABLE = MetricSpec(
 QUEUED = MetricSpec("txserf_queued", "gauge", "Events that are waiting for their handlers.")
 WORKING = MetricSpec("txserf_working", "gauge", "Events whose handlers are running.")
 DURATION = MetricSpec(
-    "txserf_handler_seconds", "histogram", "Duration of handlers in seconds.", ("handler",)
+    "txserf_handler_seconds",
+    "histogram",
+    "Duration of handlers in seconds.",
+    ("handler",),
 )
 RESULTS = MetricSpec(
     "txserf_handler_results_total",
@@ -76,10 +84,16 @@ RESULTS = MetricSpec(
 )
 AGENT_UP = MetricSpec("serf_agent_up", "gauge", "Whether the agent is connected and sends events.")
 MEMBERS = MetricSpec(
-    "serf_members", "gauge", "Members by status, as the agent sees them.", ("status",)
+    "serf_members",
+    "gauge",
+    "Members by status, as the agent sees them.",
+    ("status",),
 )
 SERF_EVENTS = MetricSpec(
-    "serf_events_total", "counter", "Events that the agent reported, by type.", ("type",)
+    "serf_events_total",
+    "counter",
+    "Events that the agent reported, by type.",
+    ("type",),
 )
 
 METRICS = (
