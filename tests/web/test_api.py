@@ -261,7 +261,7 @@ class StateTests(WebCase):
         self.assertEqual(response.json["reason"], "no stream: é")
 
     def test_the_state_describes_the_connection_view_and_subscribers(self) -> None:
-        self.start_request()
+        self.subscribe()
         done = self.serf.event("deploy", coalesce=False)
         self.run_for(0.5)
         self.successResultOf(done)

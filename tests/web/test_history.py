@@ -58,7 +58,7 @@ class HistoryTests(EventCase):
         self.assertIsNone(self.last_change("n4")["before"])
 
     def test_the_history_matches_the_event_stream(self) -> None:
-        client = self.start_request()
+        client = self.subscribe()
         self.send("deploy", b"v2")
         self.nodes.fail("n3")
         self.run_for(10.0)
@@ -94,7 +94,7 @@ class HistoryTests(EventCase):
     def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
         for name in ("n1", "n2"):
             self.nodes.agents[name].handle_query("load", lambda query: b"0.31")
-        client = self.start_request()
+        client = self.subscribe()
         self.post("/query", {"name": "load", "expect": "all", "timeout": 2})
         self.run_for(1.0)
 
@@ -149,9 +149,9 @@ class PrivateAnswerTests(EventCase):
 
     def test_every_path_that_shows_answers_needs_the_token(self) -> None:
         for authorization in ("", "Bearer wrong", f"Bearer {TOKEN}"):
-            stream = self.start_request(Authorization=authorization)
+            stream = self.subscribe(Authorization=authorization)
             self.ask_for_secret()
-            replay = self.start_request(Authorization=authorization, Last_Event_ID="0")
+            replay = self.subscribe(Authorization=authorization, Last_Event_ID="0")
             history = self.get("/history", Authorization=authorization)
             for text in (stream.text, replay.text, history.body):
                 self.assertIn('"done": true', text)
@@ -159,7 +159,7 @@ class PrivateAnswerTests(EventCase):
 
     def test_an_open_stream_receives_no_answers_after_its_token_is_replaced(self) -> None:
         self.token = b"old"
-        stream = self.start_request(Authorization="Bearer old")
+        stream = self.subscribe(Authorization="Bearer old")
         self.token = TOKEN.encode()
         self.ask_for_secret()
         self.assertIn('"done": true', stream.text)
@@ -169,7 +169,7 @@ class PrivateAnswerTests(EventCase):
 
 class EventsTests(EventCase):
     def test_a_record_is_sent_as_json(self) -> None:
-        client = self.start_request()
+        client = self.subscribe()
         self.assertEqual(
             client.response.headers["content-type"], "text/event-stream; charset=utf-8"
         )
@@ -205,7 +205,7 @@ class EventsTests(EventCase):
             self.assertEqual(self.get(f"/events?{wrong}").status, 400, wrong)
 
     def test_every_subscriber_receives_a_gap(self) -> None:
-        clients = [self.start_request(), self.start_request("/events?type=user:never")]
+        clients = [self.subscribe(), self.start_request("/events?type=user:never")]
         self.nodes.agents["n1"].drop_connections()
         self.run_for(2.0)
         for client in clients:
@@ -217,7 +217,7 @@ class EventsTests(EventCase):
         spies = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
         for name, method in spies.items():
             self.patch(self.serf, name, method)
-        clients = [self.start_request() for _ in range(100)]
+        clients = [self.subscribe() for _ in range(100)]
         for _ in range(12):
             for path in ("/members", "/sd?port=1", "/state", "/health"):
                 self.assertEqual(self.get(path).status, 200)
@@ -231,7 +231,7 @@ class EventsTests(EventCase):
 
     def test_a_reconnecting_client_receives_missed_events_or_a_gap(self) -> None:
         self.patch(sse, "BACKLOG_LIMIT", 500)
-        client = self.start_request()
+        client = self.subscribe()
         self.send("one")
         client.disconnect()
         self.send("two")
@@ -242,21 +242,21 @@ class EventsTests(EventCase):
 
         for number in range(4):  # more than is stored
             self.send(f"e{number}")
-        ((kind, gap),) = self.start_request(Last_Event_ID=last_id).events
+        ((kind, gap),) = self.subscribe(Last_Event_ID=last_id).events
         self.assertEqual(kind, "gap")
 
         self.assertEqual(round(gap["seconds"]), 3)
 
-        self.assertEqual(self.start_request(Last_Event_ID=str(gap["id"])).events, [])
+        self.assertEqual(self.subscribe(Last_Event_ID=str(gap["id"])).events, [])
 
     def test_a_keepalive_is_sent_every_fifteen_seconds(self) -> None:
-        client = self.start_request()
+        client = self.subscribe()
         self.run_for(30.1)
         self.assertEqual(client.response.body, ":\n\n" * 3)
 
     def test_the_subscriber_limit_only_refuses_new_subscribers(self) -> None:
         self.patch(sse, "SUBSCRIBERS_LIMIT", 2)
-        clients = [self.start_request() for _ in range(2)]
+        clients = [self.subscribe() for _ in range(2)]
         refused = self.new_client()
         refused.send("GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
         self.assertEqual(refused.response.status, 503)
@@ -268,13 +268,13 @@ class EventsTests(EventCase):
         for path in ("/health", "/sd?port=1"):
             self.assertEqual(self.get(path).status, 200)
         clients[0].disconnect()
-        self.assertEqual(self.start_request().response.status, 200)
+        self.assertEqual(self.subscribe().response.status, 200)
 
     def test_a_slow_subscriber_is_disconnected_and_others_miss_nothing(self) -> None:
         self.patch(sse, "BACKLOG_LIMIT", 300)  # smaller than a single event
         log = Log(self)
-        slow = self.start_request()
-        fast = self.start_request()
+        slow = self.subscribe()
+        fast = self.subscribe()
         producer = slow.transport.producer
         assert producer is not None
         for _ in range(5):  # a client that catches up may stay

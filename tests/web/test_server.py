@@ -20,7 +20,7 @@ class ConnectionLimitTests(ActionCase):
         self.patch(resource, "getrlimit", lambda limit: (5, 5))  # three connections
 
     def test_a_new_connection_replaces_the_longest_idle_one(self) -> None:
-        clients = [self.start_request(), self.new_client(), self.new_client()]
+        clients = [self.subscribe(), self.new_client(), self.new_client()]
         self.run_for(1.0)
         clients[1].send(MEMBERS)
         self.assertEqual(self.get("/health").status, 200)
@@ -35,10 +35,10 @@ class ConnectionLimitTests(ActionCase):
     def test_subscribers_do_not_displace_an_action(self) -> None:
         clients = [
             self.post("/query", {"name": "load"}),
-            self.start_request(),
-            self.start_request(),
+            self.subscribe(),
+            self.subscribe(),
         ]
-        self.start_request()
+        self.subscribe()
         self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
 
 
@@ -67,11 +67,11 @@ class InputTests(ActionCase):
         self.assertTrue(client.transport.disconnecting)
 
     def test_huge_numbers_in_headers_cause_no_traceback(self) -> None:
-        self.assertEqual(self.start_request(Last_Event_ID="9" * 5000).response.body, ":\n\n")
+        self.assertEqual(self.subscribe(Last_Event_ID="9" * 5000).response.body, ":\n\n")
 
         self.assertEqual(self.get("/state").json["readers"], 1)
 
-        self.assertTrue(self.start_request(Content_Length="9" * 5000).transport.disconnecting)
+        self.assertTrue(self.subscribe(Content_Length="9" * 5000).transport.disconnecting)
 
     def test_a_request_cannot_have_many_lines(self) -> None:
         for line in ("a: b\r\n", " \r\n"):
@@ -92,7 +92,7 @@ class InputTests(ActionCase):
 
 class OutputTests(ActionCase):
     def stalled_subscriber(self) -> MemoryClient:
-        client = self.start_request()
+        client = self.subscribe()
         client.protocol.pauseProducing()
         self.serf.event("deploy", "x" * 300)
         self.run_for(0.5)
@@ -125,7 +125,7 @@ class OutputTests(ActionCase):
 
     def test_at_the_limit_the_client_that_is_furthest_behind_is_disconnected(self) -> None:
         self.patch(server, "OUTPUT_LIMIT", 100)
-        clients = [self.start_request(), self.stalled_subscriber(), self.stalled_subscriber()]
+        clients = [self.subscribe(), self.stalled_subscriber(), self.stalled_subscriber()]
         self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
 
     def test_a_single_response_may_be_larger_than_the_limit(self) -> None:

@@ -206,14 +206,14 @@ class ConnectionTests(WebCase):
 
     def test_the_idle_timeout_does_not_apply_to_subscribers(self) -> None:
         idle = self.new_client()
-        client = self.start_request()
+        client = self.subscribe()
         self.run_for(server.IDLE_TIMEOUT + 1.0)
         self.assertTrue(idle.transport.disconnecting)
 
         self.assertFalse(client.transport.disconnecting)
 
     def test_closing_the_site_ends_responses_and_connections(self) -> None:
-        clients = [self.new_client(), self.start_request()]
+        clients = [self.new_client(), self.subscribe()]
         self.site.close()
         self.assertEqual([client.transport.disconnecting for client in clients], [True, True])
 

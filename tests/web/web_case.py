@@ -144,7 +144,11 @@ class WebCase(ViewCase):
         self.clients.append(client)
         return client
 
-    def start_request(self, path: str = "/events", **headers: str) -> MemoryClient:
+    def subscribe(self, **headers: str) -> MemoryClient:
+        """Return a client that receives all events."""
+        return self.start_request("/events", **headers)
+
+    def start_request(self, path: str, **headers: str) -> MemoryClient:
         """Send a GET request, and return the client without waiting for the response."""
         client = self.new_client()
         client.request(path, **headers)
