@@ -3,18 +3,21 @@
 import ast
 from pathlib import Path
 
-found: dict[str, list[tuple[int, str]]] = {}
+sizes: dict[str, list[tuple[int, str]]] = {"modules": [], "classes": [], "functions": []}
 for path in Path("txserf").rglob("*.py"):
     text = path.read_text()
-    found.setdefault("modules", []).append((text.count("\n"), str(path)))
+    sizes["modules"].append((text.count("\n"), str(path)))
     for node in ast.walk(ast.parse(text)):
-        if isinstance(node, (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)):
-            kind = "classes" if isinstance(node, ast.ClassDef) else "functions"
-            lines = (node.end_lineno or 0) - node.lineno + 1
-            found.setdefault(kind, []).append((lines, f"{path}: {node.name}"))
-for kind, sizes in found.items():
-    print(
-        f"{kind}:",
-        *(f"{lines:6} {name}" for lines, name in sorted(sizes, reverse=True)[:5]),
-        sep="\n",
-    )
+        if isinstance(node, ast.ClassDef):
+            kind = "classes"
+        elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+            kind = "functions"
+        else:
+            continue
+        lines = node.end_lineno - node.lineno + 1
+        sizes[kind].append((lines, f"{path}: {node.name}"))
+
+for kind, entries in sizes.items():
+    print(f"{kind}:")
+    for lines, name in sorted(entries, reverse=True)[:5]:
+        print(f"{lines:6} {name}")

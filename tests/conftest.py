@@ -25,7 +25,7 @@ ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
 _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "encrypted_agents", "shared_cluster"}
 _REAL = Path(__file__).parent / "real"
 
-# A shell has what it starts in the background ignore Ctrl-C, and so would the programs that tests start and end by it.
+# A shell's background jobs ignore Ctrl-C. The programs that tests interrupt must not inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -35,8 +35,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         uses_agents = _AGENT_FIXTURES.intersection(getattr(item, "fixturenames", ()))
         if uses_agents or _REAL in item.path.parents:
             item.add_marker(pytest.mark.real)
-    # Those with a limit of their own take longest. They come first: else one process is still at them when the others
-    # have nothing left to do.
+
+    # Tests with their own timeout take longest. Start them first, so that all workers end together.
     items.sort(key=lambda item: item.get_closest_marker("timeout") is None)
 
 
@@ -76,7 +76,7 @@ def encrypted_agents() -> Iterator[list[Agent]]:
 
 @pytest.fixture(scope="session")
 def shared_cluster() -> Iterator[list[Agent]]:
-    """Two agents shared by all tests that change nothing on them: ``n1`` with role web, ``n2`` with role db."""
+    """Two agents for tests that change nothing: ``n1`` with role web, ``n2`` with role db."""
     with cluster(2, tags=[{"role": "web"}, {"role": "db"}]) as agents:
         yield agents
 
