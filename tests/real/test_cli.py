@@ -239,10 +239,12 @@ def test_a_partial_write_gives_a_one_line_error(
     shared_cluster: list[Agent], tmp_path: Path, argv: list[str], unbuffered: str
 ) -> None:
     environ = {"SERF_RPC_ADDR": shared_cluster[0].rpc, "PYTHONUNBUFFERED": unbuffered}
+    environ = environment(environ)
+    environ.pop("COVERAGE_PROCESS_CONFIG", None)  # Its data would exceed the limit, too.
     with open(tmp_path / "out", "w") as file:
         result = subprocess.run(
             [sys.executable, "-m", "txserf", *argv],
-            env=environment(environ),
+            env=environ,
             stdout=file,
             stderr=subprocess.PIPE,
             text=True,

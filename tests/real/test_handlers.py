@@ -76,6 +76,7 @@ def environment(folder: Path, name: str) -> set[bytes]:
         b"SERF_RPC_",  # only txserf passes the agent's address
         b"LINES=",  # readline, which pytest loads, sets this and COLUMNS only for the agent
         b"COLUMNS=",
+        b"PWD=",  # every shell adds it if it is missing, as it is under tox
     )
     return {line for line in lines if not line.startswith(ignored)}
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 import time
+from timeit import timeit
 from typing import Any
-from unittest import mock
+from unittest import mock, skipIf
 
 from twisted.internet.defer import succeed
 
@@ -65,6 +67,7 @@ class MembersTests(WebCase):
         error = self.get("/members?status=live").json["error"]
         self.assertIn("use alive", error.replace("none, ", ""))
 
+    @skipIf(sys.gettrace(), "measuring coverage slows down only one side of the comparison")
     def test_a_hostile_pattern_for_long_tags_does_not_backtrack(self) -> None:
         values = [f"{number}{'b' * 470}" for number in range(10)]
         pattern = "|".join([f".*{'b' * 240}c"] * 32)
@@ -72,14 +75,14 @@ class MembersTests(WebCase):
             self.nodes.add(f"w{number}", {"x": value})
         self.run_for(5.0)
 
-        start = time.thread_time()
-        self.assertEqual([re.fullmatch(pattern, value) for value in values], [None] * 10)
-        backtracking_time = time.thread_time() - start
+        def backtrack() -> None:
+            self.assertEqual([re.fullmatch(pattern, value) for value in values], [None] * 10)
 
-        start = time.thread_time()
-        self.assertEqual(self.member_names(f"/members?tag.x={pattern}"), [])
-        request_time = time.thread_time() - start
+        def request() -> None:
+            self.assertEqual(self.member_names(f"/members?tag.x={pattern}"), [])
 
+        backtracking_time = timeit(backtrack, timer=time.thread_time, number=1)
+        request_time = timeit(request, timer=time.thread_time, number=1)
         self.assertLess(request_time, backtracking_time / 2)
 
         self.assertEqual(self.member_names("/members?tag.x=a.*b|7.%2Bbb"), ["w7"])
