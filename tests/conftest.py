@@ -1,7 +1,7 @@
 """
 Fixtures with real Serf agents, and with a browser.
 
-Tests that use one of them, and all tests in ``tests/real``, get the mark ``real``
+Tests that use an agent, and all tests in ``tests/real``, get the mark ``real``
 automatically. ``pytest -m "not real"`` leaves them out.
 """
 
@@ -32,9 +32,11 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        uses_agents = _AGENT_FIXTURES.intersection(getattr(item, "fixturenames", ()))
-        if uses_agents or _REAL in item.path.parents:
+        fixtures = set(getattr(item, "fixturenames", ()))
+        if fixtures & _AGENT_FIXTURES or _REAL in item.path.parents:
             item.add_marker(pytest.mark.real)
+        if "browser" in fixtures or item.get_closest_marker("real"):
+            item.add_marker(pytest.mark.subprocess)
 
     # Tests with their own timeout take longest. Start them first, so that all workers end together.
     items.sort(key=lambda item: item.get_closest_marker("timeout") is None)

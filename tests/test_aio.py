@@ -26,6 +26,8 @@ from tests.mistakes import MESSAGES
 from txserf.aio import ClusterView, Serf, from_twisted
 from txserf.embedded import EmbeddedCluster
 
+pytestmark = pytest.mark.subprocess
+
 ROOT = Path(__file__).parents[1]
 
 Scenario = Callable[[Serf, EmbeddedCluster], Coroutine[None, None, None]]

@@ -6,6 +6,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.subprocess
+
 
 def test_the_benchmarks_compare_the_events_of_txserf_with_msgpack() -> None:
     options = ("--only=events", "--worker", "--values=1", "--warmups=0", "--loops=10")

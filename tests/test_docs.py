@@ -321,6 +321,7 @@ def test_the_tac_file_of_the_readme_receives_an_event(tmp_path: Path, agent: Age
         assert holds_in_time(deploys), program.output
 
 
+@pytest.mark.subprocess
 def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
     (tmp_path / "test_failover.py").write_text(readme_program("TestCase"))
     output = run_command(["trial", "./test_failover.py"], tmp_path, environment())
@@ -328,6 +329,7 @@ def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))
+@pytest.mark.subprocess
 def test_an_example_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     environ, code = environment_and_code(block, request)
     output = run_python(code, tmp_path, environ)
@@ -348,6 +350,7 @@ def test_the_snippets_of_a_page_run(page: str, tmp_path: Path, two_agents: list[
 
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("block", list(blocks_marked("run: shell")))
+@pytest.mark.subprocess
 def test_a_command_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     _, _, until = block.marker.partition(", until ")
     environ, code = environment_and_code(block, request)
@@ -375,6 +378,7 @@ def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> 
             raise AssertionError(f"{location}: {' '.join(argv)}: {error}") from error
 
 
+@pytest.mark.subprocess
 def test_the_service_of_the_first_steps_passes_its_test(tmp_path: Path) -> None:
     page = [block for block in blocks() if block.location.startswith("docs/start.rst:")]
     for name, keyword in (("ops.py", "@router"), ("test_ops.py", "TestCase")):

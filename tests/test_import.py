@@ -6,9 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
+
+pytestmark = pytest.mark.subprocess
 
 ROOT = Path(__file__).parents[1]
 

@@ -13,6 +13,7 @@ import warnings
 from pathlib import Path
 from typing import Any
 
+import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -108,6 +109,7 @@ class ProgramTests(MistakeCase):
             f"{name}: {warning.message}",
         )
 
+    @pytest.mark.subprocess
     def test_reactor_forgotten(self) -> None:
         program = "import txserf; txserf.Serf().members().addCallback(print)"
         process = subprocess.run(

@@ -47,6 +47,7 @@ def test_serf_is_closed_after_its_test() -> None:
     assert CLOCK.calls == []
 
 
+@pytest.mark.subprocess
 def test_importing_txserf_does_not_need_pytest() -> None:
     code = (
         "import sys; sys.modules['pytest'] = None; "

@@ -10,6 +10,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.subprocess
+
 ROOT = Path(__file__).parents[1]
 
 _COMMAND = re.compile(r"Run it with ``(.+?)``")

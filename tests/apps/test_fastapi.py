@@ -6,11 +6,14 @@ import shutil
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.apps.program import EXAMPLES, requires, run_program
 
 pytestmark = requires("fastapi", "httpx2", "pytest_asyncio")
 
 
+@pytest.mark.subprocess
 def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path) -> None:
     for name in ("web.py", "test_web.py", "test_live_view.py"):
         shutil.copy(EXAMPLES / name, tmp_path)
@@ -18,6 +21,7 @@ def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path
         program.wait_for_output("3 passed")
 
 
+@pytest.mark.subprocess
 def test_the_fixture_serf_works_with_pytest_asyncio(tmp_path: Path) -> None:
     (tmp_path / "test_fixture.py").write_text(
         "import pytest, txserf\n\n"

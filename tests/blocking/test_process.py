@@ -12,6 +12,8 @@ import pytest
 
 from txserf import blocking
 
+pytestmark = pytest.mark.subprocess
+
 ProgramRunner = Callable[[str], str]
 
 PRELUDE = """

@@ -119,6 +119,7 @@ def test_a_router_with_several_hosts_cannot_set_tags(blocking_cluster: EmbeddedC
 
 
 @pytest.mark.serf_cluster(nodes=2)
+@pytest.mark.subprocess
 def test_a_script_answers_a_query(blocking_serf: Serf) -> None:
     router = txserf.Router()
     router.add_script("query:load=printf 0.3; exec >&- 2>&- <&-; sleep 0.05")

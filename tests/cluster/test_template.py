@@ -184,6 +184,7 @@ async def write_with_commands(folder: Path, **commands: Any) -> None:
 
 
 @in_reactor
+@pytest.mark.subprocess
 async def test_a_reload_can_leave_a_program_running(
     tmp_path: Path,
 ) -> None:
@@ -197,6 +198,7 @@ async def test_a_reload_can_leave_a_program_running(
 
 
 @in_reactor
+@pytest.mark.subprocess
 async def test_the_error_ends_with_the_output_and_contains_no_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -206,6 +208,7 @@ async def test_the_error_ends_with_the_output_and_contains_no_key(
 
 
 @in_reactor
+@pytest.mark.subprocess
 async def test_a_hanging_check_is_killed_with_its_children(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

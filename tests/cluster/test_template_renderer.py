@@ -7,6 +7,8 @@ import subprocess
 from pathlib import Path
 from unittest import SkipTest
 
+import pytest
+
 from tests.cluster.template_case import TemplateCase
 from tests.cluster.view_case import EVENT_DELAY
 
@@ -119,6 +121,7 @@ class UnsafeMemberTests(TemplateCase):
         self.start_template()
         self.assertEqual(self.file.read_text(), "False False")
 
+    @pytest.mark.subprocess
     def test_the_examples_render_valid_files(self) -> None:
         for name, expected in (
             ("hosts.j2", ["n1.serf", "n2.serf", "n3.serf", "w1.serf", "w7.serf", "w8.serf"]),

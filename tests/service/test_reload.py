@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import pytest
 from twisted.internet.interfaces import IReactorFromThreads
 from zope.interface import implementer
 
@@ -70,6 +71,7 @@ class SignalTests(ReloadCase):
         os.kill(os.getpid(), signal.SIGHUP)
         self.assert_logged("reloaded: ")
 
+    @pytest.mark.subprocess
     def test_sighup_during_startup_is_ignored(self) -> None:
         command = [sys.executable, "-X", "importtime", "-m", "txserf", "run", "--embedded", "1"]
         with subprocess.Popen(

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.subprocess
+
 TWISTD = ["-c", "from twisted.scripts.twistd import run; run()"]
 TWIST = ["-m", "twisted"]
 

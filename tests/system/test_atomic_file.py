@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from unittest import SkipTest, mock
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
@@ -173,6 +174,7 @@ class InPlaceTests(SynchronousTestCase):
         subprocess.run([unshare, "-rm", "sh", "-c", script, "sh", *arguments], check=True)
         self.assert_written(before)
 
+    @pytest.mark.subprocess
     def test_a_mount_point_in_a_read_only_folder_is_overwritten(self) -> None:
         self.write_in_namespace(
             "mount --bind . .; mount --bind file file; mount -o remount,bind,ro ."

@@ -9,6 +9,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
@@ -271,6 +272,7 @@ class ExpositionTests(MetricsCase):
 
         self.assertTrue(body.endswith(b"# EOF\n"))
 
+    @pytest.mark.subprocess
     def test_importing_txserf_does_not_import_prometheus_client(self) -> None:
         check = "import sys, txserf, txserf.service; sys.exit('prometheus_client' in sys.modules)"
         subprocess.run([sys.executable, "-c", check], check=True, cwd=ROOT)
