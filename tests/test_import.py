@@ -28,7 +28,7 @@ class ImportTests(SynchronousTestCase):
     def test_importing_txserf_loads_only_constants_and_errors(self) -> None:
         loaded = modules_after("import txserf")
         ours = {name for name in loaded if name.partition(".")[0] == "txserf"}
-        self.assertEqual(ours, {"txserf", "txserf.constant", "txserf.errors"})
+        self.assertEqual(ours, {"txserf", "txserf._version", "txserf.constant", "txserf.errors"})
 
     def test_creating_a_serf_does_not_import_endpoints_or_tls(self) -> None:
         loaded = modules_after("import txserf; txserf.Serf()")

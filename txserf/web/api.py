@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import mimetypes
 from collections.abc import Awaitable, Callable
-from importlib import import_module
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +15,7 @@ from twisted.web import http
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
+from txserf._version import __version__
 from txserf.connection.hosts import port_number
 from txserf.errors import InvalidRequest
 from txserf.formatting.members import prometheus_target
@@ -260,7 +260,7 @@ class APIResource(Resource):
             "since": self._timestamp(monitor.since),
             "node": monitor.node,
             "agents": [host.label for host in factory.hosts],
-            "txserf": import_module("txserf").__version__,  # a layer above this one
+            "txserf": __version__,
             "started": self._timestamp(monitor.started_at),
             "connections": factory.connections,
             "failovers": factory.failovers,
