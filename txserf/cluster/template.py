@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from pathlib import Path
 
@@ -111,18 +112,22 @@ class Template(Service):
         """
         return self._runner.join_deadline
 
-    @join_deadline.setter
-    def join_deadline(self, deadline: float) -> None:
-        self._runner.join_deadline = deadline
-
     def startService(self) -> None:
         """Start to follow the view. Also start the view if it is not running."""
+        self.start_with_deadline(math.inf)
+
+    def start_with_deadline(self, join_deadline: float) -> None:
+        """
+        Start the service with the *join_deadline* of the templates that it replaces.
+
+        :meta private:
+        """
         if self.running:
             return
         if not self.view.running:
             self.view.startService()
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._runner.start()
+        self._runner.start(join_deadline)
 
     def stopService(self) -> Deferred[None]:
         """

@@ -87,12 +87,16 @@ class TemplateRunner:
     def __repr__(self) -> str:
         return f"<Template {self._renderer.source} to {self.output.path}>"
 
-    def start(self) -> None:
-        """Update the file when the view is ready, and after every change."""
+    def start(self, join_deadline: float) -> None:
+        """
+        Update the file when the view is ready, and after every change.
+
+        :param join_deadline: with ``math.inf``, the time starts to run when the agent answers.
+        """
         self.running = True
         _started_runners[self] = None
         self.output.needs_reload = True  # The last process may have ended after it wrote the file.
-        self.join_deadline = math.inf  # The time starts to run when the agent answers.
+        self.join_deadline = join_deadline
 
         self._unsubscribe = self.view.on_change(self._member_changed)
         self._view_ready = self.view.when_ready(math.inf)
