@@ -80,12 +80,12 @@ class Dispatcher:
 
     def dispatch(self, event: Event, audience: Audience) -> None:
         """Queue an event, and start its handlers if the concurrency limit allows it."""
-        handlers = self.routes.matching(event)
-        if not handlers:
+        candidates = self.routes.candidates(event)
+        if not candidates:
             return
 
         if isinstance(event, QueryEvent):
-            keys = tuple(handler.key for handler in handlers)
+            keys = tuple(handler.key for handler in candidates)
             queue = self._query_queues[keys]
         else:
             queue = self._event_queue
