@@ -114,6 +114,7 @@ class Dispatcher:
         try:
             while queue and queue.in_progress < self.concurrency:
                 event, audience = queue.get()
+                # A reload may have replaced the routes while the event waited.
                 handlers = self.routes.handlers(event, audience)
                 if handlers:
                     Deferred.fromCoroutine(self._handle(event, handlers, queue))

@@ -28,7 +28,12 @@ RESPONSE_TYPES = (bytes, str)
 
 
 class Audience(enum.Flag):
-    """The handlers that receive an event. Only joins around the start are not for all of them."""
+    """
+    The handlers that receive an event.
+
+    This is `ALL`, except for joins around the start of the service: some handlers receive a join
+    for every member that already exists, and the others only for new members.
+    """
 
     EXISTING = enum.auto()  # scripts, and functions with `existing=True`
     CHANGES_ONLY = enum.auto()
