@@ -16,8 +16,8 @@ from click import Context, HelpFormatter
 
 from txserf import __version__
 from txserf.cli.commands.agent import force_leave, info, join, leave, monitor, tags
-from txserf.cli.commands.base import format_examples
 from txserf.cli.commands.completion import completion
+from txserf.cli.commands.decorator import format_examples
 from txserf.cli.commands.events import event, events
 from txserf.cli.commands.keys import keys
 from txserf.cli.commands.members import members, nearest, rtt, show, wait

@@ -6,7 +6,7 @@ simulated. Each of these layers uses only those below it:
 
 - ``cluster`` and ``agent`` are the public classes.
 - ``server`` reads requests, and ``rpc`` executes them.
-- ``process`` is a running agent, with its log, its events and its connections.
+- ``agent_process`` is a running agent, with its log, its events and its connections.
 - ``network`` carries messages between nodes, and ``failure_detector`` reports unreachable ones.
 - ``node`` and ``membership`` are a node and what it knows about its cluster.
 """

@@ -14,12 +14,12 @@ from twisted.internet.task import Clock
 
 from txserf.embedded import member_commands
 from txserf.embedded.agent import EmbeddedAgent
+from txserf.embedded.agent_process import AgentConfig
 from txserf.embedded.keyring import Keyring
 from txserf.embedded.limits import TAGS_LIMIT, too_large
 from txserf.embedded.membership import MembershipState
 from txserf.embedded.network import Network
 from txserf.embedded.node import SimulatedHost
-from txserf.embedded.process import AgentConfig
 from txserf.embedded.scheduler import Scheduler
 from txserf.errors import hides_arguments
 from txserf.system.reactors import ReactorLike

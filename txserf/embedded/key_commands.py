@@ -13,10 +13,15 @@ from twisted.internet.defer import Deferred
 
 from txserf.embedded.errors import CommandError
 from txserf.embedded.keyring import InvalidKey, Keyring, decode_key
-from txserf.embedded.messages import INTERNAL_PREFIX, KeyResponse, QueryMessage, ResponsePayload
 from txserf.embedded.network import Network
 from txserf.embedded.node import Node
 from txserf.embedded.queries import OutgoingQuery, default_timeout
+from txserf.embedded.query_messages import (
+    INTERNAL_PREFIX,
+    KeyResponse,
+    QueryMessage,
+    ResponsePayload,
+)
 from txserf.rpc.model import KeyReply
 
 

@@ -10,11 +10,11 @@ import ipaddress
 import re
 from collections.abc import Iterable, Mapping, Sequence
 
+from txserf.embedded.agent_process import AgentProcess
 from txserf.embedded.errors import CommandError
 from txserf.embedded.limits import TAGS_LIMIT, too_large
 from txserf.embedded.network import GOSSIP_INTERVAL
 from txserf.embedded.node import NodeState
-from txserf.embedded.process import AgentProcess
 
 # Seconds for which a join waits if an address does not answer.
 _TCP_TIMEOUT = 1.0

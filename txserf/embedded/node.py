@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 
 from txserf.embedded.membership import MembershipState, NodeRecord
-from txserf.embedded.messages import QueryMessage, ReplySender
+from txserf.embedded.query_messages import QueryMessage, ReplySender
 from txserf.rpc.model import Coordinate, Member, MemberStatus
 
 _DIMENSIONS = 8

@@ -20,8 +20,8 @@ from txserf.rpc import codec
 from txserf.rpc.model import MemberStatus
 from txserf.serf.query import Query
 from txserf.system.reactors import time_of_day
+from txserf.web.cluster_monitor import ClusterMonitor
 from txserf.web.messages import HTTPError, client_address, parse_body
-from txserf.web.monitor import ClusterMonitor
 from txserf.web.selector import select_members
 from txserf.web.sse import SSEBroadcaster, SSESubscriber, encode_sse
 

@@ -24,6 +24,7 @@ from txserf.rpc.filters import EventFilter, parse_filter
 from txserf.rpc.model import Coordinate
 from txserf.system.reactors import time_of_day
 from txserf.web.actions import Actions
+from txserf.web.cluster_monitor import ClusterMonitor
 from txserf.web.history import without_answers
 from txserf.web.messages import (
     PARAMETERS_LIMIT,
@@ -33,7 +34,6 @@ from txserf.web.messages import (
     send_error,
     send_response,
 )
-from txserf.web.monitor import ClusterMonitor
 from txserf.web.security import SECURITY_HEADERS, AccessControl
 from txserf.web.selector import SELECTORS, select_members
 from txserf.web.sse import SSEBroadcaster

@@ -10,8 +10,8 @@ from txserf.serf.serf import Serf
 from txserf.system.reactors import time_of_day
 from txserf.web.actions import Actions
 from txserf.web.api import APIResource
+from txserf.web.cluster_monitor import ClusterMonitor
 from txserf.web.history import History
-from txserf.web.monitor import ClusterMonitor
 from txserf.web.security import AccessControl
 from txserf.web.server import LimitedSite
 from txserf.web.sse import SSEBroadcaster

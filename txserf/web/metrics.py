@@ -17,7 +17,7 @@ from prometheus_client.registry import Collector
 
 from txserf.handlers import Observer, Outcome, RouterService
 from txserf.rpc.model import MemberStatus
-from txserf.web.monitor import ClusterMonitor
+from txserf.web.cluster_monitor import ClusterMonitor
 
 
 @attrs.frozen

@@ -9,8 +9,8 @@ from twisted.web import http
 
 from txserf.rpc import codec
 from txserf.rpc.model import Member, MemberStatus
+from txserf.web.cluster_monitor import ClusterMonitor
 from txserf.web.messages import PARAMETERS_LIMIT, HTTPError
-from txserf.web.monitor import ClusterMonitor
 
 #: The parameters that select members.
 SELECTORS = ("status", "name", "tag.NAME")

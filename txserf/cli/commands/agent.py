@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf import constant
-from txserf.cli.commands.base import command
+from txserf.cli.commands.decorator import command
 from txserf.cli.completion import complete_member
 from txserf.errors import SerfError, printable
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from txserf.cli.commands.base import format_examples
+from txserf.cli.commands.decorator import format_examples
 from txserf.cli.completion import print_completion
 
 _EXAMPLES = [

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf import constant
-from txserf.cli.commands.base import IncompleteResult, command
+from txserf.cli.commands.decorator import IncompleteResult, command
 from txserf.cli.options import POSITIVE_INT, read_payload
 from txserf.errors import printable
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from txserf.cli.commands.base import command
+from txserf.cli.commands.decorator import command
 from txserf.errors import KeyringError, SerfError, printable
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from txserf.cli.commands.base import IncompleteResult, command
+from txserf.cli.commands.decorator import IncompleteResult, command
 from txserf.cli.options import BASIC_FORMATS, read_payload, select_argument
 
 if TYPE_CHECKING:

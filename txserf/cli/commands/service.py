@@ -8,7 +8,7 @@ from typing import Any
 import click
 from click import Context, Parameter
 
-from txserf.cli.commands.base import format_examples
+from txserf.cli.commands.decorator import format_examples
 from txserf.cli.options import cluster_option
 
 _RUN_EXAMPLES = ["run --app mypackage.ops:router", "run --handler 'user:deploy=./deploy.sh'"]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from txserf.cli.commands.base import command
+from txserf.cli.commands.decorator import command
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext

@@ -16,10 +16,10 @@ from txserf.embedded.key_commands import apply_key_command
 from txserf.embedded.keyring import Keyring
 from txserf.embedded.limits import EVENT_LIMIT, too_large
 from txserf.embedded.membership import MembershipListener, MembershipState
-from txserf.embedded.messages import INTERNAL_PREFIX, PING, QueryMessage, ReplySender
 from txserf.embedded.network import Network
 from txserf.embedded.node import Node, NodeState, SimulatedHost
 from txserf.embedded.queries import IncomingQuery, QueryHandler
+from txserf.embedded.query_messages import INTERNAL_PREFIX, PING, QueryMessage, ReplySender
 from txserf.embedded.re2 import BadPattern
 from txserf.log import Logger
 from txserf.rpc.codec import as_bytes
