@@ -46,7 +46,7 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Harness]:
 
 
 @pytest.fixture(params=BACKENDS)
-def trio(request: pytest.FixtureRequest) -> Iterator[Harness]:
+def three_agents(request: pytest.FixtureRequest) -> Iterator[Harness]:
     yield from _run_agents(request, [{}, {}, {}])
 
 

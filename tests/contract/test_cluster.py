@@ -320,13 +320,13 @@ async def test_with_two_nodes_a_force_leave_stays_local(pair: Harness) -> None:
 
 
 @on_agents
-async def test_with_three_nodes_an_alive_node_refutes_a_force_leave(trio: Harness) -> None:
-    client = await trio.connect(0)
+async def test_with_three_nodes_an_alive_node_refutes_a_force_leave(three_agents: Harness) -> None:
+    client = await three_agents.connect(0)
 
     async def settled() -> bool:
         # Until n1 knows that n3 has joined, its LTime is so low that n2 would ignore the message.
         return int((await client.check_call("stats"))["serf"]["member_time"]) >= 3
 
-    await trio.wait_until(settled)
+    await three_agents.wait_until(settled)
     await client.check_call("force-leave", {"Node": "n2"})
-    await trio.wait_for_status(client, "n2", "alive")
+    await three_agents.wait_for_status(client, "n2", "alive")

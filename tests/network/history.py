@@ -140,7 +140,7 @@ def file_changed_early(history: History, start: float, end: float) -> bool:
     return any(sample.file != samples[0].file for sample in samples if sample.time < held_until)
 
 
-def broken_promises(history: History) -> Iterator[str]:
+def find_violations(history: History) -> Iterator[str]:
     """Check the history of a service that uses only the agent of its own node."""
     repeated = repeated_events(history.txserf_calls)
     if repeated:

@@ -18,7 +18,7 @@ from tests.network.history import (
     RECONNECT_TIME,
     History,
     Sample,
-    broken_promises,
+    find_violations,
     lags,
     payloads,
     repeated_events,
@@ -196,7 +196,7 @@ def random_run(lab: Lab, minutes: float, seed: int) -> None:
         )
         (node.folder / "history.json").write_bytes(msgspec.json.encode(history))
         print_figures(node, history)
-        broken += [f"{node}: {promise}" for promise in broken_promises(history)]
+        broken += [f"{node}: {promise}" for promise in find_violations(history)]
 
     # No single agent has the history of a service that fails over, so less can be checked.
     print(f"{failover_node}: txserf handled {len(failover_node.handled())} events with failover")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tests.network.history import History, Sample, broken_promises
+from tests.network.history import History, Sample, find_violations
 from tests.network.lab import HandlerCall, Member
 
 MEMBERS = {"n1": Member("alive", "1"), "n2": Member("alive", "1")}
@@ -16,7 +16,7 @@ CORRECT = History(SAMPLES, [JOIN, DEPLOY], [JOIN, DEPLOY], agent_downtimes=[], i
 
 
 def check(**changes: object) -> list[str]:
-    return list(broken_promises(replace(CORRECT, **changes)))
+    return list(find_violations(replace(CORRECT, **changes)))
 
 
 def samples_from(second: int, **changes: object) -> list[Sample]:

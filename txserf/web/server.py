@@ -257,7 +257,7 @@ class LimitedSite(Site):
     def add_channel(self, channel: LimitedChannel) -> None:
         # Refusing the new connection instead would let silent clients lock everybody else out.
         if len(self._channels) >= _max_connections():
-            least_important = min(self._channels, key=_importance)
+            least_important = min(self._channels, key=_eviction_order)
             least_important.abort()
         self._channels.append(channel)
         if not self._timeouts.running:
@@ -356,7 +356,7 @@ def _has_passed(start: float | None, seconds: float, now: float) -> bool:
     return start is not None and now - start >= seconds
 
 
-def _importance(channel: LimitedChannel) -> tuple[bool, bool, float]:
+def _eviction_order(channel: LimitedChannel) -> tuple[bool, bool, float]:
     """Return a key that sorts the longest idle connection first, and actions last."""
     has_token = any(request.has_token for request in channel.requests)
     is_busy = channel.idle_since is None
