@@ -21,7 +21,9 @@ from twisted.internet.task import Clock
 
 #: A reactor or clock that a user passes in. Type checkers need a plugin to know what implements an
 #: interface, and they see the global reactor of older Twisted releases as a module.
-ReactorLike: TypeAlias = Union[IReactorTime, ReactorBase, Clock, ModuleType]  # noqa: UP007
+ReactorLike: TypeAlias = Union[  # noqa: UP007
+    IReactorTime, IReactorCore, IReactorProcess, IReactorTCP, ReactorBase, Clock, ModuleType
+]
 
 
 class IReactor(IReactorTime, IReactorCore, IReactorFromThreads, IReactorProcess, IReactorTCP):
