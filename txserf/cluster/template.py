@@ -112,6 +112,8 @@ class Template(Service):
         """
         return self._runner.join_deadline
 
+    doubts_until = join_deadline  # the former name, which was documented
+
     def startService(self) -> None:
         """Start to follow the view. Also start the view if it is not running."""
         self.start_with_deadline(math.inf)
