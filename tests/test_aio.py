@@ -232,7 +232,7 @@ def run_program(program: str) -> tuple[str, str]:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_on_the_event_loop(loop: str, name: str) -> None:
+def test_every_scenario_passes_on_every_event_loop(loop: str, name: str) -> None:
     if loop != "asyncio":
         pytest.importorskip(loop)
     failures, log = run_program(

@@ -82,13 +82,13 @@ class KeyTests(MistakeCase):
     def assert_documented_with_host(self, mistake: str, message: str) -> None:
         self.assert_documented(mistake, message.replace("n1 (embedded)", "127.0.0.1:7373"))
 
-    def test_missing_key(self) -> None:
+    def test_a_missing_key_is_reported(self) -> None:
         message = self.failure_message(self.make_client().members().request(), AuthenticationError)
         self.assert_documented_with_host(
             "The agent's configuration contains an ``rpc_auth``.", message
         )
 
-    def test_wrong_key(self) -> None:
+    def test_a_wrong_key_is_reported(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "wrong"})
         message = self.failure_message(
             self.make_client().auth(AuthKey="wrong").members().request(), AuthenticationError
@@ -97,7 +97,7 @@ class KeyTests(MistakeCase):
 
 
 class ProgramTests(MistakeCase):
-    def test_request_forgotten(self) -> None:
+    def test_a_forgotten_request_causes_a_warning(self) -> None:
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
             self.make_client().members(Status="alive")
@@ -110,7 +110,7 @@ class ProgramTests(MistakeCase):
         )
 
     @pytest.mark.subprocess
-    def test_reactor_forgotten(self) -> None:
+    def test_nothing_happens_without_a_running_reactor(self) -> None:
         program = "import txserf; txserf.Serf().members().addCallback(print)"
         process = subprocess.run(
             [sys.executable, "-c", program],
@@ -125,7 +125,7 @@ class ProgramTests(MistakeCase):
             "The reactor does not run.", "Nothing. The program ends immediately."
         )
 
-    def test_await_in_a_task_of_asyncio(self) -> None:
+    def test_awaiting_a_deferred_in_an_asyncio_task_fails(self) -> None:
         members = self.make_serf().members()
         members.addErrback(lambda _: None)
 
@@ -138,14 +138,14 @@ class ProgramTests(MistakeCase):
             "You called txserf from an asyncio program.", re.sub(" current result.*>", ">", message)
         )
 
-    def test_asyncio_outside_of_the_event_loop(self) -> None:
+    def test_asyncio_calls_fail_outside_the_event_loop(self) -> None:
         error = self.assertRaises(RuntimeError, aio.ClusterView(aio.Serf()).select)
         self.assert_documented(
             "A function of ``txserf.aio`` or asyncio was called outside of the event loop.",
             f"RuntimeError: {error}",
         )
 
-    def test_blocking_in_a_handler(self) -> None:
+    def test_a_blocking_handler_is_reported(self) -> None:
         router = Router()
 
         @router.user_event("deploy")
@@ -168,17 +168,17 @@ class ProgramTests(MistakeCase):
             message.replace(deploy_label, "ops.deploy"),
         )
 
-    def test_event_too_large(self) -> None:
+    def test_an_oversized_event_is_refused(self) -> None:
         message = str(
             self.assertRaises(InvalidRequest, self.make_serf().event, "deploy", b"x" * 2000)
         )
         self.assert_documented("Serf is made for short messages.", message)
 
-    def test_agent_without_a_keyring(self) -> None:
+    def test_a_missing_keyring_is_reported(self) -> None:
         message = self.failure_message(self.make_serf().list_keys(), KeyringError)
         self.assert_documented("The agents do not encrypt their gossip.", message)
 
-    def test_stream_that_nobody_reads(self) -> None:
+    def test_an_unread_stream_causes_a_warning(self) -> None:
         log = Log(self)
         serf = self.make_serf()
         stream = serf.stream("user")
@@ -188,7 +188,7 @@ class ProgramTests(MistakeCase):
         (message,) = (text for text in log.texts if "items are waiting" in text)
         self.assert_documented("Your program opened a stream, but does not read it.", message)
 
-    def test_python_regex_syntax_in_a_filter(self) -> None:
+    def test_python_regex_syntax_in_a_filter_is_refused(self) -> None:
         message = self.failure_message(self.make_serf().members(name="web(?=-1)"), RpcError)
         self.assert_documented(
             "The filter uses Python's syntax, such as ``(?=...)`` or ``\\1``.", message

@@ -222,7 +222,7 @@ class EchoedKeyTests(SynchronousTestCase):
 
 
 class ReprTests(SynchronousTestCase):
-    def test_repr_works_if_that_of_the_endpoint_raises(self) -> None:
+    def test_repr_survives_an_endpoint_with_a_broken_repr(self) -> None:
         class Broken:
             def __repr__(self) -> str:
                 raise RuntimeError

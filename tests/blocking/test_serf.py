@@ -138,7 +138,7 @@ def test_a_call_returns_while_a_log_handler_is_locked(
     assert holds_in_time(lambda: "closed" in caplog.text)
 
 
-def test_a_view_waits_for_its_first_reading_and_then_needs_no_agent(
+def test_a_view_waits_until_it_is_ready_and_then_needs_no_agent(
     blocking_serf: Serf, blocking_cluster: EmbeddedCluster
 ) -> None:
     view = ClusterView(blocking_serf)

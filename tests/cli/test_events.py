@@ -106,7 +106,7 @@ class ShowEventsTests(CliCase):
         self.assertFalse(events.has_ended)
         self.failureResultOf(events.cancel(), CancelledError)
 
-    def test_control_characters_of_strangers_do_not_reach_a_terminal(self) -> None:
+    def test_untrusted_control_characters_do_not_reach_a_terminal(self) -> None:
         events = self.start("events", "-n", "1", out=Terminal())
         self.advance(0.3)
         self.run_command("event", "a", "\x1b]0;owned\x07")

@@ -23,7 +23,7 @@ class MembersTests(CliCase):
         self.cluster.add("web1", {"role": "web", "zone": "a"})
         self.advance(3)
 
-    def test_n2_comes_before_n10(self) -> None:
+    def test_names_are_sorted_in_natural_order(self) -> None:
         self.cluster.add("n10")
         self.advance(3)
         command = self.run_command("members", "-o", "names")

@@ -78,7 +78,7 @@ class QueryTests(CliCase):
         command = self.run_command("query", "load", "role=.*", after=0.5)
         self.assertEqual(command.lines, ["answer web1 0.31"])
 
-    def test_too_many_names_give_the_advice_to_use_tags(self) -> None:
+    def test_the_error_for_too_many_names_suggests_tags(self) -> None:
         for number in range(12):
             self.cluster.add(f"{number}{'x' * 90}")
         self.advance(3)

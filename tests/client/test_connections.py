@@ -133,7 +133,7 @@ class DisconnectTests(ClientCase):
         )
         self.clock.advance(0)
 
-    def test_with_wait_it_closes_after_the_next_request(self) -> None:
+    def test_disconnect_with_wait_closes_after_the_next_request(self) -> None:
         client, agent = self.connect_client()
         waiting = client.members().disconnect(wait=True).request()
         self.assertFalse(agent.closed_by_client)
@@ -160,7 +160,7 @@ class DisconnectTests(ClientCase):
         self.successResultOf(again)
         self.assertFalse(agent.closed_by_client)
 
-    def test_with_wait_it_also_closes_after_a_failure(self) -> None:
+    def test_disconnect_with_wait_also_closes_after_a_failure(self) -> None:
         client, agent = self.connect_client()
         waiting = client.members().disconnect(wait=True).request()
         self.clock.advance(2.1)
@@ -178,7 +178,7 @@ class DisconnectTests(ClientCase):
 
 
 class ContextTests(ClientCase):
-    def test_with_closes_after_all_requests_are_answered(self) -> None:
+    def test_a_with_block_closes_after_all_requests_are_answered(self) -> None:
         with self.make_client() as client:
             waiting = client.members().request()
             agent = self.hosts[0].accept_and_handshake()
@@ -189,7 +189,7 @@ class ContextTests(ClientCase):
         self.clock.advance(0)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
-    def test_with_also_waits_for_requests_from_callbacks(self) -> None:
+    def test_a_with_block_also_waits_for_requests_from_callbacks(self) -> None:
         more: list[object] = []
         with self.make_client() as client:
             client.members().request().addCallback(lambda _: more.append(client.stats().request()))

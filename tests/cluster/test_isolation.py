@@ -65,7 +65,7 @@ class DetectionTests(ViewCase):
         self.run_for(15.0)
         self.assertFalse(view.isolation.has_unconfirmed_failures)
 
-    def test_a_death_is_believed_without_a_ping(self) -> None:
+    def test_a_real_failure_is_reported_without_a_ping(self) -> None:
         isolated = self.record_isolation(8)
         self.nodes.fail("n8")
         self.run_for(10.0)

@@ -40,7 +40,7 @@ class SchedulingTests(TemplateCase):
         self.assertTrue(4.0 <= reloaded_at - change_times[-1] < 4.2, (reloaded_at, change_times))
         self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
 
-    def test_constant_changes_are_rendered_after_at_most(self) -> None:
+    def test_constant_changes_are_rendered_after_the_maximum_delay(self) -> None:
         self.source.write_text("{{ members.n3.tags.number }}")
         self.set_tags("n3", number="x")
         self.run_for(EVENT_DELAY)

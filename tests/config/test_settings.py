@@ -64,7 +64,7 @@ class LoadTests(FileCase):
             message = self.error_message(f'{key} = "x"')
             self.assertIn(f"FILE: there is no option {key!r} (did you mean {known}?)", message)
 
-    def test_a_table_is_refused_by_name(self) -> None:
+    def test_the_error_for_a_toml_table_says_where_options_belong(self) -> None:
         message = (
             "there is no option 'txserf'; write options at the top of the file, not in a table"
         )
@@ -146,7 +146,7 @@ class ValidationTests(SynchronousTestCase):
     def error_message(self, **arguments: object) -> str:
         return str(self.assertRaises(ConfigError, ConfigLoader(arguments).load))
 
-    def test_options_of_the_embedded_cluster_need_it(self) -> None:
+    def test_embedded_options_require_an_embedded_cluster(self) -> None:
         for name in ("embedded_port", "embedded_quiet"):
             self.assertIn("need --embedded", self.error_message(**{name: 1}))
 
@@ -155,10 +155,10 @@ class ValidationTests(SynchronousTestCase):
             "--embedded-port is too high", self.error_message(embedded=2, embedded_port=65535)
         )
 
-    def test_agents_are_real_or_embedded(self) -> None:
+    def test_real_and_embedded_agents_cannot_be_combined(self) -> None:
         self.assertIn("not both", self.error_message(agent="a", embedded=1))
 
-    def test_a_state_needs_handlers(self) -> None:
+    def test_a_state_file_requires_handlers(self) -> None:
         self.assertIn("--state needs", self.error_message(state="/tmp/x"))
 
     def test_the_directory_of_the_state_file_must_exist(self) -> None:
@@ -171,7 +171,7 @@ class ValidationTests(SynchronousTestCase):
             "no directory /nowhere", self.error_message(state=str(link), handler=["true"])
         )
 
-    def test_a_state_is_a_regular_file(self) -> None:
+    def test_the_state_file_must_be_a_regular_file(self) -> None:
         folder = new_folder(self)
         os.mkfifo(folder / "fifo")
         (folder / "link").symlink_to("fifo")

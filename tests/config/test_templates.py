@@ -29,7 +29,7 @@ class OptionTests(OptionsCase):
             ],
         )
 
-    def test_a_table_of_the_file_has_all_arguments(self) -> None:
+    def test_a_template_table_accepts_all_arguments(self) -> None:
         name = self.write_file(
             '[[template]]\nsource = "t.j2"\ndestination = "out"\n'
             'check = "c %s"\nreload = "r"\nsettle = 2\n'

@@ -52,7 +52,7 @@ def serf() -> Iterator[SerfCLI]:
 
 
 @in_reactor
-async def test_members_and_tags(serf: SerfCLI) -> None:
+async def test_serf_lists_members_and_changes_tags(serf: SerfCLI) -> None:
     listing = json.loads(await serf("members", "-format=json"))
     actual = {member["name"]: (member["addr"], member["status"]) for member in listing["members"]}
     expected = {name: (agent.bind, "alive") for name, agent in serf.cluster.agents.items()}
@@ -68,7 +68,7 @@ async def test_members_and_tags(serf: SerfCLI) -> None:
 
 
 @in_reactor
-async def test_events_and_queries(serf: SerfCLI) -> None:
+async def test_serf_sends_events_and_queries(serf: SerfCLI) -> None:
     serf.cluster.agents["n2"].handle_query("load", lambda event: b"0.31" + event.payload)
     output = await serf("query", "-timeout=500ms", "load", "1m")
     assert "Response from 'n2': 0.311m" in output
@@ -83,7 +83,7 @@ async def test_events_and_queries(serf: SerfCLI) -> None:
 
 
 @in_reactor
-async def test_info_rtt_and_reachability(serf: SerfCLI) -> None:
+async def test_serf_reports_info_rtt_and_reachability(serf: SerfCLI) -> None:
     info = await serf("info")
     assert "name = n1" in info
     assert "members = 3" in info
@@ -94,7 +94,7 @@ async def test_info_rtt_and_reachability(serf: SerfCLI) -> None:
 
 
 @in_reactor
-async def test_keys(serf: SerfCLI) -> None:
+async def test_serf_rotates_keys(serf: SerfCLI) -> None:
     assert f"{KEY}  [3/3]" in await serf("keys", "-list")
     assert "Successfully installed key" in await serf("keys", f"-install={OTHER_KEY}")
     assert "Successfully changed primary key" in await serf("keys", f"-use={OTHER_KEY}")
@@ -106,7 +106,7 @@ async def test_keys(serf: SerfCLI) -> None:
 
 
 @in_reactor
-async def test_join_leave_and_force_leave(serf: SerfCLI) -> None:
+async def test_serf_can_join_leave_and_force_leave(serf: SerfCLI) -> None:
     outsider = serf.cluster.add("n4", join=False)
     assert "contacting 1 nodes" in await serf("join", outsider.bind)
     assert "n4" in await serf("members")

@@ -83,7 +83,7 @@ class ConsoleTests(SynchronousTestCase):
     def test_a_pipe_has_the_default_size(self) -> None:
         self.assertEqual(self.plain.size, (80, 24))
 
-    def test_columns_are_aligned_in_every_script(self) -> None:
+    def test_columns_are_aligned_in_every_writing_system(self) -> None:
         names = {
             "ที่": 1,
             "नमस्ते": 4,

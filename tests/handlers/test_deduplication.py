@@ -173,7 +173,7 @@ class RuleTests(DeduplicatorCase):
         self.poll("alive alive alive", event_clock=6, seconds=300)
         self.assertTrue(self.skips(DEPLOY))
 
-    def test_a_left_member_does_not_delay_expiry(self) -> None:
+    def test_a_member_that_left_does_not_delay_expiry(self) -> None:
         self.poll("alive alive left", event_clock=5, seconds=65)
         self.restart()
         self.assertFalse(self.skips(DEPLOY))

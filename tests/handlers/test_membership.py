@@ -32,7 +32,7 @@ class MembershipTests(RouterCase):
         self.assertEqual(existing, ["join n1 n3"])
         self.assertEqual(changes, ["join n3"])
 
-    def test_existing_needs_the_kind_join(self) -> None:
+    def test_existing_is_only_allowed_for_join_handlers(self) -> None:
         self.assertRaises(InvalidRequest, self.router.member_event, "failed", existing=True)
 
     def test_after_a_gap_handlers_receive_what_has_changed(self) -> None:

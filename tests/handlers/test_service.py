@@ -208,7 +208,7 @@ class LifecycleTests(RouterCase):
             self.assertEqual(serf.running, not started_by_service)
             serf.startService()  # from now on it is not the service's own
 
-    def test_in_a_multiservice_the_serf_closes_after_all_routers_in_any_order(self) -> None:
+    def test_the_serf_closes_last_whatever_the_order_of_services(self) -> None:
         @self.router.query()
         async def slow(event: QueryEvent) -> str:
             await deferLater(self.clock, 1.0)

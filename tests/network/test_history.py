@@ -41,7 +41,7 @@ def test_view_and_file_may_be_wrong_for_ten_seconds() -> None:
     ]
 
 
-def test_a_member_handler_must_know_as_much_as_that_of_the_agent() -> None:
+def test_a_member_handler_must_keep_up_with_the_agents_handler() -> None:
     assert check(txserf_calls=[DEPLOY]) == ["member handler wrong about n2 for 30.0 s from 0"]
 
 

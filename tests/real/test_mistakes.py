@@ -25,14 +25,14 @@ async def connect_error(host: str) -> str:
 
 
 @in_reactor
-async def test_no_agent() -> None:
+async def test_a_missing_agent_gives_the_documented_error() -> None:
     message = await connect_error("127.0.0.1:1")
     message = message.replace("127.0.0.1:1", "127.0.0.1:7373")
     assert message == MESSAGES["No agent is running at this address."]
 
 
 @in_reactor
-async def test_the_gossip_port(agent: Agent) -> None:
+async def test_the_gossip_port_gives_the_documented_error(agent: Agent) -> None:
     message = await connect_error(agent.bind)
     message = message.replace(agent.bind, "127.0.0.1:7946")
     assert message == MESSAGES["Port 7946 is for the gossip between agents."]
@@ -48,7 +48,7 @@ class BadRequestProtocol(Protocol):
 
 
 @in_reactor
-async def test_an_http_server() -> None:
+async def test_an_http_server_is_recognized() -> None:
     endpoint = TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1")
     port = await endpoint.listen(Factory.forProtocol(BadRequestProtocol))
     host = f"127.0.0.1:{port.getHost().port}"

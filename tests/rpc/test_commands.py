@@ -228,7 +228,7 @@ class ArgumentTests(SynchronousTestCase):
                 on_wire = list(plain)
             self.assertEqual(sent_body(command, **{name: given})[name], on_wire)
 
-    def test_the_limit_of_payloads_is_read_at_the_call(self) -> None:
+    def test_the_payload_limit_is_read_on_every_call(self) -> None:
         check_arguments(commands.EVENT, Payload=b"x" * 1024)
         self.patch(constant, "PAYLOAD_SIZE_LIMIT", 2)
         self.error_message(commands.EVENT, {"Name": "e", "Payload": b"xxx"})

@@ -59,7 +59,7 @@ class TemplateServiceTests(ViewCase):
         self.assertEqual(self.files(), {"a": "n1 n2 n3 ", "b": "3", "c": "3"})
         self.stop()
 
-    def test_a_reload_takes_effect_immediately_also_in_a_cluster_of_one(self) -> None:
+    def test_a_reload_takes_effect_immediately_even_with_a_single_node(self) -> None:
         self.nodes.add("n4", join=False)
         self.serf = self.new_serf("n4")
         templates = self.start_templates(self.make_config("a"))

@@ -46,7 +46,7 @@ class EventTests(ActionCase):
 
         self.assertIn("limit", response.json["error"])
 
-    def test_invalid_fields_are_refused_by_name(self) -> None:
+    def test_an_invalid_field_is_named_in_the_error(self) -> None:
         cases: tuple[tuple[str, object, str], ...] = (
             ("/event", {"payload": "x"}, "`name`"),
             ("/event", {"name": 1}, "$.name"),

@@ -31,7 +31,7 @@ class HistoryTests(EventCase):
         (member,) = self.get(f"/members?name={name}").json
         return member["last"]
 
-    def test_a_member_has_its_last_change_with_the_status_before_it(self) -> None:
+    def test_the_last_change_of_a_member_includes_its_previous_status(self) -> None:
         self.assertIsNone(self.last_change("n3"))
 
         self.run_for(100.0)

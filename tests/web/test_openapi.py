@@ -111,23 +111,23 @@ class OpenAPITests(ActionCase):
         documented = {path: list(methods) for path, methods in paths.items()}
         self.assertEqual(documented, served)
 
-    def test_members(self) -> None:
+    def test_members_match_the_specification(self) -> None:
         self.assertIn(200, self.fuzz("/members", "GET"))
 
-    def test_service_discovery(self) -> None:
+    def test_service_discovery_matches_the_specification(self) -> None:
         self.assertEqual(self.fuzz("/sd", "GET") - {200, 400}, set())
 
-    def test_coordinates(self) -> None:
+    def test_coordinates_match_the_specification(self) -> None:
         self.assertIn(200, self.fuzz("/coordinates", "GET"))
 
-    def test_events(self) -> None:
+    def test_events_match_the_specification(self) -> None:
         self.assertIn(200, self.fuzz("/events", "GET"))
 
-    def test_paths_without_parameters(self) -> None:
+    def test_paths_without_parameters_match_the_specification(self) -> None:
         for path in ("/health", "/state", "/history", "/metrics"):
             self.assertEqual(self.fuzz(path, "GET"), {200})
 
-    def test_actions(self) -> None:
+    def test_actions_match_the_specification(self) -> None:
         for path, status in {"/event": 200, "/query": 200, "/force-leave": 404}.items():
             self.assertIn(status, self.fuzz(path, "POST"), path)
             self.assertEqual(self.fuzz(path, "POST", token=None), {401}, path)

@@ -22,7 +22,7 @@ from txserf.web.service import WebService, parse_endpoint
 
 
 class EndpointTests(SynchronousTestCase):
-    def test_a_number_is_a_port_of_127_0_0_1(self) -> None:
+    def test_a_number_means_a_loopback_port(self) -> None:
         reactor = MemoryReactorClock()
         parse_endpoint(reactor, "9100").listen(Factory())
         ((port, _, _, interface),) = reactor.tcpServers

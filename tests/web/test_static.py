@@ -29,7 +29,7 @@ class PageTests(WebCase):
             self.assertEqual(response.body, _INDEX)
             self.assertEqual(response.headers["content-type"], "text/html; charset=utf-8")
 
-    def test_the_page_works_in_a_folder_of_a_proxy(self) -> None:
+    def test_the_page_works_under_a_path_prefix(self) -> None:
         loaded = re.findall(r'(?:src|href)="([^"#]+)"', _INDEX)
         self.assertEqual(loaded, ["icon-starting.svg", "page.css", "main.js", "members"])
         requested = re.findall(
