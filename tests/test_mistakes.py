@@ -135,7 +135,8 @@ class ProgramTests(MistakeCase):
         error = self.assertRaises(RuntimeError, asyncio.run, main())
         message = re.sub("0x[0-9a-f]+", "0x...", f"RuntimeError: {error}")
         self.assert_documented(
-            "You called txserf from an asyncio program.", re.sub(" current result.*>", ">", message)
+            "You called the Twisted API from an asyncio program.",
+            re.sub(" current result.*>", ">", message),
         )
 
     def test_asyncio_calls_fail_outside_the_event_loop(self) -> None:
