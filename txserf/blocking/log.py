@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
+import queue
 import threading
-from queue import SimpleQueue
 
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from zope.interface import implementer
@@ -31,7 +31,9 @@ class LoggingObserver:
     """
 
     def __init__(self) -> None:
-        self._records: SimpleQueue[tuple[logging.LogRecord, threading.Event]] = SimpleQueue()
+        # Look up SimpleQueue only now, because gevent may have replaced it since the import.
+        self._records: queue.SimpleQueue[tuple[logging.LogRecord, threading.Event]]
+        self._records = queue.SimpleQueue()
         threading.Thread(target=self._write_records, name="txserf-log", daemon=True).start()
 
     def __call__(self, event: LogEvent) -> None:

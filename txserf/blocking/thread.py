@@ -47,9 +47,8 @@ class Inbox:
             try:
                 callback = self._callbacks.get(timeout=_SIGNAL_CHECK_INTERVAL)
             except queue.Empty:
-                callback = (
-                    thread.check_not_inherited
-                )  # a callback or a signal handler may have forked
+                thread.check_not_inherited()  # a callback or a signal handler may have forked
+                continue
             if callback is None:
                 return self._result
             callback()
