@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest_twisted  # type: ignore[import-untyped]  # it ships no types
@@ -40,3 +41,12 @@ def wait_for(result: Deferred[T]) -> T:
     """Run the reactor until a Deferred has a result. For fixtures, which cannot await."""
     value: T = pytest_twisted.blockon(result)
     return value
+
+
+def in_folder(folder: Path, command: list[str]) -> list[str]:
+    """
+    Return a command line that runs *command* in *folder*.
+
+    With its argument ``path``, ``spawnProcess`` would fork, which is unsafe beside threads.
+    """
+    return ["/bin/sh", "-c", 'cd "$0" && exec "$@"', str(folder), *command]

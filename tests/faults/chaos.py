@@ -30,7 +30,7 @@ from tests.faults.environments import rpc_endpoint, wait_until
 from tests.faults.faults import Direction
 from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.faults.scenarios import Report
-from tests.in_reactor import reactor
+from tests.in_reactor import in_folder, reactor
 from txserf.rpc import codec
 
 ROOT = Path(__file__).parents[2]
@@ -116,12 +116,12 @@ class ServiceProcess(ProcessProtocol):
     def __init__(self, folder: Path, hosts: str) -> None:
         self.exited: Deferred[None] = Deferred()
         options = [f"--agent={hosts}", "--state=state", "--app=handlers:router"]
-        command = [sys.executable, "-m", "txserf", "run", *options]
+        command = in_folder(folder, [sys.executable, "-m", "txserf", "run", *options])
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         with (folder / "log").open("ab") as log:
             descriptors = {0: "w", 1: log.fileno(), 2: log.fileno()}
             self.process = reactor.spawnProcess(
-                self, command[0], command, environment, str(folder), childFDs=descriptors
+                self, command[0], command, environment, childFDs=descriptors
             )
 
     def processEnded(self, reason: Failure = connectionDone) -> None:

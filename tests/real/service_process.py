@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.in_reactor import reactor, wait_for
+from tests.in_reactor import in_folder, reactor, wait_for
 from tests.real.helpers import Waitable
 
 ROOT = Path(__file__).parents[2]
@@ -31,11 +31,9 @@ class ServiceProcess(Waitable, ProcessProtocol):
         self.has_exited = False
         self.killed_by: int | None = None
         self._partial_line = ""
-        command = [sys.executable, "-m", "txserf", "run"]
+        command = in_folder(folder, [sys.executable, "-m", "txserf", "run", *options])
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-        self.process = reactor.spawnProcess(
-            self, sys.executable, [*command, *options], env=environment, path=str(folder)
-        )
+        self.process = reactor.spawnProcess(self, command[0], command, env=environment)
 
     def outReceived(self, data: bytes) -> None:
         text = self._partial_line + data.decode()
