@@ -199,6 +199,11 @@ class IsolationDetector:
             return  # Another stream would lose the events that this agent catches up on later.
 
         host = await _first_healthy_host(factory)
+        if host is not None and self._standalone and connection.is_open:
+            # If it has joined in the meantime, leaving would lose the events that it now replays.
+            members = await self._serf.members(status=MemberStatus.ALIVE)
+            if len(members) > 1:
+                host = None
         if host is not None and connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
