@@ -139,7 +139,6 @@ def test_shutdown_does_not_wait_for_an_unreachable_agent(
         started_at = time.monotonic()
         program.terminate()
         assert (program.wait(20), program.stderr.read()) == (0, "")
-        assert (
-            time.monotonic() - started_at < 2.5
-        )  # a second, and the end of Python on a busy machine
+        # It waits for a second, and Python needs time to exit on a busy machine.
+        assert time.monotonic() - started_at < 2.5
     agent.process.send_signal(signal.SIGCONT)
