@@ -19,6 +19,7 @@ from txserf.cluster import view
 from txserf.cluster.changes import Change
 from txserf.cluster.matching import TagMatch
 from txserf.cluster.ring import Ring
+from txserf.cluster.watcher import DEFAULT_GRACE
 from txserf.connection.hosts import Host
 from txserf.errors import InvalidRequest, SerfError
 from txserf.rpc.model import Member
@@ -68,7 +69,7 @@ class ClusterView:
         status: str | None = None,
         tags: Mapping[str, TagMatch] | None = None,
         resync: float | Literal["auto"] | None = "auto",
-        grace: float = 60.0,
+        grace: float = DEFAULT_GRACE,
     ) -> None:
         if not isinstance(serf, Serf):
             raise InvalidRequest("ClusterView: serf must be a txserf.blocking.Serf")
