@@ -9,6 +9,7 @@ from pathlib import Path
 
 from txserf.log import Logger
 from txserf.system.atomic_file import AtomicWriter
+from txserf.system.files import is_link_of_another_user
 
 _log = Logger(namespace="txserf.cluster")
 
@@ -80,5 +81,5 @@ class OutputFile:
             return
         if os.path.realpath(self.path) != self._link_target:
             raise OSError("it has become a link to another file; remove the link, or restart")
-        if self.path.lstat().st_uid not in (0, os.geteuid()):
+        if is_link_of_another_user(self.path):
             raise OSError("it is a link of another user; name the file itself")

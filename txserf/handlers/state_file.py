@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import stat
-import sys
 import zlib
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -16,6 +15,7 @@ from typing import NamedTuple
 from txserf.log import Logger
 from txserf.rpc.codec import as_bytes
 from txserf.rpc.model import UserEvent
+from txserf.system.files import is_link_of_another_user
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -59,8 +59,7 @@ class StateFile:
     """
 
     def __init__(self, path: Path) -> None:
-        is_posix_link = sys.platform != "win32" and path.is_symlink()
-        if is_posix_link and path.lstat().st_uid not in (0, os.geteuid()):
+        if is_link_of_another_user(path):
             raise OSError("it is a link of another user; choose another file")
         self._path = os.path.realpath(path)
         with ExitStack() as on_error:

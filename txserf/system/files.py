@@ -1,8 +1,10 @@
-"""Checks the type of a file before it is opened."""
+"""Checks the type and the owner of a file before it is opened."""
 
 from __future__ import annotations
 
+import os
 import stat
+import sys
 from pathlib import Path
 
 _FILE_TYPES = {stat.S_IFDIR: "a directory", stat.S_IFIFO: "a FIFO", stat.S_IFSOCK: "a socket"}
@@ -20,3 +22,10 @@ def special_file_type(path: Path) -> str | None:
     if stat.S_ISREG(mode):
         return None
     return _FILE_TYPES.get(stat.S_IFMT(mode), "a device")
+
+
+def is_link_of_another_user(path: Path) -> bool:
+    """Return whether *path* is a symbolic link that belongs neither to this user nor to root."""
+    if sys.platform == "win32" or not path.is_symlink():
+        return False
+    return path.lstat().st_uid not in (0, os.geteuid())
