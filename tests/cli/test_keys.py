@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 
-from tests.cli.cli_case import CliCase
+from tests.cli.cli_case import CliCase, StartedCommand
 from txserf.embedded import EmbeddedCluster
 
 
@@ -48,3 +48,46 @@ class KeysTests(CliCase):
         self.set_stdin(self.old_key.encode() + b"\n")
         command = self.run_command("keys", "install", "-", after=5)
         self.assertEqual(command.lines, ["install: done on 1 of 1 nodes"])
+
+    def install_while_n2_is_failed(self) -> StartedCommand:
+        self.cluster.fail("n2")
+        self.advance(10)
+        command = self.start("keys", "install", self.new_key, "-o", "json")
+        self.assertEqual(command.exit_code(5), 0)
+        return command
+
+    def test_install_names_failed_members(self) -> None:
+        command = self.install_while_n2_is_failed()
+        self.assertIn("failed members missed this change: n2;", command.errors)
+        self.assertEqual(command.json["failed"], ["n2"])
+
+    def test_use_and_remove_change_nothing_while_a_member_is_failed(self) -> None:
+        self.install_while_n2_is_failed()
+        for action in ("remove", "use"):
+            command = self.start("keys", action, self.new_key)
+            self.assertEqual(command.exit_code(5), 1)
+            self.assertIn("could lock out failed members: n2;", command.errors)
+
+        self.assertIn(self.new_key, self.run_command("keys", after=5).output)
+        # The agent would refuse this if the new key were in use.
+        self.assertEqual(self.start("keys", "remove", self.new_key, "--yes").exit_code(5), 0)
+
+    def test_yes_rotates_without_the_failed_member(self) -> None:
+        self.install_while_n2_is_failed()
+        for action, key in (("use", self.new_key), ("remove", self.old_key)):
+            command = self.start("keys", action, key, "--yes")
+            self.assertEqual(command.exit_code(5), 0)
+            self.assertIn("missed this change: n2", command.errors)
+        self.assertEqual(self.run_command("keys", after=5).lines, [f"{self.new_key}  1/1"])
+
+    def test_use_is_refused_until_a_member_that_came_back_has_the_gossip_key(self) -> None:
+        self.install_while_n2_is_failed()
+        self.cluster.recover("n2")
+        self.advance(10)
+
+        command = self.start("keys", "use", self.new_key)
+        self.assertEqual(command.exit_code(5), 1)
+        self.assertIn("only 1 of 2 nodes have this gossip key", command.errors)
+
+        self.run_command("keys", "install", self.new_key, after=5)
+        self.run_command("keys", "use", self.new_key, after=5)

@@ -18,10 +18,15 @@ if TYPE_CHECKING:
 @command("keys", "keys install - <gossip.key")
 @click.argument("action", type=click.Choice(["list", "install", "use", "remove"]), default="list")
 @click.argument("key", required=False)
-async def keys(context: CommandContext, action: str, key: str | None) -> None:
+@click.option("--yes", is_flag=True, help="Use or remove KEY even if this locks members out.")
+async def keys(context: CommandContext, action: str, key: str | None, yes: bool) -> None:
     """
-    Show or change the keys that encrypt the gossip. If KEY is -, it is read from standard input, so
-    that other users cannot see it.
+    Show or change the gossip keys. If KEY is -, it is read from standard input, so that other users
+    cannot see it.
+
+    To replace a gossip key, install the new one, use it, and remove the old one. The last two steps
+    are refused while a member is failed. Agents need -keyring-file, or they forget these changes
+    when they restart.
     """
     if action == "list" and key is not None:
         raise click.UsageError("keys list takes no KEY")
@@ -34,7 +39,7 @@ async def keys(context: CommandContext, action: str, key: str | None) -> None:
         if key is None:
             await _list_keys(context)
         else:
-            await _change_keyring(context, action, key)
+            await _change_keyring(context, action, key, force=yes)
     except KeyringError as error:
         messages = [f"{error.command}: {error.message}"]
         if error.reply is not None:
@@ -51,7 +56,17 @@ async def _list_keys(context: CommandContext) -> None:
         context.output.write_table(rows, ("KEY", "NODES"))
 
 
-async def _change_keyring(context: CommandContext, action: str, key: str) -> None:
+async def _change_keyring(context: CommandContext, action: str, key: str, *, force: bool) -> None:
+    # Agents count only live members, so they report success although these miss the change.
+    failed = sorted(member.name for member in await context.serf.members(status="failed"))
+    if failed and action != "install" and not force:
+        raise SerfError(
+            f"keys {action} could lock out failed members: {', '.join(failed)}; "
+            "start them, remove them with force-leave, or add --yes"
+        )
+    if action == "use" and not force:
+        await _check_installed_everywhere(context, key)
+
     if action == "install":
         reply = await context.serf.install_key(key)
     elif action == "use":
@@ -59,9 +74,30 @@ async def _change_keyring(context: CommandContext, action: str, key: str) -> Non
     else:
         reply = await context.serf.remove_key(key)
 
-    result = {"nodes": reply.nodes, "responses": reply.responses, "messages": reply.messages}
+    result = {
+        "nodes": reply.nodes,
+        "responses": reply.responses,
+        "messages": reply.messages,
+        "failed": failed,
+    }
     summary = f"{action}: done on {reply.responses} of {reply.nodes} nodes"
     context.output.write_result(result, summary, *_node_messages(reply))
+    if failed:
+        message = f"failed members missed this change: {', '.join(failed)}"
+        if action == "install":
+            message += "; repeat it when they are back"
+        context.log.write(message)
+
+
+async def _check_installed_everywhere(context: CommandContext, key: str) -> None:
+    """Refuse a gossip key that a member lacks, because it was down when the key was installed."""
+    reply = await context.serf.list_keys()
+    count = reply.keys.get(key, 0)
+    if 0 < count < reply.nodes:  # if nobody has it, the agents refuse it themselves
+        raise SerfError(
+            f"only {count} of {reply.nodes} nodes have this gossip key; "
+            "run 'txserf keys install' again, or add --yes"
+        )
 
 
 def _node_messages(reply: KeyReply) -> list[str]:
