@@ -12,6 +12,7 @@ from txserf.client.requests import Response, Responses
 from txserf.connection.hosts import Host
 from txserf.errors import (
     AuthenticationError,
+    Closed,
     ConnectError,
     ConnectionLost,
     Disconnected,
@@ -116,7 +117,7 @@ class DisconnectTests(ClientCase):
         client, agent = self.connect_client()
         waiting = client.members().request()
         self.disconnect(client, agent)
-        self.assertIs(type(self.error_of(waiting, Disconnected)), Disconnected)
+        self.assertIs(type(self.error_of(waiting, Disconnected)), Closed)
         waiting = client.members().request()
         self.disconnect(client)
         self.error_of(waiting, Disconnected)

@@ -12,6 +12,7 @@ from txserf import constant
 from txserf.connection.hosts import Host
 from txserf.errors import (
     AuthenticationError,
+    Closed,
     ConnectError,
     ConnectionLost,
     Disconnected,
@@ -82,7 +83,7 @@ class LossTests(SerfCase):
         self.assertNoResult(leave)  # no errback runs inside close()
 
         self.clock.advance(0)
-        self.assertIs(type(self.failureResultOf(leave).value), Disconnected)
+        self.assertIs(type(self.failureResultOf(leave).value), Closed)
 
     def test_an_invalid_reply_fails_its_call_and_the_others_are_retried(self) -> None:
         self.patch(constant, "MESSAGE_SIZE_LIMIT", 1000)

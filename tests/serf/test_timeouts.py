@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from tests.fakes import MEMBER, Endpoint, user_event
 from tests.serf.serf_case import SerfCase
 from txserf.cluster.view import ClusterView
-from txserf.errors import Disconnected, RequestTimeout
+from txserf.errors import Closed, Disconnected, RequestTimeout
 from txserf.handlers.router import Router
 from txserf.serf.serf import Serf
 
@@ -136,7 +136,7 @@ class RestartTests(SerfCase):
         self.assertEqual(self.endpoint.accept_and_handshake().read_requests(), [])
         self.failureResultOf(event, StopAsyncIteration)
         self.failureResultOf(stream.when_active(), Disconnected)
-        self.assertIs(type(stream.error), Disconnected)
+        self.assertIs(type(stream.error), Closed)
 
     def test_a_view_resumes_with_the_new_members(self) -> None:
         view = ClusterView(self.serf, resync=None, grace=0)

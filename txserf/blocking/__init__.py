@@ -17,6 +17,7 @@ from txserf.blocking.streams import Feed, QueryEvent, Stream
 from txserf.blocking.view import ClusterView
 from txserf.errors import (
     AuthenticationError,
+    Closed,
     ConnectError,
     ConnectionLost,
     Disconnected,
@@ -32,6 +33,7 @@ __all__ = [
     "Advertisement",
     "AuthenticationError",
     "Client",
+    "Closed",
     "ClusterView",
     "ConnectError",
     "ConnectionLost",

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf.callbacks import CallbackChain
-from txserf.errors import Disconnected, SerfError
+from txserf.errors import Closed, SerfError
 from txserf.log import Logger
 from txserf.rpc.model import Member
 from txserf.serf.feed import Feed
@@ -75,7 +75,7 @@ class Changes(Feed[Change]):
     def finish(self, reason: SerfError) -> None:
         """End the iteration after the buffered changes. A normal stop is not an error."""
         self._unsubscribe(self)
-        if type(reason) is Disconnected:
+        if isinstance(reason, Closed):
             self._end(None)
         else:
             self._end(reason)

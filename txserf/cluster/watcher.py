@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from txserf.callbacks import Callback
 from txserf.cluster.isolation import IsolationDetector
-from txserf.errors import Disconnected, SerfError, reason_text
+from txserf.errors import Closed, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import MEMBER_KINDS, Event, Gap, Member, MemberEvent
 from txserf.serf.serf import Serf
@@ -129,7 +129,7 @@ class MemberWatcher:
     async def _consume_stream(self, stream: EventStream) -> None:
         """Turn events and gaps into snapshots, until the stream ends."""
         self._restart_polling(stream)
-        reason: SerfError = Disconnected("the Serf of this ClusterView is closed")
+        reason: SerfError = Closed("the Serf of this ClusterView is closed")
         try:
             await stream.when_active(math.inf)
             async for item in stream:
@@ -140,7 +140,7 @@ class MemberWatcher:
                     if not self._wakeup.called:
                         self._wakeup.callback(None)
         except SerfError as error:
-            if type(error) is not Disconnected:
+            if not isinstance(error, Closed):
                 reason = error
 
         if stream is not self.stream:
@@ -151,7 +151,7 @@ class MemberWatcher:
 
     def _reopen_later(self, reason: SerfError) -> None:
         """Open a new stream as soon as the `Serf` is running. After an error, wait first."""
-        if type(reason) is Disconnected:
+        if isinstance(reason, Closed):
             self._task = succeed(None)
         else:
             _log.error("cannot follow the members: {reason}", reason=reason_text(reason))

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from txserf.errors import Disconnected, reason_text
+from txserf.errors import Closed, Disconnected, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.dispatcher import Dispatcher
 from txserf.handlers.handler import Audience
@@ -128,7 +128,7 @@ class RouterService(Service):
 
             await stream.finished
             self._poller.stop()
-            if type(stream.error) is Disconnected:
+            if isinstance(stream.error, Closed):
                 await self.serf.session.when_restarted()
             elif stream.error is not None:
                 _log.error("cannot follow the events: {reason}", reason=reason_text(stream.error))
