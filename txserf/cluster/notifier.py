@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections import deque
 from collections.abc import Callable
 
@@ -12,6 +11,7 @@ from txserf.cluster.changes import Change, ChangeCallback, Changes
 from txserf.errors import SerfError
 from txserf.rpc.model import Member
 from txserf.serf.serf import Serf
+from txserf.waiters import Waiters
 
 _Listener = Changes | ChangeCallback
 
@@ -30,7 +30,7 @@ class ChangeNotifier:
         self._serf = serf
         self._is_paused = is_paused
         self._queue: deque[tuple[Change, tuple[_Listener, ...]]] = deque()
-        self._waiters: deque[Deferred[None]] = deque()
+        self._waiters: Waiters[None] = Waiters()
         self._flush_scheduled = False
 
     def subscribe(self, listener: _Listener) -> None:
@@ -43,9 +43,7 @@ class ChangeNotifier:
 
     def next_update(self) -> Deferred[None]:
         """Return a Deferred that fires at the next flush, or fails at `end_waiting`."""
-        waiter: Deferred[None] = Deferred(canceller=self._waiters.remove)
-        self._waiters.append(waiter)
-        return waiter
+        return self._waiters.wait()
 
     def enqueue(self, old: Member | None, new: Member | None) -> None:
         """Keep a change for the next flush."""
@@ -63,7 +61,7 @@ class ChangeNotifier:
     def _flush(self) -> None:
         self._flush_scheduled = False
 
-        # Both loops count first, so anything that a callback adds waits for the next flush.
+        # Count first, so that anything that a callback adds waits for the next flush.
         for _ in range(len(self._queue)):
             if self._is_paused():  # A listener may have stopped the view.
                 break
@@ -72,22 +70,19 @@ class ChangeNotifier:
                 if listener in self.listeners:
                     listener.put(change)
 
-        for _ in range(len(self._waiters)):
-            if self._waiters:  # A callback may have cancelled the others.
-                self._waiters.popleft().callback(None)
+        self._waiters.fire(None)
 
     def end_waiting(self, reason: SerfError) -> Deferred[None]:
         """End the iterators and fail the waiting calls, in the next turn. Callbacks remain."""
         waiters = self._waiters
-        self._waiters = deque()
+        self._waiters = Waiters()
         iterators = [listener for listener in self.listeners if isinstance(listener, Changes)]
         ended: Deferred[None] = Deferred()
 
         def end() -> None:
             for iterator in iterators:
                 iterator.finish(reason)
-            while waiters:
-                waiters.popleft().errback(copy.copy(reason))
+            waiters.fail(reason)
             ended.callback(None)
 
         # Unlike with deferLater, this happens even if the caller cancels the Deferred.

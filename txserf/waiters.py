@@ -1,0 +1,47 @@
+"""Deferreds that wait for the same thing."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator
+from typing import Generic, TypeVar
+
+from twisted.internet.defer import Deferred
+
+T = TypeVar("T")
+
+
+class Waiters(Generic[T]):
+    """
+    Deferreds that fire together, in the order in which they began to wait.
+
+    Their callbacks may cancel other waiters. Waiters that they add wait for the next time.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[Deferred[T], None] = {}  # an ordered set
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def wait(self) -> Deferred[T]:
+        """Return a Deferred for the next `fire` or `fail`. Cancelling it affects no other."""
+        waiter: Deferred[T] = Deferred(self._waiting.pop)
+        self._waiting[waiter] = None
+        return waiter
+
+    def fire(self, value: T) -> None:
+        """Pass *value* to all waiters."""
+        for waiter in self._take():
+            waiter.callback(value)
+
+    def fail(self, error: BaseException) -> None:
+        """Fail all waiters, each with its own copy of *error*."""
+        for waiter in self._take():
+            waiter.errback(copy.copy(error))
+
+    def _take(self) -> Iterator[Deferred[T]]:
+        for waiter in list(self._waiting):
+            if waiter in self._waiting:
+                del self._waiting[waiter]
+                yield waiter
