@@ -87,7 +87,7 @@ class Serf:
         create = partial(
             serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
-        parsed_hosts = create(hosts).factory.hosts  # this checks all arguments
+        parsed_hosts = create(hosts).hosts  # this checks all arguments
         check_hosts(parsed_hosts)
         self._hosts = parsed_hosts
         self.proxy = Proxy(lambda reactor: create(parsed_hosts, reactor=reactor), serf.Serf.close)

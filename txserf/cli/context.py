@@ -110,7 +110,7 @@ class CommandContext:
 
     def check_agent_answered(self) -> None:
         """Raise `ConnectError` if there has never been a connection."""
-        if not self.serf.factory.connections:
+        if not self.serf.connections:
             reason = self.serf.why_disconnected
             raise ConnectError(f"no agent answered within {self.timeout:g} s: {reason}")
 

@@ -84,7 +84,7 @@ class IsolationDetector:
     @property
     def needs_polling(self) -> bool:
         """Whether `check` must be called again even without an event."""
-        can_fail_over = len(self._serf.factory.hosts) > 1
+        can_fail_over = len(self._serf.hosts) > 1
         return self.isolated or (self._standalone and can_fail_over)
 
     @property
@@ -141,7 +141,7 @@ class IsolationDetector:
     async def _peers_are_silent(self, alive_count: int, after_failure: bool) -> bool:
         """Return whether the agent reaches none of the peers that it still lists as alive."""
         suspicious = after_failure or self.isolated
-        if not suspicious and len(self._serf.factory.hosts) == 1:
+        if not suspicious and len(self._serf.hosts) == 1:
             return False  # only a failover needs to know when the agent was last healthy
 
         stats = await self._serf.stats()

@@ -156,7 +156,7 @@ class MemberWatcher:
         else:
             _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
             self._task = deferLater(self._serf.clock, _MAX_BACKOFF)
-        self._task.addCallback(lambda _: self._serf.session.when_restarted())
+        self._task.addCallback(lambda _: self._serf.when_restarted())
         self._task.addCallback(lambda _: self.open())
         self._task.addErrback(_log_unexpected)
 
@@ -200,7 +200,7 @@ class MemberWatcher:
                 members = await self._serf.members()
                 await self._isolation.check(members)
             except SerfError as reason:
-                if self._serf.factory.open_connection is None:
+                if self._serf.connected_host is None:
                     self._release_event()
                     return  # the factory has logged the loss
                 _log.warn("cannot read the members: {reason}", reason=reason_text(reason))

@@ -47,14 +47,5 @@ class LocalNodeCache:
         """Remember and return the node from a reply to ``stats`` that has just arrived."""
         name = stats.get("agent", {}).get("name", "")
         tags = stats.get("tags", {})
-        self._node = LocalNode(name, tags, self._connected_host())
+        self._node = LocalNode(name, tags, self._serf.connected_host)
         return self._node
-
-    def _connected_host(self) -> Host | None:
-        connection = self._serf.factory.open_connection
-        if connection is None:
-            return None
-        for host in self._serf.factory.hosts:
-            if host.label == connection.host:
-                return host
-        return None

@@ -66,7 +66,7 @@ class MemberPoller:
         await stream.when_active(math.inf)
         _log.info("ready: handling events")
 
-        can_fail_over = len(self._serf.factory.hosts) > 1
+        can_fail_over = len(self._serf.hosts) > 1
         isolation = IsolationDetector(self._serf)
         isolation.reset()
         while stream.is_active:
@@ -83,7 +83,7 @@ class MemberPoller:
                         # This check comes last, because it can take seconds.
                         await isolation.check(members)
                 except SerfError as error:
-                    if self._serf.factory.open_connection is not None:
+                    if self._serf.connected_host is not None:
                         _log.warn("cannot read the members: {reason}", reason=reason_text(error))
 
             if stream.is_active:  # a handler may have stopped the service

@@ -276,7 +276,7 @@ class Router:
             state=state,
             observer=observer or Observer(),
         )
-        if may_switch_nodes(serf.factory.hosts) and not any_node:
+        if may_switch_nodes(serf.hosts) and not any_node:
             self.serf = RestrictedSerf(serf)
         else:
             self.serf = serf

@@ -60,7 +60,6 @@ class RouterService(Service):
         self._check_routes(routes)
         self._drain_timeout = drain
         self._stream: EventStream | None = None
-        self._started_serf = False
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
         self._stopped: Deferred[None] = succeed(None)
 
@@ -109,7 +108,6 @@ class RouterService(Service):
 
         self.clock = self.serf.clock
         if not self.serf.running:
-            self._started_serf = True
             self.serf.startService()
         self.serf.close_hooks.append(self._delay_close)
 
@@ -129,7 +127,7 @@ class RouterService(Service):
             await stream.finished
             self._poller.stop()
             if isinstance(stream.error, Closed):
-                await self.serf.session.when_restarted()
+                await self.serf.when_restarted()
             elif stream.error is not None:
                 _log.error("cannot follow the events: {reason}", reason=reason_text(stream.error))
                 self.failed(stream.error)
@@ -168,7 +166,7 @@ class RouterService(Service):
         Stop following the events, and finish those that have arrived.
 
         After *drain* seconds (see `Router.bind`), running handlers are cancelled, and waiting
-        events are dropped. Finally, the service closes its `Serf` if it has started it.
+        events are dropped. The `Serf` stays open.
 
         :returns: a Deferred that fires when the service has stopped. Cancelling it does not affect
             the service.
@@ -199,9 +197,6 @@ class RouterService(Service):
             return
 
         self._deduplicator.close()
-        if self._started_serf:
-            self._started_serf = False
-            await self.serf.stopService()
 
     @property
     def _is_draining(self) -> bool:
@@ -235,7 +230,7 @@ class RouterService(Service):
 
     def _check_routes(self, routes: Routes) -> None:
         if not self._any_node:
-            routes.require_one_node(self.serf.factory.hosts)
+            routes.require_one_node(self.serf.hosts)
 
     @property
     def concurrency(self) -> int:

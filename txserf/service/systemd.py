@@ -69,9 +69,9 @@ class SystemdNotifier(MultiService):
 
     def _report(self) -> None:
         reason = self._unready()
-        connection = self._serf.factory.open_connection
-        if reason is None and connection is not None:
-            report = f"READY=1\nSTATUS=connected to {connection.host}"
+        host = self._serf.connected_host
+        if reason is None and host is not None:
+            report = f"READY=1\nSTATUS=connected to {host.label}"
             self._was_ready = True
         else:
             report = f"STATUS={reason}"

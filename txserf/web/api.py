@@ -254,16 +254,16 @@ class APIResource(Resource):
     def _get_state(self, request: Request) -> object:
         parse_parameters(request)
         monitor = self._monitor
-        factory = monitor.serf.factory
+        serf = monitor.serf
         state = {
             **self._health(),
             "since": self._timestamp(monitor.since),
             "node": monitor.node,
-            "agents": [host.label for host in factory.hosts],
+            "agents": [host.label for host in serf.hosts],
             "txserf": __version__,
             "started": self._timestamp(monitor.started_at),
-            "connections": factory.connections,
-            "failovers": factory.failovers,
+            "connections": serf.connections,
+            "failovers": serf.failovers,
             "gaps": monitor.gaps,
             "dropped": 0,
             "unreadable": 0,

@@ -92,10 +92,10 @@ class ClusterMonitor(Service):
     @property
     def agent(self) -> str | None:
         """The connected agent without its key, or None while no agent is connected."""
-        connection = self.serf.factory.open_connection
-        if connection is None:
+        host = self.serf.connected_host
+        if host is None:
             return None
-        return str(connection.host)
+        return host.label
 
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""

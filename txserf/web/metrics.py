@@ -195,8 +195,8 @@ class Metrics(Collector):
 
         serf = self._service.serf
         yield _gauge_family(CONNECTED, serf.why_disconnected is None)
-        yield _counter_family(CONNECTIONS, serf.factory.connections)
-        yield _counter_family(FAILOVERS, serf.factory.failovers)
+        yield _counter_family(CONNECTIONS, serf.connections)
+        yield _counter_family(FAILOVERS, serf.failovers)
 
         yield _counter_family(DROPPED, self._service.dropped)
         yield _counter_family(UNREADABLE, self._service.unreadable)

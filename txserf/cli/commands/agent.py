@@ -148,5 +148,5 @@ def _parse_tags(items: tuple[str, ...]) -> dict[str, str]:
 
 def _check_one_agent(context: CommandContext) -> None:
     """Refuse to change the node of whichever agent answers first."""
-    if len(context.serf.factory.hosts) > 1:
+    if len(context.serf.hosts) > 1:
         raise click.UsageError("this command changes one node; name one agent with --agent")
