@@ -16,11 +16,14 @@ from twisted.internet.endpoints import (
     UNIXClientEndpoint,
     wrapClientTLS,
 )
+from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Endpoint
+from txserf import Client, InvalidRequest, Serf
 from txserf.connection.hosts import Host, Hosts, parse_hosts
+from txserf.embedded import EmbeddedCluster
 from txserf.errors import InvalidHostURL
 
 ENDPOINT = Endpoint()
@@ -196,3 +199,23 @@ class HostTests(SynchronousTestCase):
             ("db.example", HostnameEndpoint),
         ):
             self.assertIsInstance(Host(address).make_endpoint(reactor, 5.0), endpoint_type)
+
+
+class AuthKeyTests(SynchronousTestCase):
+    def test_auth_key_counts_after_the_url_and_before_the_environment(self) -> None:
+        hosts = parse_hosts("a,serf://b?AuthKey=own", {"SERF_RPC_AUTH": "env"}, auth_key="a,b&%")
+        self.assertEqual([host.auth_key for host in hosts], ["a,b&%", "own"])
+
+    def test_serf_and_client_send_their_auth_key(self) -> None:
+        clock = Clock()
+        cluster = EmbeddedCluster(clock, auth_key="right")
+        host = Host(endpoint=cluster.agents["n1"].endpoint())
+        members = Serf(host, auth_key="right", reactor=clock).members()
+        responses = Client(host, auth_key="right", reactor=clock).members().request()
+        cluster.settle(clock)
+        self.assertEqual(len(self.successResultOf(members)), 1)
+        self.assertTrue(self.successResultOf(responses).is_success)
+
+    def test_an_auth_key_that_is_not_text_is_refused_without_showing_it(self) -> None:
+        error = self.assertRaises(InvalidRequest, Serf, auth_key=b"s3cret")
+        self.assertNotIn("s3cret", str(error))

@@ -69,6 +69,7 @@ class Serf:
 
     :param hosts: a host list, see :doc:`/hosts`; the default is ``$SERF_RPC_ADDR`` or
         ``127.0.0.1:7373``.
+    :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
     :param timeout: seconds for each call, unless you pass ``timeout`` to the call.
     :param connect_timeout: seconds to connect, and again for the handshake.
     :param heartbeat: seconds between two checks of the connection; None for no regular checks.
@@ -80,6 +81,7 @@ class Serf:
         self,
         hosts: Hosts = None,
         *,
+        auth_key: str | None = None,
         timeout: float = constant.SERF_TIMEOUT,
         connect_timeout: float = constant.CONNECT_TIMEOUT,
         heartbeat: float | None = constant.HEARTBEAT,
@@ -87,7 +89,7 @@ class Serf:
         create = partial(
             serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
-        parsed_hosts = create(hosts).hosts  # this checks all arguments
+        parsed_hosts = create(hosts, auth_key=auth_key).hosts  # this checks all arguments
         check_hosts(parsed_hosts)
         self._hosts = parsed_hosts
         self.proxy = Proxy(lambda reactor: create(parsed_hosts, reactor=reactor), serf.Serf.close)

@@ -207,31 +207,35 @@ Hosts: TypeAlias = "HostItem | Iterable[HostItem] | None"
 
 
 @hides_arguments
-def parse_hosts(hosts: Hosts = None, environ: Mapping[str, str] | None = None) -> tuple[Host, ...]:
+def parse_hosts(
+    hosts: Hosts = None, environ: Mapping[str, str] | None = None, *, auth_key: str | None = None
+) -> tuple[Host, ...]:
     """
     Parse a host list.
 
     :param hosts: comma-separated entries in a str, or a sequence of such strings, `Host` objects
         and endpoints. The default is ``$SERF_RPC_ADDR`` or ``127.0.0.1:7373``.
-    :param environ: the environment; None for that of this process. A host without a key uses
-        ``$SERF_RPC_AUTH``.
+    :param environ: the environment; None for that of this process.
+    :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
     :returns: at least one host, in the order of the list.
     :raises InvalidHostURL: if an entry is not valid. The message shows the entry without its key.
     """
     if environ is None:
         environ = os.environ
+    if auth_key is not None and not _is_encodable(auth_key):
+        raise InvalidRequest("auth_key is not text; pass the RPC key as a str")
 
     if hosts is not None:
-        parsed = list(_parse_items(hosts))
+        parsed = list(_parse_items(hosts, auth_key))
     else:
         try:
-            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host()))
+            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host(), auth_key))
         except InvalidHostURL as error:
             raise InvalidHostURL(f"$SERF_RPC_ADDR: {error}") from None
     if not parsed:
         raise InvalidHostURL("the host list is empty; omit it to use the agent on this machine")
 
-    default_key = environ.get("SERF_RPC_AUTH") or None
+    default_key = auth_key or environ.get("SERF_RPC_AUTH") or None
     return tuple(_with_default_key(host, default_key) for host in parsed)
 
 
@@ -241,17 +245,17 @@ def _with_default_key(host: Host, key: str | None) -> Host:
     return host
 
 
-def _parse_items(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
+def _parse_items(hosts: HostItem | Iterable[HostItem], auth_key: str | None) -> Iterator[Host]:
     if isinstance(hosts, Host):
         yield hosts
     elif isinstance(hosts, str):
         yield from _parse_text(hosts)
     elif IStreamClientEndpoint.providedBy(hosts):
         # The endpoint of an embedded agent knows its key.
-        yield Host(endpoint=hosts, auth_key=getattr(hosts, "auth_key", None))
+        yield Host(endpoint=hosts, auth_key=auth_key or getattr(hosts, "auth_key", None))
     elif isinstance(hosts, Iterable):
         for item in hosts:
-            yield from _parse_items(item)
+            yield from _parse_items(item, auth_key)
     else:
         raise InvalidHostURL(
             f"{_redact(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint"
