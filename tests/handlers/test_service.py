@@ -21,6 +21,7 @@ from txserf import (
     Router,
     RpcError,
     Serf,
+    SerfState,
     UserEvent,
 )
 
@@ -175,7 +176,7 @@ class LifecycleTests(RouterCase):
         self.assertEqual(self.received_names(), ["a", "b"])
         self.assertEqual(service.unready, "not running")
 
-    def test_the_service_closes_its_own_serf_after_draining(self) -> None:
+    def test_the_service_starts_its_serf_but_never_closes_it(self) -> None:
         pending: list[Deferred[None]] = []
 
         @self.router.query()
@@ -197,16 +198,9 @@ class LifecycleTests(RouterCase):
         pending[0].callback(None)
         self.advance(0.5)
         self.successResultOf(stopped)
-        self.assertFalse(serf.running)
+        self.assertIs(serf.state, SerfState.CONNECTED)
         self.assertEqual(self.successResultOf(answer).responses, {"n1": b"in time"})
-        for started_by_service in (True, False):
-            service.startService()
-            self.advance(0.5)
-            self.assertIsNone(service.unready)
-            service.stopService()
-            self.advance(0.5)
-            self.assertEqual(serf.running, not started_by_service)
-            serf.startService()  # from now on it is not the service's own
+        serf.close()
 
     def test_the_serf_closes_last_whatever_the_order_of_services(self) -> None:
         @self.router.query()

@@ -13,7 +13,7 @@ class StateTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=2, auth_key="right")
-        self.serf = Serf(self.cluster.endpoints(), reactor=self.clock)
+        self.serf = Serf(self.cluster.endpoints(), auth_key="right", reactor=self.clock)
         self.states: list[SerfState] = []
         self.remove_listener = self.serf.on_state_change(self.states.append)
 

@@ -225,7 +225,7 @@ class Serf:
             return service.stopService()
 
         service = self.proxy.call(bind)
-        self.when_connected()  # otherwise, the service would start the `Serf`, and later close it
+        self.when_connected()
         try:
             service.proxy.call(router_service.RouterService.startService)
             service.when_active()

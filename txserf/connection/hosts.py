@@ -226,10 +226,10 @@ def parse_hosts(
         raise InvalidRequest("auth_key is not text; pass the RPC key as a str")
 
     if hosts is not None:
-        parsed = list(_parse_items(hosts, auth_key))
+        parsed = list(_parse_items(hosts))
     else:
         try:
-            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host(), auth_key))
+            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host()))
         except InvalidHostURL as error:
             raise InvalidHostURL(f"$SERF_RPC_ADDR: {error}") from None
     if not parsed:
@@ -245,17 +245,17 @@ def _with_default_key(host: Host, key: str | None) -> Host:
     return host
 
 
-def _parse_items(hosts: HostItem | Iterable[HostItem], auth_key: str | None) -> Iterator[Host]:
+def _parse_items(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
     if isinstance(hosts, Host):
         yield hosts
     elif isinstance(hosts, str):
         yield from _parse_text(hosts)
     elif IStreamClientEndpoint.providedBy(hosts):
         # The endpoint of an embedded agent knows its key.
-        yield Host(endpoint=hosts, auth_key=auth_key or getattr(hosts, "auth_key", None))
+        yield Host(endpoint=hosts, auth_key=getattr(hosts, "auth_key", None))
     elif isinstance(hosts, Iterable):
         for item in hosts:
-            yield from _parse_items(item, auth_key)
+            yield from _parse_items(item)
     else:
         raise InvalidHostURL(
             f"{_redact(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint"

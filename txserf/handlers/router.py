@@ -234,7 +234,7 @@ class Router:
         If you add handlers later, call its ``replace(router.routes())``.
 
         :param serf: the connection to the agent. If it is not running yet, the service starts it,
-            and closes it after the last handler.
+            but never closes it.
         :param any_node: allow scripts, query handlers and changes of the agent's node although
             *serf* has several hosts. See :ref:`any-node`.
         :param concurrency: how many events may be handled at the same time. With 1, they are
