@@ -27,7 +27,7 @@ async def main(reactor: IReactorProcess, program: str, *arguments: str) -> None:
         async for event in events:
             if isinstance(event, txserf.Gap):
                 print("the agent was away: an event may have been missed", flush=True)
-            else:
+            elif isinstance(event, txserf.UserEvent):
                 stdout, stderr, code = await getProcessOutputAndValue(
                     program, arguments, env=os.environ, reactor=reactor, stdinBytes=event.payload
                 )

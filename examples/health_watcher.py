@@ -43,7 +43,7 @@ async def main(reactor: IReactorCore) -> None:
             if isinstance(event, txserf.Gap):
                 print(f"{event.resumed_at - event.lost_at:.1f} s without an agent", flush=True)
                 printer.update(await serf.members())
-            else:
+            elif isinstance(event, txserf.MemberEvent):
                 printer.update(event.members)
 
 

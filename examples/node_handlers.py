@@ -41,17 +41,15 @@ async def main(reactor: IReactorCore, script: str) -> None:
     handlers = txserf.Router()
     handlers.add_script(f"user:deploy={script}")
     handlers.include(router)
-    service = handlers.bind(txserf.Serf(), timeout=300)
-    service.startService()
 
     def finish() -> Deferred[None]:
         print("finishing what has come", flush=True)
         return service.stopService()
 
-    reactor.addSystemEventTrigger("before", "shutdown", finish)
-    await service.when_active()
-    print("waiting for events", flush=True)
-    await Deferred()
+    async with txserf.Serf() as serf, serf.handling(handlers, timeout=300) as service:
+        reactor.addSystemEventTrigger("before", "shutdown", finish)
+        print("waiting for events", flush=True)
+        await Deferred()
 
 
 if __name__ == "__main__":

@@ -73,7 +73,7 @@ async def cancelling_a_task_cancels_its_deferred(serf: Serf, cluster: EmbeddedCl
 
 @scenario
 async def a_stream_delivers_events_and_gaps(serf: Serf, cluster: EmbeddedCluster) -> None:
-    stream = serf.stream("user", gaps=True)
+    stream = serf.stream("user", gaps=True)  # type: ignore[arg-type]
     await stream.when_active()
     await serf.event("deploy", b"v1")
     first = await anext(stream)

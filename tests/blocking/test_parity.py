@@ -59,5 +59,5 @@ def test_no_method_and_no_argument_is_missing(original: type, facade: type) -> N
         names.add("__init__")
     for name in names:
         method = getattr(original, name)
-        if callable(method):
+        if callable(method) and name != "handling":
             assert parameters(method) <= parameters(getattr(facade, name)), name

@@ -31,7 +31,7 @@ class RouterCase(SynchronousTestCase):
         self.serf.factory.jitter = 0  # reconnect without a random delay
         self.serf.startService()
         self.peer = Serf([self.cluster.agents["n2"].endpoint()], reactor=self.clock)
-        self.router = Router()
+        self.router = Router[Serf]()
         self.received: list[Any] = []
         self.log = Log(self)
         self.addCleanup(self.close)

@@ -217,7 +217,7 @@ class Serf:
             service = router.bind(target, **options)
             service.replace(routes)
             # The handlers run in worker threads, which must not call the Twisted `Serf`.
-            router.serf = self._wrap_router_serf(router.serf)  # type: ignore[assignment]
+            router.serf = self._wrap_router_serf(router.serf)
             return RouterService(service)
 
         def stop(service: router_service.RouterService) -> Deferred[None]:

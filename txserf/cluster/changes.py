@@ -59,6 +59,12 @@ class Changes(Feed[Change]):
     def __repr__(self) -> str:
         return "<Changes of a ClusterView>"
 
+    async def __aenter__(self) -> Changes:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.stop()
+
     def stop(self) -> None:
         """Stop following the changes, and discard those that wait for a reader."""
         self._unsubscribe(self)

@@ -10,6 +10,7 @@ from functools import partial
 from twisted.internet.interfaces import IReactorTime
 
 from txserf.callbacks import Callback, CallbackChain, check_callables
+from txserf.errors import Disconnected
 from txserf.log import Logger
 
 _log = Logger(namespace="txserf.connection")
@@ -30,6 +31,10 @@ class SerfState(enum.Enum):
     CLOSED = "closed"
 
 
+class NotStarted(Disconnected, AttributeError):
+    """A property has no value yet. Tools such as ``create_autospec`` skip an AttributeError."""
+
+
 class StateListeners:
     """The functions that were passed to `Serf.on_state_change`."""
 
@@ -37,6 +42,9 @@ class StateListeners:
         self._listeners: list[CallbackChain[SerfState]] = []
         # A queue keeps the order, which a reactor does not promise for timers of the same moment.
         self._undelivered: deque[tuple[CallbackChain[SerfState], SerfState]] = deque()
+
+    def __len__(self) -> int:
+        return len(self._listeners)
 
     def add(self, function: Callback[SerfState]) -> Callable[[], None]:
         """Add a listener, and return a function that removes it."""

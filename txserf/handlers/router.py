@@ -6,12 +6,14 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Literal, TypeVar, overload
+from typing import Generic, Literal, Protocol, TypeVar, cast, overload
 
 from txserf import constant
 from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.connection.hosts import may_switch_nodes
-from txserf.errors import Disconnected, InvalidRequest
+from txserf.connection.state import NotStarted
+from txserf.errors import InvalidRequest
+from txserf.generics import T
 from txserf.handlers.handler import Audience, FunctionHandler, ScriptHandler
 from txserf.handlers.observer import Observer
 from txserf.handlers.routes import Route, Routes
@@ -34,11 +36,22 @@ QueryHandler = TypeVar("QueryHandler", bound=Callable[[QueryEvent], _QueryResult
 MemberHandler = TypeVar("MemberHandler", bound=Callable[[MemberEvent], _EventResult])
 AnyHandler = TypeVar("AnyHandler", bound=Callable[[Event], _QueryResult])
 _F = TypeVar("_F", bound=Callable[..., object])
+_Query = TypeVar("_Query", bound=QueryEvent)
+_Result = TypeVar("_Result", bound=_QueryResult)
 
 _WILDCARDS = frozenset("*?[")
 
 
-class Router:
+class _QueryDecorator(Protocol):
+    """Also accepts functions for the subclasses of `QueryEvent` in ``aio`` and ``blocking``."""
+
+    @overload
+    def __call__(self, function: QueryHandler, /) -> QueryHandler: ...
+    @overload
+    def __call__(self, function: Callable[[_Query], _Result], /) -> Callable[[_Query], _Result]: ...
+
+
+class Router(Generic[T]):
     """
     Your functions and scripts that handle events and answer queries.
 
@@ -61,13 +74,13 @@ class Router:
     def __init__(self) -> None:
         self._routes: list[Route] = []
         self._included: list[Router] = []
-        self._serf: Serf | None = None
+        self._serf: T | None = None
 
     def __repr__(self) -> str:
         return f"<Router: {len(self._routes)} handlers>"
 
     @property
-    def serf(self) -> Serf:
+    def serf(self) -> T:
         """
         The connection to the agent, with which a handler can set tags, send events and ask other
         nodes.
@@ -75,15 +88,18 @@ class Router:
         `bind` sets it, also for the routers that this one includes. Before that, it raises
         `Disconnected`. With several hosts, ``set_tags()``, ``join()`` and ``leave()`` raise
         `InvalidRequest`, unless you have passed *any_node* to `bind`.
+
+        It has the style of the `Serf` that runs the router. To tell a type checker which one that
+        is, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
         """
         if self._serf is None:
-            raise Disconnected(
+            raise NotStarted(
                 "the router has no connection yet; call router.bind(serf), or use 'txserf run'"
             )
         return self._serf
 
     @serf.setter
-    def serf(self, serf: Serf) -> None:
+    def serf(self, serf: T) -> None:
         self._serf = serf
         for router in self._included:
             router.serf = serf
@@ -103,7 +119,7 @@ class Router:
         """
         return self._make_decorator("user_event", "user", names)
 
-    def query(self, *names: str) -> Callable[[QueryHandler], QueryHandler]:
+    def query(self, *names: str) -> _QueryDecorator:
         """
         Decorate a function that answers queries.
 
@@ -277,9 +293,9 @@ class Router:
             observer=observer or Observer(),
         )
         if may_switch_nodes(serf.hosts) and not any_node:
-            self.serf = RestrictedSerf(serf)
+            self.serf = cast(T, RestrictedSerf(serf))
         else:
-            self.serf = serf
+            self.serf = cast(T, serf)
         return service
 
     def _make_decorator(self, method: str, type: str, names: tuple[str, ...]) -> Callable[[_F], _F]:

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
+from txserf.callbacks import wait_at_exit
 from txserf.errors import Closed, Disconnected, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.dispatcher import Dispatcher
@@ -214,6 +215,20 @@ class RouterService(Service):
             drained: Deferred[None] = Deferred()
             self._drained.addCallback(drained.callback)
             await drained
+
+    # -- `Serf.handling`
+
+    async def __aenter__(self) -> RouterService:
+        self.startService()
+        try:
+            await self.when_active()
+        except BaseException:
+            self.stopService()
+            raise
+        return self
+
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        await wait_at_exit(self.stopService(), exc_type)
 
     # -- settings
 
