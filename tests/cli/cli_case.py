@@ -19,18 +19,10 @@ from txserf.cli.context import Command, CommandContext
 from txserf.cli.main import main
 from txserf.cli.output import CommandOutput, StderrLog
 from txserf.embedded import EmbeddedCluster
+from txserf.formatting.console import Console
 
 
-class Pipe(io.StringIO):
-    """A stream whose reader sees what was flushed."""
-
-    flushed = ""
-
-    def flush(self) -> None:
-        self.flushed = self.getvalue()
-
-
-class Terminal(Pipe):
+class Terminal(io.StringIO):
     """A stream that pretends to be a terminal."""
 
     def isatty(self) -> bool:
@@ -40,7 +32,9 @@ class Terminal(Pipe):
 class StartedCommand:
     """The output and the exit code of a command that was started."""
 
-    def __init__(self, case: CliCase, out: Pipe, result: Deferred[int], err: io.StringIO) -> None:
+    def __init__(
+        self, case: CliCase, out: io.StringIO, result: Deferred[int], err: io.StringIO
+    ) -> None:
         self._case = case
         self._out = out
         self._err = err
@@ -48,7 +42,7 @@ class StartedCommand:
 
     @property
     def output(self) -> str:
-        return self._out.flushed
+        return self._out.getvalue()
 
     @property
     def lines(self) -> list[str]:
@@ -108,16 +102,16 @@ class CliCase(SynchronousTestCase):
         self.patch(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
 
     def start(
-        self, *argv: str, out: Pipe | None = None, log: StderrLog | None = None
+        self, *argv: str, out: io.StringIO | None = None, log: StderrLog | None = None
     ) -> StartedCommand:
         """Start a command."""
         if out is None:
-            out = Pipe()
+            out = io.StringIO()
         err = io.StringIO()
 
         def run_on_clock(command: Command, options: Mapping[str, Any]) -> Deferred[int]:
-            output = CommandOutput(self.clock, out, options["output"])
-            stderr_log = log or StderrLog(self.clock, err)
+            output = CommandOutput(self.clock, Console(out), out.write, options["output"])
+            stderr_log = log or StderrLog(self.clock, err.write)
             context = CommandContext(self.clock, self.hosts, options["timeout"], output, stderr_log)
             return Deferred.fromCoroutine(context.execute(command))
 

@@ -142,7 +142,7 @@ class WaitTests(CliCase):
         self.assertEqual(command.exit_code(2.2), 1)
         self.assertIn("not connected", command.errors)
 
-        log = StderrLog(self.clock, None)
+        log = StderrLog(self.clock, lambda _: None)
         forever = self.start("wait", "1", log=log)
         self.assertIs(log.level, LogLevel.warn)  # so the user sees why nothing happens
         self.failureResultOf(forever.cancel(), CancelledError)

@@ -76,7 +76,7 @@ class WatchTests(CliCase):
         self.patch(os, "environ", {"TERM": "xterm", "NO_COLOR": "1"})
         for argv, message in ((["-o", "text"], "txserf: lost n1\n"), ([], "")):
             stream = io.StringIO()
-            log = StderrLog(self.clock, stream)
+            log = StderrLog(self.clock, stream.write)
             command = self.start("members", "--watch", *argv, out=Terminal(), log=log)
             self.advance(0.5)
             Logger(namespace="txserf.test", observer=log).warn("lost n1")

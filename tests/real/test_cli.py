@@ -215,6 +215,26 @@ def test_a_signal_ends_a_command_whose_output_is_blocked(shared_cluster: list[Ag
         assert process.wait(timeout=20) == 143
 
 
+def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agent: Agent) -> None:
+    def connections() -> int:
+        port = int(agent.rpc.rpartition(":")[2])
+        sockets = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+        return sum(fields[2:4] == [f"0100007F:{port:04X}", "01"] for fields in sockets)
+
+    with piped("events", "user", "-n", "20", "-a", agent.rpc) as process:
+        assert process.stdout is not None
+        fcntl.fcntl(process.stdout, fcntl.F_SETPIPE_SZ, 4096)
+        while not has_output(process):
+            agent.serf("event", "-coalesce=false", "x")
+        assert connections() == 1
+        for _ in range(20):
+            agent.serf("event", "-coalesce=false", "x", "y" * 400)
+
+        assert holds_in_time(lambda: connections() == 0)  # so it has received all events
+        printed, errors = process.communicate(timeout=20)
+        assert (printed.count("\n"), errors, process.returncode) == (20, "", 0)
+
+
 def test_a_closed_pipe_ends_a_command_quietly(shared_cluster: list[Agent]) -> None:
     command = f'"{sys.executable}" -m txserf monitor -a {shared_cluster[0].rpc} -o jsonl | head -1'
     with subprocess.Popen(

@@ -14,9 +14,10 @@ from twisted.logger import ILogObserver, Logger
 from tests.service.options_case import OptionsCase
 from txserf.rpc.model import UserEvent
 from txserf.serf.serf import Serf
-from txserf.service import output, tap
+from txserf.service import tap
 from txserf.service.event_printer import EventPrinter
 from txserf.service.lifecycle import MainService
+from txserf.system import output
 
 
 class MakeServiceTests(OptionsCase):

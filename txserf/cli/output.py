@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import IO
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
@@ -26,15 +25,22 @@ class CommandOutput:
     """
     Writes results in the format that the user has chosen.
 
-    :param stream: standard output, or None if it is closed.
+    :param console: formats text for standard output.
+    :param write: writes characters there, without adding a line break.
     :param format: the value of ``--output``. None means a table on a terminal, and otherwise text.
     :ivar skipped: everything that the format cannot contain. The user sees this list at the end.
     """
 
-    def __init__(self, clock: IReactorTime, stream: IO[str] | None, format: str | None) -> None:
+    def __init__(
+        self,
+        clock: IReactorTime,
+        console: Console,
+        write: Callable[[str], object],
+        format: str | None,
+    ) -> None:
         self._clock = clock
-        self._stream = stream
-        self.console = Console(stream)
+        self.console = console
+        self.write = write
         self.skipped: list[str] = []
 
         if format is not None:
@@ -47,12 +53,6 @@ class CommandOutput:
     @property
     def is_json(self) -> bool:
         return self.format in ("json", "jsonl")
-
-    def write(self, text: str) -> None:
-        """Write characters immediately, without adding a line break."""
-        if self._stream is not None:
-            self._stream.write(text)
-            self._stream.flush()
 
     def write_line(self, line: str) -> None:
         self.write(f"{line}\n")
@@ -133,14 +133,14 @@ class StderrLog:
     A command that fails prints its own error. The delay lets it discard the log event about the
     same error.
 
-    :param stream: standard error, or None if it is closed.
+    :param write: writes characters to standard error.
     :ivar level: the lowest level that is written.
     """
 
-    def __init__(self, clock: IReactorTime, stream: IO[str] | None) -> None:
+    def __init__(self, clock: IReactorTime, write: Callable[[str], object]) -> None:
         self.level = LogLevel.error
         self._clock = clock
-        self._stream = stream
+        self._write = write
         self._pending: list[str] = []
 
     def __call__(self, event: LogEvent) -> None:
@@ -165,6 +165,4 @@ class StderrLog:
 
     def write(self, message: str) -> None:
         """Write a line immediately. Control characters are escaped."""
-        if self._stream is not None:
-            self._stream.write(f"txserf: {printable(message)}\n")
-            self._stream.flush()
+        self._write(f"txserf: {printable(message)}\n")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
@@ -19,10 +20,21 @@ from txserf.cli.output import CommandOutput, StderrLog
 from txserf.config.agents import read_agents
 from txserf.config.profiles import resolve_agent_options
 from txserf.config.settings import ConfigError
+from txserf.formatting.console import Console
+from txserf.system.output import BackgroundWriter
 from txserf.system.reactors import IReactor, reactor_or_global, use_steady_clock
 
-# Seconds that the reactor has to react to a signal. It is blocked if nobody reads the output.
+# Seconds that the reactor has to react to a signal. It is blocked while it reads standard input.
 _WATCHDOG_TIMEOUT = 1.0
+
+# Seconds in which another signal is ignored. Programs such as timeout(1) send it twice.
+_DEBOUNCE_INTERVAL = 0.1
+
+# Characters that can wait for a reader: enough for a long line from each of 10,000 members.
+_OUTPUT_LIMIT = 12_000_000
+
+# Seconds for which the remaining output waits for a reader after a signal.
+_FLUSH_TIMEOUT = 0.5
 
 
 def run_in_reactor(command: Command, options: Mapping[str, Any]) -> int:
@@ -41,14 +53,15 @@ def run_in_reactor(command: Command, options: Mapping[str, Any]) -> int:
     reactor = reactor_or_global()
     use_steady_clock(reactor)
 
-    log = StderrLog(reactor, sys.stderr)
+    runner = _Runner(reactor)
+    log = runner.log
     log.level = LogLevel.warn  # shows warnings about the options, which have been logged already
     globalLogBeginner.beginLoggingTo([log], redirectStandardIO=False)
     log.level = LogLevel.error
 
-    output = CommandOutput(reactor, sys.stdout, options["output"])
+    output = CommandOutput(reactor, Console(sys.stdout), runner.stdout.write, options["output"])
     context = CommandContext(reactor, hosts, options["timeout"], output, log)
-    return _Runner(reactor, log).run_until_complete(context.execute(command))
+    return runner.run_until_complete(context.execute(command))
 
 
 class _Runner:
@@ -56,21 +69,39 @@ class _Runner:
     Runs the reactor until a coroutine has returned its exit code.
 
     SIGINT and SIGTERM cancel the coroutine. The exit code is then 128 plus the number of the
-    signal. A second signal ends the process immediately.
+    signal. A second signal ends the process immediately. An error of standard output also
+    cancels the coroutine, and is raised.
     """
 
     _task: Deferred[int]
     _result: int | Failure
 
-    def __init__(self, reactor: IReactor, log: StderrLog) -> None:
+    def __init__(self, reactor: IReactor) -> None:
         self._reactor = reactor
-        self._log = log
         self._signal_exit_code: int | None = None
+        self._signal_received_at = 0.0
+        self._output_error: OSError | None = None
+
+        self.log = StderrLog(reactor, self._write_message)
+        self.stdout = BackgroundWriter(
+            sys.stdout, limit=_OUTPUT_LIMIT, warn=self.log.write, on_error=self._output_failed
+        )
+        if _stderr_is_stdout():
+            self._stderr = self.stdout  # so that results and messages keep their order
+        else:
+            self._stderr = BackgroundWriter(sys.stderr, warn=self.log.write)
 
     def run_until_complete(self, coroutine: Coroutine[Any, Any, int]) -> int:
         self._reactor.callWhenRunning(self._start, coroutine)
         self._reactor.run()
 
+        for writer in (self.stdout, self._stderr):
+            while not writer.wait_until_written(_FLUSH_TIMEOUT):
+                if self._signal_exit_code is not None:
+                    return self._signal_exit_code
+
+        if self._output_error is not None:
+            raise self._output_error
         if not isinstance(self._result, Failure):
             return self._result
         if self._signal_exit_code is not None and self._result.check(CancelledError):
@@ -83,10 +114,22 @@ class _Runner:
         signal.signal(signal.SIGTERM, self._signal_received)
         self._task.addBoth(self._stop)
 
+    def _write_message(self, text: str) -> None:
+        with contextlib.suppress(OSError):  # there is no other place to report this
+            self._stderr.write(text)
+
+    def _output_failed(self, error: OSError) -> None:
+        if self._output_error is None:
+            self._output_error = error
+            self._reactor.callFromThread(lambda: self._task.cancel())
+
     def _signal_received(self, number: int, frame: object) -> None:
         exit_code = 128 + number
         if self._signal_exit_code is not None:
+            if self._reactor.seconds() < self._signal_received_at + _DEBOUNCE_INTERVAL:
+                return
             os._exit(exit_code)
+        self._signal_received_at = self._reactor.seconds()
         self._signal_exit_code = exit_code
 
         watchdog = threading.Timer(_WATCHDOG_TIMEOUT, os._exit, [exit_code])
@@ -98,5 +141,12 @@ class _Runner:
 
     def _stop(self, result: int | Failure) -> None:
         self._result = result
-        self._log.flush()
+        self.log.flush()
         self._reactor.stop()
+
+
+def _stderr_is_stdout() -> bool:
+    try:
+        return os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
+    except (AttributeError, OSError):  # a stream is None, or is not a file
+        return False

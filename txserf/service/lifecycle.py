@@ -14,8 +14,8 @@ from twisted.logger import ILogObserver
 from txserf.config.settings import ConfigError
 from txserf.errors import SerfError, reason_text
 from txserf.log import Logger
-from txserf.service import output
 from txserf.service.signals import exit_with_failure
+from txserf.system import output
 from txserf.system.reactors import reactor_or_global, use_steady_clock
 
 _log = Logger(namespace="txserf.service")

@@ -20,7 +20,7 @@ from twisted.python.util import spewer
 from txserf.formatting.console import is_terminal
 from txserf.service import json_log
 from txserf.service.options import Options
-from txserf.service.output import BackgroundWriter
+from txserf.system.output import BackgroundWriter
 
 
 def log_observer_factory(

@@ -15,7 +15,7 @@ from twisted.application.service import Service
 from twisted.internet.error import ReactorNotRunning
 
 from txserf.log import Logger
-from txserf.service import output
+from txserf.system import output
 from txserf.system.processes import kill_all
 from txserf.system.reactors import IReactor, ReactorLike, reactor_or_global
 

@@ -24,11 +24,11 @@ from txserf.service.event_printer import EventPrinter
 from txserf.service.lifecycle import MainService, SequentialMultiService
 from txserf.service.log_observer import log_observer_factory
 from txserf.service.options import Options
-from txserf.service.output import BackgroundWriter
 from txserf.service.reload import Reloader
 from txserf.service.signals import ForcedExitService
 from txserf.service.systemd import SystemdNotifier
 from txserf.service.templates import TemplateService
+from txserf.system.output import BackgroundWriter
 from txserf.system.reactors import time_of_day
 
 # These modules are imported late, because only --embedded and --http need them.

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.agents import holds_in_time
 from tests.fakes import Log
-from txserf.service.output import BackgroundWriter
+from txserf.system.output import BackgroundWriter
 
 
 class OutputTests(SynchronousTestCase):

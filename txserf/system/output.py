@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import io
 import os
 import threading
+from collections.abc import Callable
 from typing import Any
 
 from txserf.log import Logger
 from txserf.system.reactors import reactor_or_global
 
-_log = Logger(namespace="txserf.service")
-
-# This many characters can wait for a reader.
-_BUFFER_SIZE = 1 << 20
+_log = Logger(namespace="txserf.system")
 
 # When the program ends, it waits this many seconds for a reader.
 _FLUSH_TIMEOUT = 1.0
@@ -31,14 +30,26 @@ class BackgroundWriter:
     """
     Writes text to a stream in a thread, so that the reactor never waits.
 
-    About a million characters can wait. Lines beyond this limit are left out, and the log says how
-    many.
+    A blocked reactor would stop reading from its agent, which then floods its own log.
 
     :param stream: standard output or standard error, or None if it is closed.
+    :param limit: how many characters can wait for the reader. Further lines are left out.
+    :param warn: called in the thread, with a message that says how many lines were left out.
+    :param on_error: called in the thread as soon as a text cannot be written.
     """
 
-    def __init__(self, stream: Any) -> None:
+    def __init__(
+        self,
+        stream: Any,
+        *,
+        limit: int = 1 << 20,
+        warn: Callable[[str], object] = _log.warn,
+        on_error: Callable[[OSError], object] = lambda _: None,
+    ) -> None:
         self._stream = stream
+        self._limit = limit
+        self._warn = warn
+        self._on_error = on_error
         self._condition = threading.Condition()
         self._buffer: list[str] = []
         self._unwritten = 0  # characters that are waiting or being written
@@ -60,7 +71,7 @@ class BackgroundWriter:
                 error = self._error
                 self._error = None
                 raise error
-            if self._dropped_lines or self._unwritten > _BUFFER_SIZE:
+            if self._dropped_lines or self._unwritten > self._limit:
                 self._dropped_lines += text.count("\n")
                 return
 
@@ -90,33 +101,33 @@ class BackgroundWriter:
     def _write_loop(self) -> None:
         while True:
             with self._condition:
-                self._condition.wait_for(lambda: self._buffer or self._dropped_lines)
+                self._condition.wait_for(lambda: self._buffer)
                 text = "".join(self._buffer)
-                dropped_lines = self._dropped_lines
                 self._buffer.clear()
-                self._dropped_lines = 0
 
             error = self._try_write(text)
+            if error is not None:
+                self._on_error(error)
             with self._condition:
                 self._error = error or self._error
                 self._unwritten -= len(text)
+                if self._dropped_lines and not self._unwritten:
+                    count = self._dropped_lines
+                    self._dropped_lines = 0
+                    self._warn(f"{count} lines were left out, because nobody read the output")
                 self._condition.notify_all()
-
-            if dropped_lines:
-                _log.warn(
-                    "{count} lines were left out, because nobody read the output",
-                    count=dropped_lines,
-                )
 
     def _try_write(self, text: str) -> OSError | None:
         """Write *text*, and return the error if that fails."""
         # Names and payloads may contain characters that the stream's encoding lacks.
-        data = memoryview(text.encode(self._stream.encoding, "backslashreplace"))
+        data = memoryview(text.encode(self._stream.encoding or "utf-8", "backslashreplace"))
         try:
             while data:
                 # Bypass the stream's buffer, because Python needs its lock when the program ends.
                 written = os.write(self._stream.fileno(), data)
                 data = data[written:]
+        except io.UnsupportedOperation:  # the stream was redirected into memory
+            self._stream.write(text)
         except OSError as error:
             return error
         return None
