@@ -8,6 +8,7 @@ with a Clock and the random run check the exact limits.
 from __future__ import annotations
 
 import signal
+import subprocess
 import sys
 import time
 
@@ -147,6 +148,22 @@ def silent_backend(lab: Lab) -> None:
     wait_until(lambda: responses() >= before + 6, timeout=30)
 
 
+def blocked_udp(lab: Lab) -> None:
+    """``txserf reachability`` names a member that stays alive although it receives no UDP."""
+    n1, n2, n3 = lab.start_cluster(3)
+
+    def reachability() -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "txserf", "reachability", f"--agent={n1.address}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    lab.drop([n1, n2], [n3], "udp dport 7946")
+    wait_until(lambda: "no ack from n3;" in reachability().stderr)
+    assert "n3" in n1.alive()
+
+    lab.heal()
+    wait_until(lambda: reachability().returncode == 0)
+
+
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
@@ -158,5 +175,6 @@ SCENARIOS = {
         partial_restart,
         full_restart,
         silent_backend,
+        blocked_udp,
     )
 }

@@ -22,6 +22,7 @@ from txserf.cli.commands.events import event, events
 from txserf.cli.commands.keys import keys
 from txserf.cli.commands.members import members, nearest, rtt, show, wait
 from txserf.cli.commands.query import query
+from txserf.cli.commands.reachability import reachability
 from txserf.cli.commands.service import demo, run
 from txserf.cli.commands.template import template
 from txserf.cli.completion import COMPLETION_VARIABLE, print_completion
@@ -77,7 +78,7 @@ class SectionedGroup(click.Group):
 
 PROGRAM = SectionedGroup(
     {
-        "Members": [members, show, wait, nearest, rtt],
+        "Members": [members, show, wait, nearest, rtt, reachability],
         "Events and queries": [event, query, events, monitor],
         "The agent": [info, join, leave, force_leave, tags, keys],
         "Programs": [template, run, demo, completion],
