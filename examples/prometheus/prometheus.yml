@@ -1,21 +1,40 @@
 # Prometheus beside `txserf run --http 9100`.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files:
+  - alerts.yml
+
 scrape_configs:
   # txserf itself, and the cluster as its agent sees it.
   - job_name: txserf
     static_configs:
       - targets: ["localhost:9100"]
 
-  # Each member that is alive and has a tag "metrics", which is the port of its exporter:
-  #     serf tags -set metrics=9100
-  # With ?port=9100 instead, each member has that port.
-  # The filters of /members work too: &tag.role=web
+  # Every member that has a tag "metrics", which is the port of its exporter:
+  #     txserf tags set metrics=9100
+  # With ?port=9100 instead, every member has that port.
+  # Without "status", a failed member would disappear, and `up == 0` would not fire.
   - job_name: members
     http_sd_configs:
-      - url: http://localhost:9100/sd?port_tag=metrics
+      - url: http://localhost:9100/sd?port_tag=metrics&status=alive&status=failed
         refresh_interval: 15s
     relabel_configs:
-      - source_labels: [__meta_serf_name]
-        target_label: instance
-      # Each tag becomes a label: role="web"
+      # Every tag becomes a label, such as role="web", but cannot replace the next two.
       - action: labelmap
-        regex: __meta_serf_tag_(.+)
+        regex: __meta_serf_tag_([a-zA-Z].*)
+      - target_label: instance
+        source_labels: [__meta_serf_name]
+      - target_label: job
+        replacement: members
+
+  # One series up{job="failed-members"} for every failed member, even without an exporter.
+  # Only the name matters, so nothing has to listen on this port.
+  - job_name: failed-members
+    http_sd_configs:
+      - url: http://localhost:9100/sd?port=9&status=failed
+        refresh_interval: 15s
+    relabel_configs:
+      - target_label: instance
+        source_labels: [__meta_serf_name]

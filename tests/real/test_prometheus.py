@@ -1,5 +1,5 @@
 """
-A real Prometheus reads ``/sd``, scrapes ``/metrics``, and evaluates the dashboard's queries.
+A real Prometheus reads ``/sd``, scrapes ``/metrics``, and evaluates dashboard and alerts.
 
 The test needs ``prometheus`` in ``$PROMETHEUS_BINARY`` or on PATH. Debian has a package for it.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -45,7 +46,9 @@ class Prometheus:
 
         text = (EXAMPLE / "prometheus.yml").read_text()
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
-        (folder / "prometheus.yml").write_text("global: {scrape_interval: 1s}\n" + text)
+        (folder / "prometheus.yml").write_text(text)
+        alerts = (EXAMPLE / "alerts.yml").read_text()
+        (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
 
         self._url = f"http://127.0.0.1:{port}/api/v1"
         self._log = open(folder / "prometheus.log", "wb")
@@ -74,6 +77,14 @@ class Prometheus:
             if response["status"] == "success" and condition(response["data"]):
                 return response["data"]
             await deferLater(reactor, 0.2)
+
+    async def wait_for_alerts(self, *summaries: str) -> None:
+        """Wait until there are exactly these alerts."""
+
+        def has_alerts(data: Any) -> bool:
+            return {alert["annotations"]["summary"] for alert in data["alerts"]} == set(summaries)
+
+        await self.poll_until("alerts", has_alerts)
 
     def kill(self) -> None:
         self._process.kill()
@@ -131,3 +142,23 @@ async def test_members_become_targets_and_the_dashboard_has_data(
         # Without the tag, the member is no longer a target.
         await serf.set_tags(delete=["metrics"])
         await server.poll_until("targets", lambda data: not member_targets(data))
+
+
+@in_reactor
+async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
+    two_agents: list[Agent], start_service: ServiceLauncher, prometheus: Callable[[str], Prometheus]
+) -> None:
+    n1, n2 = two_agents
+    n2.serf("tags", "-set", "metrics=9", "-set", "instance=other", "-set", "job=other")
+    while "metrics=9" not in n1.serf("members"):
+        await deferLater(reactor, 0.1)
+    n2.kill()
+
+    site = await wait_for_base_url(start_service("--agent", n1.rpc, "--http", ANY_PORT))
+    server = prometheus(site)
+    await server.wait_for_alerts("n2 has failed")
+    await server.poll_until("query", has_result, query='up{job="members",instance="n2"} == 0')
+
+    n1.kill()
+    unreachable = f"txserf on {urlsplit(site).netloc} cannot reach its agent"
+    await server.wait_for_alerts("n2 has failed", unreachable)

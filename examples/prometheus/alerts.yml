@@ -1,0 +1,29 @@
+# Alerts for the jobs of prometheus.yml.
+groups:
+  - name: serf
+    rules:
+      - alert: SerfMemberFailed
+        expr: up{job="failed-members"}
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} has failed"
+          description: Start its agent. If it is gone for good, use txserf force-leave.
+
+      - alert: ExporterDown
+        expr: up{job="members"} == 0 unless on (instance) up{job="failed-members"}
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }} is alive, but its exporter does not answer"
+
+      # While one of the next two fires, Prometheus does not learn about further failures.
+      - alert: SerfAgentUnreachable
+        expr: serf_agent_up{job="txserf"} == 0
+        for: 1m
+        annotations:
+          summary: "txserf on {{ $labels.instance }} cannot reach its agent"
+
+      - alert: TxserfDown
+        expr: up{job="txserf"} == 0
+        for: 1m
+        annotations:
+          summary: "txserf on {{ $labels.instance }} does not answer"
