@@ -73,6 +73,24 @@ async def test_a_failure_changes_headline_title_and_icon(
 
 
 @in_reactor
+async def test_the_accessible_name_of_a_tile_contains_its_visible_text(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for name in ("web-1", "web-2", "db-1", "db-2"):
+        cluster.add(name, {"role": name.partition("-")[0]})
+    cluster.fail("web-2")
+    page = await serve().open()
+    await page.wait_for_text("#headline", "1 failed")
+
+    tiles = await page.evaluate(
+        "[...document.querySelectorAll('.tile')].map((tile) => [tile.ariaLabel, tile.innerText])"
+    )
+    assert "web 2 1 failed" in dict(tiles)
+    for name, text in tiles:
+        assert " ".join(text.split()) in name
+
+
+@in_reactor
 async def test_a_hidden_tab_shows_a_failure_by_polling(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:

@@ -81,7 +81,8 @@ export class TagTiles {
 
   #createTile() {
     const children = [
-      createElement("span.value", [createElement("b"), createElement("span.total")]),
+      createElement("span.value", [createElement("b"), " ", createElement("span.total")]),
+      " ",
       createElement("span.failed-count", [createIcon("failed"), createElement("span")]),
       createElement("span.share", [createElement("i")], { "aria-hidden": "true" }),
     ];
@@ -96,7 +97,6 @@ export class TagTiles {
     tile.dataset.tag = this.tag;
     tile.dataset.value = value;
     tile.title = `${this.tag}=${value}: ${this.#describeGroup(group)}`;
-    tile.setAttribute("aria-label", tile.title);
     setPressed(tile, this.#urlState.tags[this.tag] === value);
 
     const [label, failedCount, bar] = tile.children;
@@ -109,6 +109,13 @@ export class TagTiles {
       setText(failedCount.lastChild, format.number(failed));
     }
     bar.firstChild.style.width = barWidth(group);
+
+    // Users of voice control say what they see, so the name begins with the visible text.
+    let name = `${label.firstChild.textContent} ${label.lastChild.textContent}`;
+    if (failed > 0) {
+      name += ` ${failedCount.textContent} failed`;
+    }
+    tile.setAttribute("aria-label", name);
   }
 
   #describeGroup({ total, failed }) {
