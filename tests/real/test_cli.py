@@ -307,17 +307,17 @@ def test_bash_completes_commands_names_of_members_and_statuses(
 # -- run and demo
 
 
-def test_the_demo_prints_members_and_serves_the_page() -> None:
+def test_the_demo_tells_its_story_and_serves_the_page() -> None:
     with piped("demo") as process:
         assert process.stdout is not None
         output = ""
         for line in process.stdout:
             output += line
-            if "member web-12" in line:
+            if "2.4.1" in line:
                 break
 
         page = re.search(r"^Web page: (http://127\.0\.0\.1:\d+/)$", output, re.MULTILINE)
         assert page is not None, output
         with urlopen(page[1], timeout=10) as response:
             assert b"<html" in response.read()
-    assert "member web-12" in output
+    assert "Version 2.4.1 is deployed" in output.splitlines()[3]

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from txserf.formatting.records import as_text
 from txserf.serf.serf import Serf
-from txserf.service.demo import Demo, greeting, make_cluster
+from txserf.service.demo import Demo, make_cluster
 from txserf.service.event_printer import EventPrinter
 
 
@@ -20,14 +20,15 @@ class DemoTests(SynchronousTestCase):
         self.clock = Clock()
         self.lines: list[tuple[float, str]] = []
 
-    def run_demo(self, nodes: int) -> None:
+    def run_demo(self, nodes: int, port: int | None = None) -> None:
         cluster = make_cluster(nodes, self.clock)
         serf = Serf(cluster.endpoints(), reactor=self.clock)
         printer = EventPrinter(serf, self.write, as_text)
         demo = Demo(
             cluster,
             write=self.write,
-            greeting=lambda: greeting(nodes, None),
+            port=port,
+            page=lambda: None,
             on_failure=self.on_failure,
             reactor=self.clock,
         )
@@ -50,7 +51,7 @@ class DemoTests(SynchronousTestCase):
     def test_a_greeting_and_the_members_come_first(self) -> None:
         self.run_demo(30)
         texts = [line for _, line in self.lines]
-        self.assertEqual(texts[:2], greeting(30, None))
+        self.assertIn("cluster of 30 agents.", texts[0])
         self.assertEqual([line.split()[0] for line in texts[2:32]], ["member"] * 30)
         self.assertRegex(texts[31], "^member web-12 .* role=web,version=2.4.0,zone=.$")
 
@@ -73,8 +74,29 @@ class DemoTests(SynchronousTestCase):
             self.run_demo(nodes)
             self.assertEqual(sum("member-failed" in line for _, line in self.lines), failing)
 
-
-class GreetingTests(SynchronousTestCase):
     def test_the_greeting_names_the_port(self) -> None:
-        self.assertIn("1 agent.", greeting(1, None)[0])
-        self.assertIn("txserf members -a 127.0.0.1:7373", greeting(1, 7373)[1])
+        self.run_demo(1, port=7373)
+        self.assertIn("1 agent.", self.lines[0][1])
+        self.assertIn("txserf members -a 127.0.0.1:7373", self.lines[1][1])
+
+    def test_the_address_stays_on_a_small_terminal_while_the_story_repeats(self) -> None:
+        lines: list[str] = []
+        demo = Demo(
+            make_cluster(30, self.clock),
+            port=17373,
+            narrate=True,
+            write=lines.append,
+            page=lambda: "http://127.0.0.1:9100/",
+            on_failure=self.on_failure,
+            reactor=self.clock,
+        )
+        demo.startService()
+        self.addCleanup(demo.stopService)
+        for _ in range(600):
+            self.clock.advance(1)
+            self.assertIn("Web page: http://127.0.0.1:9100/", lines[-23:])
+
+        self.assertGreater(len(lines), 24)
+        self.assertLessEqual(max(map(len, lines)), 80)
+        events = ["user:deploy", "member-failed", "member-failed", "user:deploy", "member-join"]
+        self.assertEqual([line.split()[1] for line in lines[3:8]], events)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -18,7 +19,7 @@ from txserf.errors import Disconnected
 from txserf.log import Logger
 from txserf.rpc.model import QueryEvent
 from txserf.serf.serf import Serf
-from txserf.system.reactors import ReactorLike
+from txserf.system.reactors import ReactorLike, time_of_day
 
 _log = Logger(namespace="txserf.service")
 
@@ -53,31 +54,6 @@ def _answer_load_query(number: int, query: QueryEvent) -> str:
     return f"{number * 0.37 % 2:.2f}"
 
 
-def greeting(nodes: int, port: int | None, page: str | None = None) -> list[str]:
-    """
-    Return the first lines that a user reads.
-
-    :param nodes: the number of agents.
-    :param port: the first port on which the agents listen, or None if they do not listen.
-    :param page: the address of the web page, or None.
-    """
-    if nodes == 1:
-        agents = "1 agent"
-    else:
-        agents = f"{nodes} agents"
-    lines = [f"This is a simulated cluster of {agents}. Soon, a deploy goes wrong."]
-
-    if page is not None:
-        lines.append(f"Web page: {page}")
-
-    if port is None:
-        hint = "To connect your own program, add --embedded-port 7373"
-    else:
-        hint = f"From another terminal: txserf members -a 127.0.0.1:{port}"
-    lines.append(f"Press Ctrl-C to stop. {hint}")
-    return lines
-
-
 class Demo(Service):
     """
     A service that simulates one failed deploy after another, in a cluster from `make_cluster`.
@@ -86,8 +62,9 @@ class Demo(Service):
     :param port: the first agent listens on this port of 127.0.0.1, and the others on the following
         ports. None means that no agent listens.
     :param is_quiet: whether nothing happens in the cluster.
-    :param write: receives every line of the greeting.
-    :param greeting: returns the lines that are written first.
+    :param narrate: whether a line is written for every step, after the greeting.
+    :param write: receives every line.
+    :param page: returns the address of the web page, or None. It is known once the ports are open.
     :param on_failure: called with the reason if the service cannot listen.
     :param reactor: the reactor, or None for the global one.
     """
@@ -98,16 +75,18 @@ class Demo(Service):
         *,
         port: int | None = None,
         is_quiet: bool = False,
+        narrate: bool = False,
         write: Callable[[str], object],
-        greeting: Callable[[], Iterable[str]] = tuple,
+        page: Callable[[], str | None],
         on_failure: Callable[[BaseException], object],
         reactor: ReactorLike | None = None,
     ) -> None:
         self._cluster = cluster
         self._port = port
         self._is_quiet = is_quiet
+        self._narrate = narrate
         self._write = write
-        self._greeting = greeting
+        self._page = page
         self._on_failure = on_failure
         self._reactor = reactor
         self._simulation: Deferred[None] = succeed(None)
@@ -140,8 +119,7 @@ class Demo(Service):
         self._on_failure(failure.value)
 
     async def _simulate(self) -> None:
-        for line in self._greeting():
-            self._write(line)
+        self._greet()
 
         # The first agent must not fail, because txserf is connected to it.
         first, *others = self._cluster.agents.values()
@@ -150,10 +128,35 @@ class Demo(Service):
             while True:
                 await self._deploy_and_roll_back(serf, canaries)
                 await deferLater(serf.clock, _REPEAT_DELAY)
+                if self._narrate:
+                    self._write("")
+                    self._greet()  # again, so that the address never scrolls away
+
+    def _greet(self) -> None:
+        agents = _count(len(self._cluster.agents), "agent")
+        self._write(f"This is a simulated cluster of {agents}. Soon, a deploy goes wrong.")
+
+        page = self._page()
+        if page is not None:
+            self._write(f"Web page: {page}")
+
+        if self._port is None:
+            hint = "To connect your own program, add --embedded-port 7373"
+        else:
+            hint = f"From another terminal: txserf members -a 127.0.0.1:{self._port}"
+        self._write(f"Press Ctrl-C to stop. {hint}")
 
     async def _deploy_and_roll_back(self, serf: Serf, canaries: list[EmbeddedAgent]) -> None:
+        def report(event: str, text: str) -> None:
+            if self._narrate:
+                now = time.strftime("%H:%M:%S", time.localtime(time_of_day(serf.clock)))
+                self._write(f"{now}  {event:13}  {text}")
+
+        members = _count(len(canaries), "member")
+
         await deferLater(serf.clock, _STEP_DELAY)
         await serf.event("deploy", _NEW_VERSION)
+        report("user:deploy", f"Version {_NEW_VERSION} is deployed to {members}.")
         for agent in canaries:
             async with self._connect(agent) as canary:
                 await canary.set_tags({"version": _NEW_VERSION})
@@ -162,11 +165,15 @@ class Demo(Service):
             await deferLater(serf.clock, _STEP_DELAY)
             for agent in half:
                 self._cluster.fail(agent.name)
+            if half:
+                report("member-failed", f"{_first_names(half)} crashed.")
 
         await deferLater(serf.clock, _ROLLBACK_DELAY)
         await serf.event("deploy", _OLD_VERSION)
+        report("user:deploy", f"The deploy is rolled back to version {_OLD_VERSION}.")
         for agent in canaries:
             self._cluster.recover(agent.name)  # with its original tags
+        report("member-join", f"{members} came back. The demo repeats in a minute.")
 
     def _connect(self, agent: EmbeddedAgent) -> Serf:
         return Serf([agent.endpoint()], reactor=self._reactor)
@@ -176,3 +183,16 @@ def _is_canary(agent: EmbeddedAgent) -> bool:
     """Return whether a node gets the new version, as every second web and API server does."""
     has_even_number = agent.name[-1] in "02468"
     return has_even_number and agent.tags["role"] in ("web", "api")
+
+
+def _count(number: int, noun: str) -> str:
+    if number == 1:
+        return f"1 {noun}"
+    return f"{number} {noun}s"
+
+
+def _first_names(agents: list[EmbeddedAgent], limit: int = 3) -> str:
+    names = ", ".join(agent.name for agent in agents[:limit])
+    if len(agents) > limit:
+        return f"{names} and {len(agents) - limit} more"
+    return names

@@ -39,13 +39,15 @@ class Options:
     The options of the service, from `txserf.config.settings.SETTINGS`.
 
     :param parent: the options of ``twistd`` or ``twist``, which set this attribute themselves.
+    :param is_demo: whether this is ``txserf demo``, which prints its steps instead of all events.
     :ivar config: the configuration that is in use. A reload replaces it.
     :ivar loader: loads the configuration.
     :ivar http: the endpoint for ``--http``, or None.
     """
 
-    def __init__(self, parent: Mapping[str, Any] | None = None) -> None:
+    def __init__(self, parent: Mapping[str, Any] | None = None, *, is_demo: bool = False) -> None:
         self.parent = parent
+        self.is_demo = is_demo
 
     @property
     def twistd(self) -> Mapping[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -108,10 +108,10 @@ def _make_children(
 
     # Handlers stop first, because a template's reload command may hang.
     children += [templates, router_service]
-    if not (config.handler or config.app or config.template):
+    if not (config.handler or config.app or config.template or options.is_demo):
         children.append(_make_event_printer(serf, write))
     if cluster is not None:
-        children.insert(0, _make_demo(config, cluster, write, on_failure, web))
+        children.insert(0, _make_demo(options, cluster, write, on_failure, web))
 
     if options.owns_process:
         notifier = SystemdNotifier(serf, lambda: router_service.unready)
@@ -208,28 +208,20 @@ def _make_web_app(
 
 
 def _make_demo(
-    config: Config,
+    options: Options,
     cluster: EmbeddedCluster,
     write: Callable[[str], object],
     on_failure: _FailureCallback,
     web: WebService | None,
 ) -> Service:
-    from txserf.service.demo import Demo, greeting
-
-    port = config.embedded_port
-
-    def make_greeting() -> Sequence[str]:
-        # This is called after the ports are open, when the address of the page is known.
-        page = None
-        if web is not None:
-            page = web.address
-        return greeting(len(cluster.agents), port, page)
+    from txserf.service.demo import Demo
 
     return Demo(
         cluster,
-        port=port,
-        is_quiet=config.embedded_quiet,
+        port=options.config.embedded_port,
+        is_quiet=options.config.embedded_quiet,
+        narrate=options.is_demo,
         write=write,
-        greeting=make_greeting,
+        page=lambda: None if web is None else web.address,
         on_failure=on_failure,
     )

@@ -73,7 +73,7 @@ def _run_twistd(values: dict[str, Any]) -> int:
     twistd_options.parseOptions(["--nodaemon", "--no_save"])
     twistd_options["pidfile"] = ""  # on Windows, there is no such option
 
-    options = Options(twistd_options)
+    options = Options(twistd_options, is_demo=ctx.command is demo)
     try:
         _apply_cluster_profile(values)
         options.load(values)
