@@ -305,7 +305,7 @@ class HandshakeTests(ClientCase):
         agent = self.hosts[0].accept()
         agent.answer_handshake("Invalid authentication token")
         agent.finish_closing()
-        self.assertIn("refused the key", str(self.error_of(waiting, AuthenticationError)))
+        self.assertIn("refused the RPC key", str(self.error_of(waiting, AuthenticationError)))
 
         client.members().request()
         self.assertEqual(body_of(self.hosts[0].accept().answer_handshake()[1]), {"AuthKey": "good"})

@@ -129,7 +129,7 @@ async def test_the_json_log_records_events_without_payloads_or_keys(
     (tmp_path / "key").write_text("wr0ng")
     wrong = start_service(*options)
     assert await wrong.ended == 1
-    assert "refused the key" in wrong.log
+    assert "refused the RPC key" in wrong.log
     assert "wr0ng" not in wrong.log
 
 

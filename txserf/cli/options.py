@@ -67,7 +67,7 @@ def cluster_option(option_class: type[Option] = Option) -> Option:
         ["-C", "--cluster"],
         metavar="NAME",
         shell_complete=complete_cluster,
-        help="Use the agents and the key of this cluster in ~/.config/txserf/clusters.toml. "
+        help="Use the agents and the RPC key of this cluster in ~/.config/txserf/clusters.toml. "
         "The default is $TXSERF_CLUSTER.",
     )
 
@@ -96,7 +96,7 @@ def common_options(formats: Sequence[str]) -> list[Parameter]:
             ["--auth-key-file"],
             metavar="FILE",
             type=click.Path(),
-            help="Read the agents' key from this file instead of $SERF_RPC_AUTH.",
+            help="Read the RPC key from this file instead of $SERF_RPC_AUTH.",
         ),
         _CommonOption(
             ["-o", "--output"],

@@ -234,7 +234,7 @@ def _reload_hosts(running: Config, warnings: list[str]) -> tuple[Host, ...]:
     try:
         return _read_hosts(running)
     except AccessDenied as error:  # root has read the file before twistd changed the user
-        warnings.append(f"{error}; the old keys stay in use until a restart")
+        warnings.append(f"{error}; the old RPC keys stay in use until a restart")
         return running.hosts
 
 

@@ -144,7 +144,7 @@ SETTINGS = (
     Setting(
         "auth-key-file",
         FILE,
-        "Read the agents' key from this file instead of $SERF_RPC_AUTH.",
+        "Read the RPC key from this file instead of $SERF_RPC_AUTH.",
     ),
     Setting(
         "any-node",
@@ -164,7 +164,7 @@ SETTINGS = (
     Setting(
         "script-rpc-auth",
         _FLAG,
-        "Pass the agent's key to the scripts of --handler in $SERF_RPC_AUTH.",
+        "Pass the RPC key to the scripts of --handler in $SERF_RPC_AUTH.",
         default=False,
         reloadable=True,
     ),

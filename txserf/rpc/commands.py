@@ -299,7 +299,7 @@ HANDSHAKE = Command(
 )
 AUTH = Command(
     "auth",
-    "Send the key that the agent requires.",
+    "Send the RPC key that the agent requires.",
     (Arg("AuthKey", TEXT, "auth_key", secret=True),),
     is_handshake=True,
 )
@@ -408,12 +408,12 @@ RESPOND = Command(
     mutates=True,
     error=QueryError,
 )
-INSTALL_KEY = _key_command("install-key", "Add an encryption key to the keyring of every node.")
-USE_KEY = _key_command("use-key", "Encrypt with this key from now on.")
-REMOVE_KEY = _key_command("remove-key", "Remove a key from the keyring of every node.")
+INSTALL_KEY = _key_command("install-key", "Add a gossip key to the keyring of every node.")
+USE_KEY = _key_command("use-key", "Encrypt with this gossip key from now on.")
+REMOVE_KEY = _key_command("remove-key", "Remove a gossip key from the keyring of every node.")
 LIST_KEYS = Command(
     "list-keys",
-    "Return the keys of all nodes.",
+    "Return the gossip keys of all nodes.",
     reply=ResponseShape.ALWAYS_BODY,
     shape=_KEY_REPLY_SHAPE,
     slow=True,

@@ -110,7 +110,7 @@ async def force_leave(context: CommandContext, node: str, prune: bool, yes: bool
 @click.argument("item", nargs=-1)
 async def tags(context: CommandContext, action: str | None, item: tuple[str, ...]) -> None:
     """
-    Show or change the tags of the agent's own node. ITEM is KEY=VALUE to set a tag, or KEY to
+    Show or change the tags of the agent's own node. ITEM is TAG=VALUE to set a tag, or TAG to
     delete it.
 
     To change another node, run this command there, or name its agent with --agent.
@@ -119,12 +119,12 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
 
     if action == "set":
         if not item:
-            raise click.UsageError("tags set needs KEY=VALUE")
+            raise click.UsageError("tags set needs TAG=VALUE")
         _check_one_agent(context)
         await context.serf.set_tags(_parse_tags(item))
     elif action == "delete":
         if not item:
-            raise click.UsageError("tags delete needs KEY")
+            raise click.UsageError("tags delete needs TAG")
         _check_one_agent(context)
         await context.serf.set_tags(delete=item)
 
@@ -139,7 +139,7 @@ def _parse_tags(items: tuple[str, ...]) -> dict[str, str]:
     for item in items:
         key, equals, value = item.partition("=")
         if not key or not equals:
-            raise click.UsageError(f"tags set needs KEY=VALUE, not {item!r}")
+            raise click.UsageError(f"tags set needs TAG=VALUE, not {item!r}")
         if key in parsed:
             raise click.UsageError(f"tags set: {key!r} is given twice, but a tag has one value")
         parsed[key] = value
