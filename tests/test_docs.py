@@ -367,8 +367,8 @@ def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> 
     """This includes blocks that are not run."""
     lines = list(command_lines())
     assert len(lines) > 10
-    table = re.findall(r"``txserf (\w+ .+?)``", (DOCS / "from-serf.rst").read_text())
-    lines += [("docs/from-serf.rst", shlex.split(command)) for command in table]
+    table = re.findall(r"``txserf (\w+ .+?)``", (DOCS / "migration.rst").read_text())
+    lines += [("docs/migration.rst", shlex.split(command)) for command in table]
     for command in PROGRAM.commands.values():
         monkeypatch.setattr(command, "invoke", lambda context: None)
     for location, argv in lines:

@@ -1,4 +1,13 @@
-"""A Scrapy middleware: requests go through proxies that are alive, and events control the crawl."""
+"""
+A Scrapy middleware: requests go through proxies that are alive, and events control the crawl.
+
+It needs Scrapy 2.14 or later. Save it beside your ``settings.py``, and add there:
+
+    DOWNLOADER_MIDDLEWARES = {"myproject.serf_middleware.Serf": 740}
+
+``txserf event crawl-also URL`` adds a page, and ``txserf event crawl-stop`` ends the crawl. If no
+node has the tag ``role=proxy``, requests go directly to the website.
+"""
 
 import random
 

@@ -1,4 +1,10 @@
-"""Celery tasks that list members and send events. Every ``deploy`` event starts a task."""
+"""
+Celery tasks that list members and send events. Every ``deploy`` event starts a task per worker.
+
+    celery -A tasks --broker URL worker
+
+Name only the local agent, because the tag ``celery=ready`` belongs to this machine.
+"""
 
 from celery import Celery, signals
 

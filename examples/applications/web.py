@@ -1,5 +1,6 @@
 """A FastAPI application that lists the members of a role. Start it with ``uvicorn web:app``."""
 
+import re
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
@@ -21,4 +22,5 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/members")
 async def members(role: str):
-    return [member.as_dict() for member in view.select(role=role)]
+    # select() takes regular expressions, and a malicious one could freeze the server.
+    return [member.as_dict() for member in view.select(role=re.escape(role))]

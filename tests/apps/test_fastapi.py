@@ -18,7 +18,7 @@ def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path
     for name in ("web.py", "test_web.py", "test_live_view.py"):
         shutil.copy(EXAMPLES / name, tmp_path)
     with run_program(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:
-        program.wait_for_output("3 passed")
+        program.wait_for_output("4 passed")
 
 
 @pytest.mark.subprocess
