@@ -7,6 +7,7 @@ import pickle
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.client.client_case import ClientCase
+from tests.fakes import Log
 from tests.fakes import MEMBERS, Agent, Endpoint, body_of, header, reply, user_event
 from txserf.client.requests import Response, Responses
 from txserf.connection.hosts import Host
@@ -72,19 +73,10 @@ class ReconnectTests(ClientCase):
         again = agent.expect_request("stream")
         self.assertEqual(again, request)
 
+        log = Log(self)
         agent.send(header(request.seq), reply(request.seq, user_event("b")))
-        self.assertEqual(
-            [
-                (type(response).__name__, response.body and response.body["Name"])
-                for response in seen
-            ],
-            [
-                ("ResponseStream", None),
-                ("ResponseStreamResult", "a"),
-                ("ResponseStream", None),
-                ("ResponseStreamResult", "b"),
-            ],
-        )
+        self.assertEqual([response.body["Name"] for response in seen], ["a", "b"])
+        self.assertEqual(log.texts, ["stream is open again; records may have been missed"])
         self.assertNoResult(waiting)
 
         self.client.stop(Stop=request.seq).request()

@@ -267,6 +267,7 @@ class ClientWorkload(Workload):
     """The workload for two `Client` objects, of which only the main one reconnects by itself."""
 
     def _set_up(self) -> None:
+        self._last_connection: object = None
         self._main_client = self._create_client(auto_reconnect=True)
         self._main_client.factory.maxDelay = 0.2
         self._other_client = self._create_client(auto_reconnect=False)
@@ -318,10 +319,15 @@ class ClientWorkload(Workload):
         return main_closed.addCallback(lambda _: other_closed)
 
     def _event_received(self, response: Any) -> None:
-        if response.body is None:
+        if response.error:
+            return  # `_raise_if_refused` reports it
+
+        # Callbacks are not notified of gaps, but events may only be missing between connections.
+        connection = self._main_client.factory.connection
+        if connection is not self._last_connection:
+            self._last_connection = connection
             self.delivered.append(GAP)
-        else:
-            self.delivered.append(response.body.get("Name"))
+        self.delivered.append(response.body.get("Name"))
 
     def _random_client(self) -> txserf.Client:
         return self._rng.choice((self._main_client, self._main_client, self._other_client))
@@ -352,14 +358,10 @@ class ClientWorkload(Workload):
             self._track("query", client.request(timeout=None), QUERY_LIMIT)
 
     def _watch(self) -> None:
-        responses = []
+        def stop(response: object) -> None:
+            raise txserf.StopReceiveData
 
-        def stop_at_second(response: object) -> None:
-            responses.append(response)
-            if len(responses) > 1:
-                raise txserf.StopReceiveData
-
-        client = self._random_client().stream(Type="user,query").add_callback(stop_at_second)
+        client = self._random_client().stream(Type="user,query").add_callback(stop)
         self.checker.watch("watch", client.watch(), None)
 
 

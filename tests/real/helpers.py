@@ -68,17 +68,13 @@ class ResponseRecorder(Waitable):
 
     @property
     def records(self) -> list[Any]:
-        """The bodies of the records, without the replies that opened the stream."""
-        return [response.body for response in self.responses if response.body is not None]
+        """The bodies of the records."""
+        return [response.body for response in self.responses]
 
     @property
     def names(self) -> list[str]:
         """The names of the events and queries."""
         return [record["Name"] for record in self.records]
-
-    async def wait_until_opened(self, times: int = 1) -> None:
-        """Wait until the stream was opened *times* times."""
-        await self.until(lambda: len(self.responses) - len(self.records) >= times)
 
 
 async def round_trip(client: Client) -> None:

@@ -49,7 +49,7 @@ async def test_a_watch_receives_events_until_its_callback_stops_it(
 
     def callback(response: Response) -> None:
         recorder(response)
-        if response.body is not None and response.body["Payload"] == b"last":
+        if response.body["Payload"] == b"last":
             raise txserf.StopReceiveData
 
     watch = client.stream(Type="user:watched").add_callback(callback).watch()
@@ -57,7 +57,7 @@ async def test_a_watch_receives_events_until_its_callback_stops_it(
 
     payloads: list[Any] = [b"\x00\xff\xc1", b"last", b"later"]
     for payload in payloads:
-        client.event(Name="watched", Payload=payload, Coalesce=False)
+        client.event(Name="watched", Payload=payload)
     await client.request()
     assert [type(response).__name__ for response in await watch] == ["ResponseStream"]
     assert [record["Payload"] for record in recorder.records] == payloads[:2]

@@ -53,7 +53,6 @@ async def test_watches_and_requests_survive_ten_kills(
         reads = [client.members().request(timeout=TEST_TIMEOUT) for _ in range(5)]
         victim.kill()
         assert await count_outcomes(reads) == {"success": 5}
-        await recorder.wait_until_opened(number + 2)  # the stream has opened again
 
         victim.start()
         await round_trip(client)

@@ -82,7 +82,6 @@ async def test_a_stream_over_tls_survives_a_lost_connection(
     await round_trip(client)
 
     proxy.cut()
-    await recorder.wait_until_opened(2)
     await round_trip(client)
     await client.event(Name="tls", Coalesce=False).request()
     await recorder.until(lambda: len(recorder.records) == 1)

@@ -309,7 +309,7 @@ EVENT = Command(
     (
         Arg("Name", TEXT, "name"),
         Arg("Payload", EVENT_PAYLOAD, "payload", b""),
-        Arg("Coalesce", FLAG, "coalesce", True),
+        Arg("Coalesce", FLAG, "coalesce", False),
     ),
     mutates=True,
 )
