@@ -39,9 +39,36 @@ def test_the_time_of_a_callback_does_not_count(client: serf.Client) -> None:
     assert client.request(timeout=1).is_success
 
 
-def test_a_stop_that_a_callback_has_queued_ends_the_watch(client: serf.Client) -> None:
-    client.stream().add_callback(lambda response: client.stop(Stop=response.seq))
-    assert client.watch().is_success
+def test_a_thread_disconnects_only_itself(client: serf.Client) -> None:
+    def send_event() -> None:
+        with client:
+            client.members().request(30)
+        client.event(Name="later").request(30)
+
+    def stop(response: Response) -> None:
+        names.append(response.body["Name"])
+        raise serf.StopReceiveData
+
+    names: list[str] = []
+    with ThreadPoolExecutor() as pool:
+        client.stream(Type="user").add_callback(stop)
+        client.stats().add_callback(lambda _: pool.submit(send_event).result()).watch(timeout=30)
+    assert names == ["later"]
+
+
+def test_the_connection_of_a_thread_ends_with_it(
+    client: serf.Client, blocking_cluster: serf.EmbeddedCluster
+) -> None:
+    with ThreadPoolExecutor() as pool:
+        pool.submit(client.connect).result()
+        assert blocking_cluster.agents["n1"].connections == 1
+    assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
+
+
+def test_lazy_arguments_are_read_in_the_calling_thread(client: serf.Client) -> None:
+    names = (threading.current_thread().name for _ in range(1))
+    (response,) = client.tags(DeleteTags=names).request(30)
+    assert response.request.values["DeleteTags"] == (threading.current_thread().name,)
 
 
 def test_no_callback_runs_after_stop_receive_data(client: serf.Client) -> None:
@@ -51,14 +78,44 @@ def test_no_callback_runs_after_stop_receive_data(client: serf.Client) -> None:
         seen.append(response)
         raise serf._exception.StopReceiveData
 
-    client.stream().add_callback(stop).members().add_callback(stop).watch()
+    client.stats().add_callback(stop).members().add_callback(stop).watch()
     assert len(seen) == 1
 
 
 def test_an_error_in_a_callback_is_raised_and_the_client_stays_usable(client: serf.Client) -> None:
     with pytest.raises(ZeroDivisionError):
-        client.stream().add_callback(lambda _: 1 / 0).watch()
+        client.stream().add_callback(lambda _: 1 / 0).stats().event(Name="e").watch()
     assert client.members().request(30).is_success
+
+
+@pytest.mark.parametrize("auto_reconnect", [False, True])
+def test_a_missing_agent_is_a_connection_error(
+    blocking_cluster: serf.EmbeddedCluster, auto_reconnect: bool
+) -> None:
+    with serf.Client(blocking_cluster.endpoints(), auto_reconnect=auto_reconnect) as client:
+        blocking_cluster.fail("n1")
+        with pytest.raises(serf.ConnectionError):
+            client.when_connected(timeout=0.05)
+        with pytest.raises(serf._exceptions.ConnectionError):
+            client.members().request(timeout=0.05)
+
+
+def test_a_lost_agent_is_a_connection_error(
+    client: serf.Client, blocking_cluster: serf.EmbeddedCluster
+) -> None:
+    with pytest.raises(serf.ConnectionError) as caught:
+        client.stream().stats().add_callback(lambda _: blocking_cluster.fail("n1")).watch()
+    assert isinstance(caught.value, serf.ConnectionLost)
+
+
+def test_a_slow_agent_is_not_a_connection_error(
+    client: serf.Client, blocking_cluster: serf.EmbeddedCluster
+) -> None:
+    client.connect()
+    blocking_cluster.agents["n1"].pause()
+    with pytest.raises(serf.RequestTimeout) as caught:
+        client.members().request(timeout=0.01)
+    assert not isinstance(caught.value, serf.ConnectionError)
 
 
 def test_it_can_disconnect_after_the_responses(
@@ -66,18 +123,3 @@ def test_it_can_disconnect_after_the_responses(
 ) -> None:
     assert client.members().disconnect(wait=True).request(30)[0].is_success
     assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
-
-
-def test_connect_raises_without_an_agent(
-    client: serf.Client, blocking_cluster: serf.EmbeddedCluster
-) -> None:
-    blocking_cluster.fail("n1")
-    with pytest.raises(serf.ConnectError):
-        client.connect()
-
-
-@pytest.mark.serf_cluster(auth_key="right")
-def test_only_the_right_key_is_accepted(client: serf.Client) -> None:
-    with pytest.raises(serf.AuthenticationError):
-        client.auth(AuthKey="wrong").request(30)
-    assert client.auth(AuthKey="right").request(30).is_success

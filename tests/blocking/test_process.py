@@ -45,7 +45,10 @@ def run_program(blocking_cluster: blocking.EmbeddedCluster) -> ProgramRunner:
 
 def test_the_start_is_lazy_and_installs_no_reactor(run_program: ProgramRunner) -> None:
     run_program("""
-        blocking.Client()
+        from unittest import mock
+        with blocking.Client() as client:
+            repr(client)
+            mock.create_autospec(client)
         assert threading.active_count() == 1
         view.select()
         router = txserf.Router()

@@ -7,8 +7,7 @@ import pickle
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.client.client_case import ClientCase
-from tests.fakes import Log
-from tests.fakes import MEMBERS, Agent, Endpoint, body_of, header, reply, user_event
+from tests.fakes import MEMBERS, Agent, Endpoint, Log, body_of, header, reply, user_event
 from txserf.client.requests import Response, Responses
 from txserf.connection.hosts import Host
 from txserf.errors import (

@@ -8,7 +8,9 @@ reactor in a background thread. You can share them between threads, and use them
 from __future__ import annotations
 
 from txserf import constant
-from txserf import errors as _exception  # serf-python's name for it
+from txserf.blocking import _exceptions
+from txserf.blocking import _exceptions as _exception  # as serf-python's manual spells it
+from txserf.blocking._exceptions import ConnectionError
 from txserf.blocking.client import Client
 from txserf.blocking.embedded import EmbeddedAgent, EmbeddedCluster
 from txserf.blocking.endpoint import Endpoint
@@ -36,6 +38,7 @@ __all__ = [
     "Closed",
     "ClusterView",
     "ConnectError",
+    "ConnectionError",
     "ConnectionLost",
     "Disconnected",
     "EmbeddedAgent",
@@ -53,5 +56,6 @@ __all__ = [
     "StopReceiveData",
     "Stream",
     "_exception",
+    "_exceptions",
     "constant",
 ]

@@ -1,4 +1,8 @@
-"""Starts builds for Serf's events, on workers whose machines are alive."""
+"""
+Starts builds for Serf's events, on workers whose machines are alive.
+
+Save it beside your ``master.cfg``, and use it as the ``master.cfg`` in this folder does.
+"""
 
 from buildbot.process.properties import Properties
 from buildbot.schedulers.base import ReconfigurableBaseScheduler

@@ -1,0 +1,27 @@
+"""The errors by their names in serf-python, whose programs use ``serf._exceptions``."""
+
+from __future__ import annotations
+
+from txserf.errors import (
+    AuthenticationError,
+    ConnectError,
+    ConnectionLost,
+    Disconnected,
+    InvalidHostURL,
+    InvalidRequest,
+    RpcError,
+    StopReceiveData,
+)
+
+__all__ = [
+    "AuthenticationError",
+    "ConnectionError",
+    "ConnectionLost",
+    "Disconnected",
+    "InvalidHostURL",
+    "InvalidRequest",
+    "RpcError",
+    "StopReceiveData",
+]
+
+ConnectionError = ConnectError
