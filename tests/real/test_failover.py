@@ -64,7 +64,7 @@ async def test_watches_and_requests_survive_ten_kills(
     assert not watch.called
 
     client.disconnect()
-    await fails(watch, txserf.Disconnected)
+    await fails(watch, txserf.Closed)
 
 
 @in_reactor
@@ -98,7 +98,7 @@ async def test_no_write_runs_twice_when_the_agent_is_killed(
     assert set(Counter(received.names).values()) == {1}
 
     listener.disconnect()
-    await fails(watch, txserf.Disconnected)
+    await fails(watch, txserf.Closed)
 
 
 @in_reactor
@@ -117,5 +117,5 @@ async def test_disconnecting_without_an_agent_leaves_nothing_behind(
 
     client.disconnect()
     for result in (waiting, connected, watch):
-        await fails(result, txserf.Disconnected)
+        await fails(result, txserf.Closed)
     # The fixture `clean_reactor` checks the reactor.

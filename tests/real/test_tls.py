@@ -87,7 +87,7 @@ async def test_a_stream_over_tls_survives_a_lost_connection(
     await recorder.until(lambda: len(recorder.records) == 1)
 
     client.disconnect()
-    await fails(watch, txserf.Disconnected)
+    await fails(watch, txserf.Closed)
 
 
 @in_reactor
