@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -160,8 +161,6 @@ QUERY_SCRIPTS = {
     "signal": "echo no; kill -9 $$",
     "binary": r"printf '\377\000\376'",
     "echo": "cat",
-    "large": "head -c 2000 /dev/zero",
-    "ring": "head -c 20000 /dev/zero; echo end",
     "fits": "head -c 900 /dev/zero",
     "ignores-input": "exec <&-; echo closed",
     "missing": "/no/such/script",
@@ -205,3 +204,43 @@ async def test_a_timeout_caused_by_a_background_process_gives_advice(
     assert message.endswith(
         "its output is still open; start background processes with '>/dev/null 2>&1 &'"
     )
+
+
+# -- scripts: long output and failures
+
+
+@pytest.mark.parametrize("limit", [300, 1024])
+@in_reactor
+async def test_a_long_answer_is_cut_to_the_limit_of_the_agent(
+    new_harness: NewHarness, limit: int
+) -> None:
+    with cluster(1, query_response_size_limit=limit) as (agent,):
+        harness = new_harness(agent)
+        await harness.start("query=yes €€€€€€ | head -500; echo installed")
+        result = await harness.serf.query("deploy", expect="all", timeout=20)
+
+    answer = result.responses["n1"]
+    assert re.fullmatch(r"\[\.\.\.\] [€\n]+installed\n", answer.decode())
+    assert len(answer) > limit - 100
+
+
+@in_reactor
+async def test_scripts_report_their_status(
+    new_harness: NewHarness, agent: Agent, log: list[str]
+) -> None:
+    harness = new_harness(agent, report_status=True, timeout=2)
+    await harness.start(
+        "query=true",
+        "query:loud=printf done",
+        r"query:bad=seq 2000; printf '\033[2Jdisk full' >&2; exit 7",
+        "query:slow=echo migrating; sleep 100",
+    )
+    ask = partial(harness.serf.query, expect="all", timeout=20)
+
+    assert (await ask("silent")).responses == {"n1": b"ok"}
+    assert (await ask("loud")).responses == {"n1": b"done"}
+    assert (await ask("slow")).errors == {"n1": "handler timeout: migrating"}
+    reason = (await ask("bad")).errors["n1"]
+    assert reason.startswith("exit code 7: [...] ")
+    assert reason.endswith("disk full")
+    assert any(line.endswith(r"2000\n\x1b[2Jdisk full") for line in log)

@@ -114,6 +114,8 @@ class HistoryTests(EventCase):
             "name": "load",
             "payload": "",
             "asked": 3,
+            "errors": {},
+            "failed": [],
             "missing": ["n3"],
             "done": True,
         }
@@ -145,7 +147,11 @@ class HistoryTests(EventCase):
 class PrivateAnswerTests(EventCase):
     def ask_for_secret(self) -> None:
         self.nodes.agents["n1"].handle_query("dsn", lambda query: b"hunter2")
-        self.assertIn("hunter2", self.post_and_wait("/query", {"name": "dsn", "expect": 1}).body)
+        self.nodes.agents["n2"].handle_query("dsn", lambda query: b"txserf-error: hunter2")
+        query = {"name": "dsn", "nodes": ["n1", "n2"], "expect": "all"}
+        body = self.post_and_wait("/query", query).body
+        self.assertIn('"responses": {"n1": "hunter2"}', body)
+        self.assertIn('"errors": {"n2": "hunter2"}', body)
 
     def test_every_path_that_shows_answers_needs_the_token(self) -> None:
         for authorization in ("", "Bearer wrong", f"Bearer {TOKEN}"):

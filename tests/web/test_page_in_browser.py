@@ -378,6 +378,20 @@ async def test_the_answers_to_a_query_are_one_line(serve: Serve, cluster: Embedd
     assert await page.evaluate("document.querySelectorAll('#feed .entry.query').length") == 1
 
 
+@in_reactor
+async def test_a_reported_failure_is_shown_as_one(serve: Serve, cluster: EmbeddedCluster) -> None:
+    cluster.agents["n2"].handle_query("deploy", lambda query: "txserf-error: <i>disk</i> full")
+    for name in ("n1", "n3"):
+        cluster.agents[name].handle_query("deploy", lambda query: "ok")
+    page = await serve().open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    await page.click("#send-query")
+    await submit_dialog(page, name="deploy", token=TOKEN.decode())
+    await page.wait_for_text("#feed", "deploy failed on n2; 3 asked, 2 answered")
+    await page.wait_for_text("#feed .entry.failed", "Failed: <i>disk</i> full")
+
+
 def _answer_load(number: int, query: QueryEvent) -> str:
     return f"0.{number}"
 

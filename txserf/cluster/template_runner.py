@@ -25,7 +25,7 @@ from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import Member
-from txserf.system.processes import ScriptFailed, inherited_environment, run_shell
+from txserf.system.processes import ScriptFailed, inherited_environment, run_shell, with_last_output
 from txserf.system.reactors import IReactor
 
 _log = Logger(namespace="txserf.cluster")
@@ -39,8 +39,6 @@ _POLL_INTERVAL = 1.0
 # Seconds that an agent has to join its cluster, for example after a restart of the machine.
 _JOIN_TIMEOUT = 60.0
 
-# If a command fails, this many characters from the end of its output are reported.
-_MAX_OUTPUT = 1000
 
 # An ordered set. A stopped runner stays in it, because its reload may still be running.
 _started_runners: WeakKeyDictionary[TemplateRunner, None] = WeakKeyDictionary()
@@ -283,8 +281,5 @@ class TemplateRunner:
             finished = run_shell(reactor, command, b"", environment, allow_background=True)
             await finished.addTimeout(timeout, reactor, timed_out)
         except ScriptFailed as error:
-            message = f"the {step} failed: {error}"
-            output = error.output.decode("utf-8", "replace").strip()
-            if output:
-                message += f": {output[-_MAX_OUTPUT:]}"
+            message = with_last_output(f"the {step} failed: {error}", error.output)
             raise SerfError(message) from None

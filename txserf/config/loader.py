@@ -38,6 +38,7 @@ class Config:
     any_node: bool
     handler: tuple[str, ...]
     script_rpc_auth: bool
+    report_status: bool
     app: str | None
     template: tuple[templates.TemplateConfig, ...]
     resync: float | None

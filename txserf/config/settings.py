@@ -169,6 +169,13 @@ SETTINGS = (
         reloadable=True,
     ),
     Setting(
+        "report-status",
+        _FLAG,
+        "Answer a query with the reason if its handler fails, and with ok if a script succeeds "
+        "without output.",
+        default=False,
+    ),
+    Setting(
         "app",
         _ROUTER,
         "Run the handlers of a txserf.Router, given as MODULE:NAME.",

@@ -65,6 +65,8 @@ def as_text(record: Record) -> str:
         case MemberEvent():
             names = " ".join(printable(member.name) for member in record.members)
             return f"{record.type} {names}"
+        case Answer(error=str(reason)):
+            return f"error {printable(record.node)} {printable(reason)}".rstrip()
         case Answer():
             return f"answer {printable(record.node)} {printable(_payload(record))}".rstrip()
         case Gap():
@@ -115,6 +117,8 @@ def _columns(record: Record) -> tuple[str, str, Sequence[Cell]]:
         case MemberEvent():
             names = " ".join(member.name for member in record.members)
             return record.type, names, []
+        case Answer(error=str(reason)):
+            return "error", record.node, [reason]
         case Answer():
             return "answer", record.node, [_payload(record)]
         case Gap():
@@ -163,6 +167,8 @@ def _as_dict(record: Record | Ack) -> dict[str, Any]:
             return {"type": "member", **record.as_dict()}
         case Ack():
             return {"type": "ack", "node": codec.readable(record.node)}
+        case Answer(error=str(reason)):
+            return {"type": "error", "node": codec.readable(record.node), "error": reason}
         case Answer():
             return {
                 "type": "answer",

@@ -13,6 +13,7 @@ from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.event_queue import EventQueue
 from txserf.handlers.handler import Audience, Context, Handler
 from txserf.handlers.observer import Observer, Outcome, notify
+from txserf.handlers.responses import ResponseFailed, send_status
 from txserf.handlers.routes import Routes
 from txserf.handlers.task import HandlerTask, describe
 from txserf.log import Logger
@@ -41,6 +42,7 @@ class Dispatcher:
         concurrency: int,
         timeout: float | None,
         buffer: int,
+        report_status: bool,
         observer: Observer,
         on_progress: Callable[[], None],
     ) -> None:
@@ -48,6 +50,7 @@ class Dispatcher:
         self.concurrency = concurrency
         self.timeout = timeout
         self.observer = observer
+        self._report_status = report_status
         self._context = context
         self._deduplicator = deduplicator
         self._on_progress = on_progress
@@ -154,16 +157,23 @@ class Dispatcher:
         started_at = self._context.clock.seconds()
 
         result = Outcome.OK
+        tasks = []
         for handler in handlers:
+            task = HandlerTask(handler, event, self._context, respond=not self._report_status)
+            tasks.append(task)
             if isinstance(event, QueryEvent):
-                outcome = await self._run_query_handler(event, handler)
+                outcome = await self._run_query_handler(task)
             else:
-                outcome = await self._run_handler(event, handler)
+                outcome = await self._run_handler(task)
             result = max(result, outcome, key=_OUTCOMES_BY_SEVERITY.index)
             if outcome is Outcome.CANCELLED:
                 break
 
-        if isinstance(event, UserEvent):
+        if isinstance(event, QueryEvent) and self._report_status:
+            sent = Deferred.fromCoroutine(_report_status(event, tasks))
+            if result is not Outcome.CANCELLED:  # otherwise, there is no time left to wait
+                await self._wait_unless_aborted(sent)
+        elif isinstance(event, UserEvent):
             if result is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
             else:
@@ -176,8 +186,9 @@ class Dispatcher:
             result=result.value,
         )
 
-    async def _run_query_handler(self, event: QueryEvent, handler: Handler) -> Outcome:
+    async def _run_query_handler(self, task: HandlerTask) -> Outcome:
         """Run a handler as soon as it is handling fewer queries than *concurrency*."""
+        handler = task.handler
         blocked = self._blocked_queries[handler.key]
         if self._running_queries[handler.key] >= self.concurrency:
             slot_is_free: Deferred[None] = Deferred(canceller=blocked.remove)
@@ -185,19 +196,18 @@ class Dispatcher:
             await self._wait_unless_aborted(slot_is_free)
 
         self._running_queries[handler.key] += 1
-        outcome = await self._run_handler(event, handler)
+        outcome = await self._run_handler(task)
         self._running_queries[handler.key] -= 1
 
         if blocked:
             blocked.popleft().callback(None)
         return outcome
 
-    async def _run_handler(self, event: Event, handler: Handler) -> Outcome:
-        task = HandlerTask(handler, event, self._context)
+    async def _run_handler(self, task: HandlerTask) -> Outcome:
         self._tasks.add(task)
         outcome, duration = await task.run(self.timeout)
         self._tasks.remove(task)
-        notify(self.observer.ended, event.type, handler.label, outcome, duration)
+        notify(self.observer.ended, task.event.type, task.handler.label, outcome, duration)
         return outcome
 
     async def _wait_unless_aborted(self, deferred: Deferred[_T]) -> _T:
@@ -206,3 +216,13 @@ class Dispatcher:
             return await deferred
         finally:
             self._waiting.remove(deferred)
+
+
+async def _report_status(query: QueryEvent, tasks: Sequence[HandlerTask]) -> None:
+    statuses = [status for task in tasks if (status := task.status()) is not None]
+    if not statuses:
+        return
+    try:
+        await send_status(query, statuses)
+    except ResponseFailed as error:
+        _log.error("{event}: {reason}", event=describe(query), reason=str(error))

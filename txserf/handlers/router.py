@@ -236,6 +236,7 @@ class Router(Generic[T]):
         serf: Serf,
         *,
         any_node: bool = False,
+        report_status: bool = False,
         concurrency: int = 1,
         timeout: float | None = constant.HANDLER_TIMEOUT,
         drain: float = constant.DRAIN_TIMEOUT,
@@ -253,6 +254,8 @@ class Router(Generic[T]):
             but never closes it.
         :param any_node: allow scripts, query handlers and changes of the agent's node although
             *serf* has several hosts. See :ref:`any-node`.
+        :param report_status: answer a query with ``txserf-error: REASON`` if a handler fails, and
+            with ``ok`` if a script succeeds without output. See :ref:`report-status`.
         :param concurrency: how many events may be handled at the same time. With 1, they are
             handled in order. Queries do not wait for events. For each handler of queries, this is
             the number of queries at the same time.
@@ -284,6 +287,7 @@ class Router(Generic[T]):
             serf,
             self.routes(),
             any_node=any_node,
+            report_status=report_status,
             concurrency=check_positive_int(concurrency, "concurrency"),
             timeout=timeout,
             drain=check_positive_seconds(drain, "drain"),

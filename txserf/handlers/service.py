@@ -51,6 +51,7 @@ class RouterService(Service):
         timeout: float | None,
         drain: float,
         buffer: int,
+        report_status: bool,
         resync: float | Literal["auto"],
         state: Path | None,
         observer: Observer,
@@ -74,6 +75,7 @@ class RouterService(Service):
             concurrency=concurrency,
             timeout=timeout,
             buffer=buffer,
+            report_status=report_status,
             observer=observer,
             on_progress=self._check_drained,
         )

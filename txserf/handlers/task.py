@@ -14,11 +14,13 @@ from twisted.python.reflect import safe_str
 
 from txserf.callbacks import as_deferred
 from txserf.errors import SerfError, reason_text
-from txserf.handlers.handler import RESPONSE_TYPES, Context, Handler, is_generator
+from txserf.handlers.handler import RESPONSE_TYPES, Context, Handler, ScriptHandler, is_generator
 from txserf.handlers.observer import Outcome
+from txserf.handlers.responses import OK, Response, ResponseFailed
 from txserf.log import Logger
+from txserf.rpc.codec import as_bytes
 from txserf.rpc.model import Event, MemberEvent, QueryEvent
-from txserf.system.processes import ScriptFailed
+from txserf.system.processes import ScriptCancelled, ScriptFailed, with_last_output
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -33,10 +35,6 @@ class HandlerFailed(SerfError):
     """A handler returned something invalid."""
 
 
-class ResponseFailed(SerfError):
-    """The answer to a query could not be sent, for example because it was not the first one."""
-
-
 def describe(event: Event) -> str:
     """Return text that identifies an event in the log, without its payload."""
     if isinstance(event, MemberEvent):
@@ -49,12 +47,18 @@ def describe(event: Event) -> str:
 
 
 class HandlerTask:
-    """A handler that runs for an event."""
+    """
+    A handler that runs for an event.
 
-    def __init__(self, handler: Handler, event: Event, context: Context) -> None:
-        self._handler = handler
-        self._event = event
+    :param respond: whether to send the answer to a query. If not, the caller sends the `status`.
+    """
+
+    def __init__(self, handler: Handler, event: Event, context: Context, *, respond: bool) -> None:
+        self.handler = handler
+        self.event = event
         self._context = context
+        self._respond = respond
+        self._response: Response | None = None
         self._failure: Failure | None = None
         self._cancel_outcome: Outcome | None = None
         self._finished: Deferred[None] = Deferred()
@@ -89,23 +93,49 @@ class HandlerTask:
         if not self._finished.called:
             self._finished.callback(None)
 
+    def status(self) -> Response | None:
+        """Return the answer that says how the handler has ended. A function may have none."""
+        if self._cancel_outcome is Outcome.TIMEOUT:
+            return Response.error("handler timeout", self._failed_output)
+        if self._cancel_outcome is not None:
+            return Response.error("cancelled, because txserf is stopping", self._failed_output)
+
+        if self._failure is not None:
+            error = self._failure.value
+            if isinstance(error, ScriptFailed | HandlerFailed):
+                return Response.error(str(error), self._failed_output)
+            return Response.error(type(error).__name__)  # its message may contain secrets
+
+        if self._response is None and isinstance(self.handler, ScriptHandler):
+            return OK
+        return self._response
+
+    @property
+    def _failed_output(self) -> bytes:
+        """The output of a script that has failed or was killed."""
+        if self._failure and isinstance(self._failure.value, ScriptFailed | ScriptCancelled):
+            return self._failure.value.output
+        return b""
+
     async def _call_handler(self) -> None:
         """Call the handler, wait for its result, and answer a query with it."""
         clock = self._context.clock
         started_at = clock.seconds()
-        result = self._handler.handle(self._event, self._context)
-        _warn_if_blocked(self._handler, clock.seconds() - started_at)
+        result = self.handler.handle(self.event, self._context)
+        _warn_if_blocked(self.handler, clock.seconds() - started_at)
 
         if iscoroutine(result):
-            result = _detect_blocking(result, self._handler, clock)
+            result = _detect_blocking(result, self.handler, clock)
         deferred = as_deferred(result)
         if deferred is not None:
             result = await deferred
 
         if result is None or self._cancel_outcome is not None:
             return
-        if isinstance(self._event, QueryEvent):
-            await _respond(self._event, result)
+        if isinstance(self.event, QueryEvent):
+            self._response = _as_response(self.handler, result)
+            if self._respond:
+                await self._response.send(self.event)
         elif is_generator(result):
             raise HandlerFailed("returned a generator, which did not run; use 'await', not 'yield'")
 
@@ -135,7 +165,7 @@ class HandlerTask:
 
         why = ""
         if self._failure is not None:
-            reason = safe_str(self._failure.value)
+            reason = with_last_output(safe_str(self._failure.value), self._failed_output)
             if reason:
                 why = f": {reason}"
 
@@ -146,7 +176,8 @@ class HandlerTask:
         fields = self._log_fields(duration)
         if isinstance(failure.value, ScriptFailed | ResponseFailed):
             # None of the user's Python code has failed, so a traceback would not help.
-            _log.error("{event}: {handler}: {reason}", reason=reason_text(failure), **fields)
+            reason = with_last_output(reason_text(failure), self._failed_output)
+            _log.error("{event}: {handler}: {reason}", reason=reason, **fields)
         elif isinstance(failure.value, SerfError):
             fields["reason"] = reason_text(failure)
             _log.failure("{event}: {handler}: {reason}", failure, **fields)
@@ -155,20 +186,19 @@ class HandlerTask:
 
     def _log_fields(self, duration: float) -> dict[str, Any]:
         return {
-            "event": describe(self._event),
-            "handler": self._handler.label,
+            "event": describe(self.event),
+            "handler": self.handler.label,
             "duration": duration,
         }
 
 
-async def _respond(query: QueryEvent, response: object) -> None:
-    if not isinstance(response, RESPONSE_TYPES):
-        type_name = type(response).__name__
+def _as_response(handler: Handler, result: object) -> Response:
+    if not isinstance(result, RESPONSE_TYPES):
+        type_name = type(result).__name__
         raise HandlerFailed(f"returned {type_name}; an answer must be bytes, str or None")
-    try:
-        await query.respond(response)
-    except SerfError as error:
-        raise ResponseFailed(f"not answered: {reason_text(error)}") from None
+    if isinstance(handler, ScriptHandler):
+        return Response(output=as_bytes(result))
+    return Response(as_bytes(result))  # a part of it may be worse than nothing, as with JSON
 
 
 def _warn_if_blocked(handler: Handler, duration: float) -> None:

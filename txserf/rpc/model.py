@@ -380,11 +380,22 @@ class Ack(Struct, frozen=True, gc=False, tag_field="Type", tag="ack"):
     node: str = field(name="From")
 
 
+#: The start of an answer that reports a failure. This is a convention of txserf, not of Serf.
+ERROR_PREFIX = b"txserf-error: "
+
+
 class Answer(_Value, frozen=True, tag_field="Type", tag="response"):
     """The answer of a node to the query."""
 
     node: str = field(name="From")
     payload: bytes = field(name="Payload", default=b"")
+
+    @property
+    def error(self) -> str | None:
+        """The reason if the node reports a failure, otherwise None. See :ref:`report-status`."""
+        if not self.payload.startswith(ERROR_PREFIX):
+            return None
+        return codec.readable(self.payload.removeprefix(ERROR_PREFIX))
 
 
 @attrs.frozen
@@ -395,15 +406,18 @@ class QueryResult:
     :ivar acks: the nodes that confirmed the query, in the order of their acks.
     :ivar responses: the answers by node, in the order in which they arrived.
     :ivar complete: whether the query ended normally: at its timeout, or after as many answers as
-        you expected. With ``expect="all"``, whether every node has answered.
+        you expected. With ``expect="all"``, whether no node is missing.
     :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer;
         otherwise empty.
+    :ivar errors: the reasons of the nodes that :ref:`reported a failure <report-status>`, by node.
+        These nodes are neither in *responses* nor in *missing*.
     """
 
     acks: list[str] = attrs.field(factory=list)
     responses: dict[str, bytes] = attrs.field(factory=dict)
     complete: bool = False
     missing: list[str] = attrs.field(factory=list)
+    errors: dict[str, str] = attrs.field(factory=dict)
 
 
 class KeyReply(_Value, frozen=True):

@@ -148,6 +148,7 @@ def _bind_router(
     service = config.router.bind(
         serf,
         any_node=config.any_node or config.embedded is not None,
+        report_status=config.report_status,
         concurrency=config.concurrency,
         timeout=config.handler_timeout or None,
         drain=config.drain_timeout,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import re
 import shutil
 import signal
 import sys
@@ -21,6 +22,11 @@ from txserf.system.reactors import IReactor
 
 #: How many bytes of a script's output are kept: the last ones.
 OUTPUT_LIMIT = 8192
+
+# How many of these bytes a log line shows.
+_LOGGED_OUTPUT = 1000
+
+_UTF8_CONTINUATION = re.compile(rb"^[\x80-\xbf]{1,3}")
 
 _SHELL = "/bin/sh"
 
@@ -45,6 +51,32 @@ class ScriptFailed(SerfError):
     def __init__(self, message: str = "", *, output: bytes = b"") -> None:
         super().__init__(message)
         self.output = output
+
+
+class ScriptCancelled(CancelledError):
+    """
+    A script was killed, because its Deferred was cancelled.
+
+    :ivar output: the last bytes of the output.
+    """
+
+    def __init__(self, message: str = "", output: bytes = b"") -> None:
+        super().__init__(message)
+        self.output = output
+
+
+def tail(output: bytes, size: int) -> bytes:
+    """Return at most the last *size* bytes of *output*, after a mark if there were more."""
+    if len(output) <= size:
+        return output
+    end = output[len(output) - size :]
+    return b"[...] " + _UTF8_CONTINUATION.sub(b"", end)
+
+
+def with_last_output(message: str, output: bytes) -> str:
+    """Return *message* and the last lines of *output*, for a log that escapes them."""
+    text = tail(output.strip(), _LOGGED_OUTPUT).decode("utf-8", "backslashreplace")
+    return ": ".join(part for part in (message, text) if part)
 
 
 def require_posix() -> None:
@@ -203,11 +235,12 @@ class _ScriptProtocol(ProcessProtocol):
     def _cancel(self, result: Deferred[bytes]) -> None:
         has_exited = self.transport.pid is None
         self.kill()
+        message = ""
         if has_exited:
             message = (
                 "its output is still open; start background processes with '>/dev/null 2>&1 &'"
             )
-            result.errback(CancelledError(message))
+        result.errback(ScriptCancelled(message, self._output))
 
     def kill(self) -> None:
         """Kill the script and its process group."""

@@ -9,7 +9,7 @@ records of ``/events``:
 - Every record has a higher id than the one before, even after a restart of txserf.
 - A record with a known id replaces the earlier record. txserf sends its own queries again while
   answers arrive, until they are ``done``. Queries from other programs have no ``asked``.
-- Only clients with the token receive ``answers``.
+- Only clients with the token receive ``answers`` and ``errors``.
 - ``members`` contains names in ``/history``. In ``/events``, it contains members without ``last``.
 - ``last.before`` is null for a new member.
 - Some changes cause no event, because txserf finds them only when it reads all members again. Read
@@ -41,7 +41,7 @@ Record = dict[str, Any]
 
 def without_answers(record: Record) -> Record:
     """Return what a client without the token may see of a record."""
-    return {field: value for field, value in record.items() if field != "answers"}
+    return {field: value for field, value in record.items() if field not in ("answers", "errors")}
 
 
 class Sample(NamedTuple):
@@ -210,31 +210,36 @@ class QueryRecorder:
         self._date = date
         self._on_record = on_record
         self._nodes_by_answer: dict[str, list[str]] = {}
-        self._missing: dict[str, None] = {}  # an ordered set
+        self._nodes_by_error: dict[str, list[str]] = {}
+        self._asked: dict[str, None] = {}  # an ordered set
         self._updates = 0
         self._published_updates = 0
 
     def add_response(self, response: Ack | Answer) -> None:
         """Add an ack or an answer. A node that has only sent an ack counts as missing."""
-        if isinstance(response, Ack):
-            self._missing[response.node] = None
-        else:
-            self._missing.pop(response.node, None)
-            answer = codec.readable(response.payload)
-            self._nodes_by_answer.setdefault(answer, []).append(response.node)
+        self._asked[response.node] = None
+        match response:
+            case Answer(error=str(reason)):
+                self._nodes_by_error.setdefault(reason, []).append(response.node)
+            case Answer():
+                answer = codec.readable(response.payload)
+                self._nodes_by_answer.setdefault(answer, []).append(response.node)
         self._publish_throttled()
 
     def add_missing(self, nodes: list[str]) -> None:
         """Add the nodes that never answered."""
-        self._missing.update(dict.fromkeys(nodes))
+        self._asked.update(dict.fromkeys(nodes))
         self._publish_throttled()
 
     def publish(self, done: bool) -> None:
         """Update the record, and publish it."""
-        answered = sum(len(nodes) for nodes in self._nodes_by_answer.values())
-        self._record["asked"] = answered + len(self._missing)
+        failed = list(itertools.chain(*self._nodes_by_error.values()))
+        answered = set(failed).union(*self._nodes_by_answer.values())
+        self._record["asked"] = len(self._asked)
         self._record["answers"] = self._nodes_by_answer
-        self._record["missing"] = list(self._missing)
+        self._record["errors"] = self._nodes_by_error
+        self._record["failed"] = failed
+        self._record["missing"] = [node for node in self._asked if node not in answered]
         self._record["done"] = done
         self._on_record({**self._record, "time": self._date})
 

@@ -30,7 +30,7 @@ export class Cluster {
   #onChange;
   #members = new Map(); // by name
   #records = [];
-  #answers = new Map(); // by the id of their query
+  #answers = new Map(); // { answers, errors } by the id of their query
   #began = null;
   #samples = [];
   #state = null;
@@ -65,7 +65,7 @@ export class Cluster {
    */
   snapshot() {
     for (const record of this.#records) {
-      record.answers = this.#answers.get(record.id);
+      Object.assign(record, this.#answers.get(record.id));
     }
     this.#updateSamples();
 
@@ -86,7 +86,7 @@ export class Cluster {
   async loadAnswers(token) {
     const response = await fetch("history", { headers: { Authorization: `Bearer ${token}` } });
     const { records } = await response.json();
-    this.#answers = new Map(records.map(({ id, answers }) => [id, answers]));
+    this.#answers = new Map(records.map(({ id, answers, errors }) => [id, { answers, errors }]));
     this.#onChange();
   }
 

@@ -133,19 +133,30 @@ function describeQuery(record) {
     title += ` ${record.payload}`;
   }
 
-  const sections = [];
-  for (const [answer, names] of Object.entries(record.answers ?? {})) {
-    const text = answer || "(empty)";
-    sections.push({ label: `${text} · ${format.number(names.length)}`, names });
-  }
-  sections.sort((a, b) => b.names.length - a.names.length);
-  return { icon: "query", title, note: queryNote(record), sections };
+  const failures = answerSections(record.errors, "Failed: ");
+  const sections = [...failures, ...answerSections(record.answers)];
+  const icon = record.failed?.length > 0 ? "failed" : "query";
+  return { icon, title, note: queryNote(record), sections };
 }
 
-function queryNote({ asked, missing, done }) {
+function answerSections(namesByAnswer = {}, prefix = "") {
+  const sections = [];
+  for (const [answer, names] of Object.entries(namesByAnswer)) {
+    const text = answer || "(empty)";
+    sections.push({ label: `${prefix}${text} · ${format.number(names.length)}`, names });
+  }
+  return sections.sort((a, b) => b.names.length - a.names.length);
+}
+
+function queryNote({ asked, failed, missing, done }) {
   if (asked === undefined) return "sent by another program, which receives the answers";
 
-  const answered = asked - missing.length;
+  const note = answersNote(asked, asked - failed.length - missing.length, missing, done);
+  if (failed.length === 0) return note;
+  return `failed on ${format.nameList(failed)}; ${note}`;
+}
+
+function answersNote(asked, answered, missing, done) {
   if (!done) return `${format.number(answered)} answered so far`;
   if (asked > 0 && answered === asked) return `${format.number(asked)} asked, all answered`;
 

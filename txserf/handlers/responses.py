@@ -1,0 +1,85 @@
+"""Answers to queries: how they are shortened, and which one reports the status of a node."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import attrs
+
+from txserf.errors import SerfError, reason_text
+from txserf.rpc.codec import as_bytes
+from txserf.rpc.model import ERROR_PREFIX, QueryEvent
+from txserf.system.processes import tail
+
+# The limit is a setting of the agent, which only this refusal reveals.
+_TOO_LONG = re.compile(r"response exceeds limit of (\d+) bytes")
+
+# Bytes that each new attempt leaves free. The limit includes about 41 bytes and the node's name.
+_HEADROOM = 80
+
+
+class ResponseFailed(SerfError):
+    """The answer to a query could not be sent, for example because it was not the first one."""
+
+
+@attrs.frozen
+class Response:
+    """
+    The answer of a handler, in two parts.
+
+    :ivar fixed: the first part, which is never shortened.
+    :ivar output: the output of a script. If it is too long, only its end is sent.
+    """
+
+    fixed: bytes = b""
+    output: bytes = b""
+
+    @classmethod
+    def error(cls, reason: str, output: bytes = b"") -> Response:
+        """Return the answer that reports a failure."""
+        output = output.strip()
+        if output:
+            reason += ": "
+        return cls(ERROR_PREFIX + as_bytes(reason), output)
+
+    @property
+    def is_error(self) -> bool:
+        return (self.fixed + self.output).startswith(ERROR_PREFIX)
+
+    async def send(self, query: QueryEvent) -> None:
+        """Answer *query*, or raise `ResponseFailed`."""
+        size = len(self.output)
+        while True:
+            try:
+                await query.respond(self.fixed + tail(self.output, size))
+                return
+            except SerfError as error:
+                too_long = _TOO_LONG.search(str(error))
+                if too_long is None or size == 0:
+                    raise ResponseFailed(f"not answered: {reason_text(error)}") from None
+            available = int(too_long[1]) - len(self.fixed)
+            size = max(min(size, available) - _HEADROOM, 0)
+
+
+#: The status of a script that has succeeded without output.
+OK = Response(b"ok")
+
+
+async def send_status(query: QueryEvent, responses: Sequence[Response]) -> None:
+    """
+    Send one answer for all handlers of a query, because an agent accepts only one.
+
+    This is the first failure, or else the first answer, or else `OK`.
+
+    :raises ResponseFailed: if that answer was not sent.
+    """
+    errors = [response for response in responses if response.is_error]
+    answers = [response for response in responses if response is not OK]
+    status = [*errors, *answers, OK][0]
+    try:
+        await status.send(query)
+    except ResponseFailed as error:
+        if _TOO_LONG.search(str(error)):
+            await Response.error("the answer is too long").send(query)
+        raise
