@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
-from tests.cli.cli_case import CliCase
+from twisted.internet.defer import CancelledError
+
+from tests.cli.cli_case import CliCase, StartedCommand
+from txserf.cli.main import main
 from txserf.rpc.model import QueryEvent
 
 
@@ -20,14 +24,16 @@ class QueryTests(CliCase):
     def test_a_member_that_does_not_answer_is_named(self) -> None:
         self.add_handlers("n1", "n3")
         for argv, exit_code in (
-            ([], 0),
+            ([], 3),
             (["--expect", "0"], 0),
             (["--expect", "all"], 3),
             (["--expect", "3"], 3),
         ):
             command = self.start("query", "load", *argv)
             self.assertEqual(command.exit_code(10), exit_code)
-            self.assertEqual(command.errors, "txserf: 2 of 3 answered; no answer from n2\n")
+            self.assertEqual(
+                command.errors, "txserf: 2 of 3 answered; no answer from n2 (acknowledged)\n"
+            )
 
     def test_too_few_answers_give_exit_code_3(self) -> None:
         self.add_handlers("n1", "n2", "n3")
@@ -55,6 +61,7 @@ class QueryTests(CliCase):
             {
                 "acks": ["n1", "n2", "n3"],
                 "answers": {"n1": "0.31", "n3": "0.31"},
+                "errors": {},
                 "missing": ["n2"],
             },
         )
@@ -101,4 +108,94 @@ class QueryTests(CliCase):
         command = self.start("query", "load", "--timeout", "1")
         self.advance(0.8)
         self.assertFalse(command.has_ended)
-        self.assertEqual(command.exit_code(0.5), 0)
+        self.assertEqual(command.exit_code(0.5), 3)
+
+    def test_a_named_member_that_is_down_has_never_acknowledged(self) -> None:
+        self.add_handlers("n1")
+        self.cluster.fail("n3")
+        self.advance(15)
+        command = self.start("query", "load", "n1", "n2", "n3")
+        self.assertEqual(command.exit_code(10), 3)
+        self.assertIn("n2 (acknowledged); no answer from n3 (never acknowledged)", command.errors)
+
+    def test_a_reported_failure_does_not_count_as_an_answer(self) -> None:
+        self.cluster.agents["n1"].handle_query("load", lambda query: b"txserf-error: \x1b[2J")
+        self.add_handlers("n2", "n3")
+        for expect, exit_code in (("all", 3), ("3", 3), ("2", 0)):
+            command = self.start("query", "load", "--expect", expect)
+            self.assertEqual(command.exit_code(0.5), exit_code)
+            self.assertIn(r"error n1 \x1b[2J", command.lines)
+            self.assertEqual(command.errors, "txserf: 2 of 3 succeeded; n1 failed\n")
+
+
+class BatchTests(CliCase):
+    def deploy(self, **answers: str | None) -> StartedCommand:
+        """Start a deploy on five members, which answer ``ok`` unless *answers* says otherwise."""
+        self.asked: list[str] = []
+
+        def answer(name: str, query: QueryEvent) -> str | None:
+            self.asked.append(name)
+            return answers.get(name, "ok")
+
+        self.cluster.add("n10")
+        self.cluster.add("n4")
+        for name, agent in self.cluster.agents.items():
+            agent.handle_query("deploy", partial(answer, name))
+        self.advance(3)
+        return self.start("query", "deploy", "--batch", "2", "--timeout", "20", "-o", "json")
+
+    def assert_stopped_at_n3(self, command: StartedCommand, outcome: str) -> None:
+        self.assertCountEqual(self.asked, ["n1", "n2", "n3", "n4"])
+        self.assertEqual(command.json["succeeded"], ["n1", "n2", "n4"])
+        self.assertEqual(command.json[outcome], ["n3"])
+        self.assertEqual(command.json["not_asked"], ["n10"])
+        self.assertIn(f"txserf: {outcome}: n3\ntxserf: not asked: n10\n", command.errors)
+
+    def test_every_member_is_asked_once_in_the_order_of_names(self) -> None:
+        command = self.deploy()
+        self.assertEqual(command.exit_code(2), 0)
+        self.assertCountEqual(self.asked, self.cluster.agents)
+        self.assertEqual(
+            command.errors,
+            "txserf: batch 1 of 3: n1, n2\n"
+            "txserf: batch 2 of 3: n3, n4\n"
+            "txserf: batch 3 of 3: n10\n"
+            "txserf: succeeded: n1, n2, n3, n4, n10\n",
+        )
+
+    def test_a_failure_stops_after_its_batch(self) -> None:
+        command = self.deploy(n3="txserf-error: disk full")
+        self.assertEqual(command.exit_code(2), 3)
+        self.assert_stopped_at_n3(command, "failed")
+        self.assertEqual(command.json["errors"], {"n3": "disk full"})
+
+    def test_a_missing_answer_stops_after_the_timeout(self) -> None:
+        command = self.deploy(n3=None)
+        self.assertEqual(command.exit_code(22), 3)
+        self.assert_stopped_at_n3(command, "unknown")
+
+    def test_ctrl_c_shows_the_outcomes_so_far(self) -> None:
+        command = self.deploy(n3=None)
+        self.advance(2)
+        result = command.cancel()
+        self.advance(1)
+        self.failureResultOf(result, CancelledError)
+        self.assert_stopped_at_n3(command, "unknown")
+
+    def test_a_batch_is_not_repeated_after_a_lost_connection(self) -> None:
+        command = self.deploy(n3=None)
+        self.advance(2)
+        self.cluster.agents["n1"].drop_connections()
+        self.assertEqual(command.exit_code(2), 1)
+        self.assert_stopped_at_n3(command, "unknown")
+
+    def test_the_members_of_a_refused_query_were_not_asked(self) -> None:
+        command = self.start("query", "deploy", "--batch", "2", "--payload", "x" * 2000)
+        self.assertEqual(command.exit_code(1), 1)
+        self.assertIn("not asked: n1, n2, n3\n", command.errors)
+
+    def test_mistakes_are_usage_errors(self) -> None:
+        for size in ("0", "-1", "1.5", "all"):
+            self.assertEqual(main(["query", "deploy", "--batch", size]), 2)
+        command = self.start("query", "deploy", "--batch", "2", "--expect", "1")
+        self.assertEqual(command.exit_code(0.2), 2)

@@ -15,6 +15,7 @@ import click
 from click import Context, HelpFormatter
 
 from txserf import __version__
+from txserf.cli.commands.advertise import advertise
 from txserf.cli.commands.agent import force_leave, info, join, leave, monitor, tags
 from txserf.cli.commands.completion import completion
 from txserf.cli.commands.decorator import format_examples
@@ -80,7 +81,7 @@ PROGRAM = SectionedGroup(
     {
         "Members": [members, show, wait, nearest, rtt, reachability],
         "Events and queries": [event, query, events, monitor],
-        "The agent": [info, join, leave, force_leave, tags, keys],
+        "The agent": [info, join, leave, force_leave, tags, advertise, keys],
         "Programs": [template, run, demo, completion],
     }
 )

@@ -22,7 +22,7 @@ ALL_FORMATS = (*BASIC_FORMATS, "names", "hosts", "ansible", "prometheus")
 def _number_parser(
     convert: Callable[[str], float],
     description: str,
-    minimum: int,
+    minimum: float,
     maximum: float = sys.float_info.max,
 ) -> Callable[[str], float]:
     """Return a function that parses a number. Unlike click's own ranges, it refuses NaN."""
@@ -38,6 +38,7 @@ def _number_parser(
 
 
 SECONDS = _number_parser(float, "a number of seconds", minimum=0)
+INTERVAL = _number_parser(float, "a number of seconds, at least 0.01", minimum=0.01)
 POSITIVE_INT = _number_parser(int, "a whole number above 0", minimum=1)
 PORT = _number_parser(int, "a port from 1 to 65535", minimum=1, maximum=65535)
 

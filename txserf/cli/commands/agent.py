@@ -60,7 +60,7 @@ async def join(context: CommandContext, address: tuple[str, ...], replay: bool) 
     """
     Make the agent join a cluster. ADDRESS is the gossip address of a member, as HOST or HOST:PORT.
     """
-    _check_one_agent(context)
+    check_one_agent(context)
 
     # The agent may need 10 seconds for each address.
     timeout = context.timeout or constant.SERF_TIMEOUT * (1 + len(address))
@@ -77,7 +77,7 @@ async def leave(context: CommandContext) -> None:
     Make the agent leave its cluster and exit. To remove another node, run this command there, or
     name its agent with --agent.
     """
-    _check_one_agent(context)
+    check_one_agent(context)
     node = (await context.serf.me()).name
     await context.serf.leave()
     context.output.write_result({"node": node, "left": True}, f"{printable(node)} has left")
@@ -120,12 +120,12 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
     if action == "set":
         if not item:
             raise click.UsageError("tags set needs TAG=VALUE")
-        _check_one_agent(context)
-        await context.serf.set_tags(_parse_tags(item))
+        check_one_agent(context)
+        await context.serf.set_tags(parse_tags("tags set", item))
     elif action == "delete":
         if not item:
             raise click.UsageError("tags delete needs TAG")
-        _check_one_agent(context)
+        check_one_agent(context)
         await context.serf.set_tags(delete=item)
 
     node = await context.serf.me()
@@ -134,19 +134,20 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
     context.output.write_result(result, printable(f"{node.name}: {summary}"))
 
 
-def _parse_tags(items: tuple[str, ...]) -> dict[str, str]:
+def parse_tags(name: str, items: tuple[str, ...]) -> dict[str, str]:
+    """Parse the TAG=VALUE arguments of the command *name*."""
     parsed: dict[str, str] = {}
     for item in items:
         key, equals, value = item.partition("=")
         if not key or not equals:
-            raise click.UsageError(f"tags set needs TAG=VALUE, not {item!r}")
+            raise click.UsageError(f"{name} needs TAG=VALUE, not {item!r}")
         if key in parsed:
-            raise click.UsageError(f"tags set: {key!r} is given twice, but a tag has one value")
+            raise click.UsageError(f"{name}: {key!r} is given twice, but a tag has one value")
         parsed[key] = value
     return parsed
 
 
-def _check_one_agent(context: CommandContext) -> None:
+def check_one_agent(context: CommandContext) -> None:
     """Refuse to change the node of whichever agent answers first."""
     if len(context.serf.hosts) > 1:
         raise click.UsageError("this command changes one node; name one agent with --agent")

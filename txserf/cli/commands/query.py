@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from txserf.cli.commands.decorator import IncompleteResult, command
-from txserf.cli.options import BASIC_FORMATS, read_payload, select_argument
+from txserf.cli.options import BASIC_FORMATS, POSITIVE_INT, read_payload, select_argument
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext
-    from txserf.cli.output import CommandOutput
+    from txserf.cli.selector import Selector
+    from txserf.rpc.model import Member
     from txserf.serf.query import Query
     from txserf.serf.serf import Serf
 
 
-@command("query load", "query restart role=web --payload now", formats=(*BASIC_FORMATS, "names"))
+@command(
+    "query load",
+    "query deploy role=web --payload v2 --batch 2 --timeout 90",
+    formats=(*BASIC_FORMATS, "names"),
+)
 @click.argument("name")
 @select_argument
 @click.option(
@@ -27,58 +33,48 @@ if TYPE_CHECKING:
     help="Send this text. If it is -, it is read from standard input.",
 )
 @click.option(
-    "--expect",
-    metavar="N|all",
-    help="Stop after N answers. "
-    "If there are fewer, or if not all members answer, the exit code is 3.",
+    "--expect", metavar="N|all", default="all", help="Succeed as soon as N members have answered."
+)
+@click.option(
+    "--batch",
+    metavar="N",
+    type=POSITIVE_INT,
+    help="Ask N members at a time, with --timeout for each batch. "
+    "Stop after a failure or a missing answer.",
 )
 async def query(
     context: CommandContext,
     name: str,
     select: tuple[str, ...],
     payload: str | None,
-    expect: str | None,
+    expect: str,
+    batch: int | None,
 ) -> None:
     """
-    Send a query to all or some members, and show their answers. The command ends when all living
-    members have answered, and names those that have not.
+    Send a query to all or some members, and show their answers. The exit code is 3 if a member
+    fails or does not answer.
 
     What the members do depends on their handlers for NAME, see txserf run --help.
     """
     required = _parse_expect(expect)
-    nodes, tags = await _choose_recipients(context.serf, name, select)
-    pending = context.serf.query(
-        name,
-        read_payload(payload),
-        nodes=nodes,
-        tags=tags,
-        acks=context.output.format == "json",
-        timeout=context.timeout,
-        expect="all",
-    )
-    answered, missing = await _print_results(context.output, pending, required)
+    if batch is not None and required is not None:
+        raise click.UsageError("--batch needs an answer from every member; leave out --expect")
 
-    total = max(answered + len(missing), required)
-    summary = f"{answered} of {total} answered"
-    if missing:
-        summary += f"; no answer from {_join_names(missing)}"
-
-    if expect == "all":
-        incomplete = bool(missing)
+    serf = context.serf
+    selector, members = await _choose_recipients(serf, name, select)
+    names = [member.name for member in members]
+    send = partial(serf.query, name, read_payload(payload), timeout=context.timeout, expect="all")
+    if batch is None:
+        nodes, tags = selector.query_filters(members)
+        await _ask_all(context, send(nodes=nodes, tags=tags), names, required)
     else:
-        incomplete = answered < required
-    if incomplete:
-        raise IncompleteResult(summary)
-
-    is_interactive = context.output.format == "table" and expect is None
-    if missing or is_interactive:
-        context.log.write(summary)
+        await _ask_in_batches(context, send, names, batch)
 
 
-def _parse_expect(expect: str | None) -> int:
-    """Return the number of answers that ``--expect`` requires, or 0 if it names no number."""
-    if expect is None or expect == "all":
-        return 0
+def _parse_expect(expect: str) -> int | None:
+    """Return the number of answers that ``--expect`` requires, or None for all."""
+    if expect == "all":
+        return None
     if not re.fullmatch("[0-9]{1,9}", expect):
         raise click.UsageError(f"--expect must be a number or all, not {expect!r}")
     return int(expect)
@@ -86,81 +82,68 @@ def _parse_expect(expect: str | None) -> int:
 
 async def _choose_recipients(
     serf: Serf, name: str, select: Sequence[str]
-) -> tuple[list[str] | None, dict[str, str]]:
-    """Return the *nodes* and *tags* for the query, or raise `IncompleteResult` if none match."""
+) -> tuple[Selector, list[Member]]:
+    """Return the selector and its members, or raise `IncompleteResult` if none is alive."""
     from txserf.cli.selector import Selector, escape_names
 
     Selector(select)  # reports a mistake before the agent is asked
     members = await serf.members()
     living = [member for member in members if member.status == "alive"]
 
-    selector = Selector(escape_names(select, members), default_status="alive")
-    selected = selector.filter(living)
-    if not selected:
+    words = escape_names(select, members)
+    selector = Selector(words, default_status="alive")
+    if not selector.filter(living):
         message = f"query {name}: {selector.explain_no_match(living)}"
         if selector.has_names:
             message += "; use --payload to send a text"
         raise IncompleteResult(message)
-    return selector.query_filters(selected)
+
+    # A member that the user has named counts as missing if it is down.
+    expected = [member for member in members if member.status == "alive" or member.name in select]
+    return selector, Selector(words).filter(expected)
 
 
-async def _print_results(
-    output: CommandOutput, pending: Query, limit: int
-) -> tuple[int, list[str]]:
-    """
-    Print the answers. Return their number, and the names of the members that did not answer.
+async def _ask_all(
+    context: CommandContext, pending: Query, names: Sequence[str], required: int | None
+) -> None:
+    from txserf.cli.query_report import QueryReport
 
-    :param limit: stop after this many answers. Then nobody counts as missing. 0 means no limit.
-    """
-    from txserf.rpc import codec
+    report = QueryReport(context.output)
+    await report.collect(pending, names, limit=required)
+    if context.output.format == "json":
+        context.output.write_json(report.as_dict())
 
-    answers = await _stream_answers(output, pending, limit)
+    answered = len(report.answers)
+    total = max(answered + len(report.errors) + len(report.missing), required or 0)
+    verb = "succeeded" if report.errors else "answered"
+    summary = "; ".join([f"{answered} of {total} {verb}", *report.problems()])
 
-    missing: list[str] = []
-    acks: list[str] = []
-    stopped_early = limit > 0 and len(answers) == limit
-    if not stopped_early:
-        result = await pending
-        missing = result.missing
-        acks = result.acks
-
-    if output.format == "json":
-        payloads = {node: codec.readable(payload) for node, payload in answers.items()}
-        output.write_json({"acks": sorted(acks), "answers": payloads, "missing": missing})
-    return len(answers), missing
+    if required is None:
+        required = total
+    if answered < required:
+        raise IncompleteResult(summary)
+    if answered < total or context.output.format == "table":
+        context.log.write(summary)
 
 
-async def _stream_answers(output: CommandOutput, pending: Query, limit: int) -> dict[str, bytes]:
-    """Collect the answers, and print them as they arrive if the format has a line for each."""
-    from txserf.rpc.model import Answer
+async def _ask_in_batches(
+    context: CommandContext, send: Callable[..., Query], names: Sequence[str], size: int
+) -> None:
+    from txserf.cli.query_report import QueryReport
 
-    format_record = output.record_formatter(with_time=False)
-    answers: dict[str, bytes] = {}
+    report = QueryReport(context.output)
+    batches = [names[start : start + size] for start in range(0, len(names), size)]
     try:
-        async for record in pending:
-            if not isinstance(record, Answer):
-                continue
-
-            if output.format == "names":
-                output.write_names([record.node])
-            elif output.format == "jsonl":
-                output.write_line(format_record(record))
-            elif output.format in ("table", "text"):
-                # The output of a script ends with a newline.
-                stripped = Answer(record.node, record.payload.removesuffix(b"\n"))
-                output.write_line(format_record(stripped))
-
-            answers[record.node] = record.payload
-            if len(answers) == limit:
-                break
-    finally:
-        pending.cancel()
-    return answers
-
-
-def _join_names(names: Sequence[str]) -> str:
-    """Return names as in "a, b and c"."""
-    *others, last = names
-    if not others:
-        return last
-    return f"{', '.join(others)} and {last}"
+        for number, batch in enumerate(batches, start=1):
+            progress = f"batch {number} of {len(batches)}"
+            context.log.write(f"{progress}: {', '.join(batch)}")
+            await report.collect(send(nodes=batch), batch)
+            if problems := report.problems():
+                raise IncompleteResult(f"stopped after {progress}: {'; '.join(problems)}")
+    finally:  # also after Ctrl-C, and if the agent goes down
+        groups = report.by_outcome(names)
+        for outcome, group in groups.items():
+            if group:
+                context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(group)}")
+        if context.output.is_json:
+            context.output.write_json({"type": "summary", **report.as_dict(), **groups})

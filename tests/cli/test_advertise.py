@@ -1,0 +1,103 @@
+"""``txserf advertise``: when the tags are set and withdrawn."""
+
+from __future__ import annotations
+
+import json
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from tests.cli.cli_case import CliCase, StartedCommand
+from txserf.cli.main import main
+from txserf.system import processes
+
+
+class AdvertiseTests(CliCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.hosts = self.hosts[:1]
+        self.agent = self.cluster.agents["n1"]
+        self.patch(processes, "run_shell", self.run_shell)
+
+    def run_shell(self, *arguments: object) -> Deferred[bytes]:
+        self.check: Deferred[bytes] = Deferred()
+        return self.check
+
+    def advertise(self, *options: str) -> StartedCommand:
+        command = self.start("advertise", "http=80", "--check", "x", "--interval", "2", *options)
+        self.addCleanup(lambda: command.cancel().addErrback(lambda f: f.trap(CancelledError)))
+        self.advance(0.5)
+        return command
+
+    def has_tag_after(self, *results: bool) -> list[bool]:
+        """End one check with each result, and return whether the tag was set after it."""
+        seen = []
+        for passes in results:
+            if passes:
+                self.check.callback(b"")
+            else:
+                self.check.errback(processes.ScriptFailed("exit code 1", output=b"\x1b[2Jno\n"))
+            self.advance(2)
+            seen.append("http" in self.agent.tags)
+        return seen
+
+    def test_one_success_sets_the_tags_and_two_failures_in_a_row_withdraw_them(self) -> None:
+        self.advertise()
+        self.assertEqual(self.has_tag_after(False, True, False, True), [False, True, True, True])
+        self.assertEqual(self.has_tag_after(False, False, True), [True, False, True])
+
+    def test_only_changes_are_printed(self) -> None:
+        command = self.advertise()
+        self.has_tag_after(True, True, False, False, False)
+        self.assertEqual(
+            [line.split(" ", 1)[1] for line in command.lines],
+            ["advertised http=80", r"withdrawn http=80: the check failed: exit code 1: \x1b[2Jno"],
+        )
+
+    def test_a_check_that_outlasts_the_interval_has_failed(self) -> None:
+        command = self.advertise("-o", "json")
+        self.has_tag_after(True)
+        self.advance(4.5)
+        self.assertEqual(self.agent.tags, {})
+        self.assertIn("killed after 2 s", json.loads(command.lines[-1])["reason"])
+
+    def test_a_failing_check_deletes_the_tags_of_a_killed_process(self) -> None:
+        self.run_command("tags", "set", "http=80", after=1)
+        self.advertise()
+        self.assertEqual(self.has_tag_after(False, False), [True, False])
+
+    def test_a_check_that_never_passes_never_changes_the_node(self) -> None:
+        log = self.start("monitor", "--timeout", "8")
+        self.advertise()
+        self.assertEqual(log.exit_code(9), 0)
+        self.assertNotIn("EventMemberUpdate", log.output)
+
+    def test_the_tags_are_withdrawn_when_an_unreachable_agent_is_back(self) -> None:
+        self.advertise()
+        self.has_tag_after(True)
+        self.agent.pause()
+        self.advance(40)
+        self.agent.resume()
+        self.advance(15)
+        self.assertEqual(self.agent.tags, {})
+
+    def test_without_a_check_the_tags_stay_until_the_end(self) -> None:
+        command = self.start("advertise", "http=80", "role=web")
+        self.advance(20)
+        self.assertEqual(self.agent.tags, {"http": "80", "role": "web"})
+        result = command.cancel()
+        self.advance(1)
+        self.failureResultOf(result, CancelledError)
+        self.assertEqual(self.agent.tags, {})
+
+    def test_tags_that_the_agent_refuses_end_the_command(self) -> None:
+        command = self.start("advertise", "a=" + "x" * 600)
+        self.assertEqual(command.exit_code(3), 1)
+        self.assertIn("exceeds limit", command.errors)
+
+    def test_mistakes_are_usage_errors(self) -> None:
+        for interval in ("0", "-1", "nan", "inf", "2s"):
+            self.assertEqual(main(["advertise", "a=b", "--interval", interval]), 2)
+        for words in (["http"], ["=80"], ["a=1", "a=2"], ["a=b", "--check", " "]):
+            self.assertEqual(self.start("advertise", *words).exit_code(0.2), 2)
+        self.hosts = self.cluster.endpoints()
+        self.assertEqual(self.start("advertise", "a=b").exit_code(0.2), 2)

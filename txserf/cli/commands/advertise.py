@@ -1,0 +1,51 @@
+"""``txserf advertise``: keep tags on the agent's node while a service works."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from txserf.cli.commands.agent import check_one_agent, parse_tags
+from txserf.cli.commands.decorator import command
+from txserf.cli.options import INTERVAL
+
+if TYPE_CHECKING:
+    from txserf.cli.context import CommandContext
+
+
+@command("advertise role=web", "advertise http=8080 --check 'curl -fs localhost:8080/health'")
+@click.argument("items", metavar="TAG=VALUE...", nargs=-1, required=True)
+@click.option(
+    "--check",
+    metavar="COMMAND",
+    help="Set the tags when this shell command succeeds, "
+    "and withdraw them when it fails twice in a row.",
+)
+@click.option(
+    "--interval",
+    metavar="SECONDS",
+    type=INTERVAL,
+    default="5",
+    help="Run the check at this interval; the default is 5. "
+    "A check that takes longer is killed and has failed.",
+)
+async def advertise(
+    context: CommandContext, items: tuple[str, ...], check: str | None, interval: float
+) -> None:
+    """
+    Keep tags on the agent's node while a service works. The tags are set again after a restart of
+    the agent, and withdrawn when this command ends.
+    """
+    from txserf.cli.health_check import CheckedTags
+    from txserf.system.processes import require_posix
+
+    tags = parse_tags("advertise", items)
+    check_one_agent(context)
+    if check is not None:
+        require_posix()
+        if not check.strip():
+            raise click.UsageError("--check is empty; give a command, or leave the option out")
+
+    checked_tags = CheckedTags(context.serf, context.output, tags, check, interval)
+    await context.run_until_timeout(checked_tags.maintain())
