@@ -232,7 +232,7 @@ class FakeAgentTests(SerfCase):
         self.agent.reply(seq_by_command["members"], {"Members": [self.member("n1")]})
         self.assertTrue(self.view.stale)
         self.agent.reply(seq_by_command["stream"])
-        self.agent.reply(self.expect_request("stop").seq)
+        self.agent.reply(self.agent.answer_stats().seq)
         self.send_members(self.member("n1"), self.member("n2"))
         self.clock.advance(0)
         self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})

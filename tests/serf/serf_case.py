@@ -47,11 +47,11 @@ class SerfCase(SynchronousTestCase):
     def expect_request(self, command: str) -> ReceivedRequest:
         return self.agent.expect_request(command)
 
-    def accept_stream(self) -> int:
-        """Answer the two requests that open a stream, and return its Seq."""
+    def accept_stream(self, *scripts: str) -> int:
+        """Answer the requests that open a stream, and return its Seq."""
         stream = self.expect_request("stream")
         self.agent.reply(stream.seq)
-        self.agent.reply(self.expect_request("stop").seq)
+        self.agent.reply(self.agent.answer_stats(*scripts).seq)
         return stream.seq
 
     def read_next(self, items: AsyncIterator[T]) -> Deferred[T]:

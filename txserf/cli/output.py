@@ -15,6 +15,7 @@ from txserf.formatting import inventories, records
 from txserf.formatting.console import Cell, Console
 from txserf.formatting.members import MEMBER_HEADER, member_row
 from txserf.rpc.model import Member
+from txserf.serf.agent_scripts import OVERLAP_WARNING
 from txserf.system.reactors import time_of_day
 
 # Seconds before a log event is written.
@@ -144,7 +145,8 @@ class StderrLog:
         self._pending: list[str] = []
 
     def __call__(self, event: LogEvent) -> None:
-        if event["log_level"] < self.level:
+        is_always_shown = event.get("log_format") == OVERLAP_WARNING
+        if event["log_level"] < self.level and not is_always_shown:
             return
 
         message = formatEvent(event)

@@ -43,6 +43,9 @@ from txserf.rpc.arguments import (
 #: The levels of an agent's log, from the lowest to the highest. Agents also accept lower case.
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 
+#: How many past lines an agent sends when a monitor is opened.
+REPLAYED_LINES = 512
+
 AUTHENTICATION_REQUIRED = "Authentication required"
 
 

@@ -42,6 +42,10 @@ class EventFilter:
             return False
         return self.name is None or self.name == name
 
+    def overlaps(self, other: EventFilter) -> bool:
+        """Return whether any event matches both filters."""
+        return self.matches(other.type, other.name) or other.matches(self.type, self.name)
+
 
 def parse_filter(text: str) -> tuple[EventFilter, ...]:
     """

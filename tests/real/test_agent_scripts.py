@@ -1,0 +1,179 @@
+"""Every kind of program ends while a script of its agent runs, and the agent survives."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.agents import Agent, cluster, holds_in_time, new_encrypt_key
+from tests.real.cli_process import environment
+
+SHOW_LOG = """
+import sys
+from twisted.logger import globalLogPublisher, textFileLogObserver
+
+globalLogPublisher.addObserver(textFileLogObserver(sys.stderr))
+"""
+
+REACT = """
+import txserf
+from twisted.internet.task import react
+
+async def main(reactor):
+    async with txserf.Serf() as serf:
+        serf.monitor()
+        async for event in serf.stream():
+            pass
+
+react(main)
+"""
+
+AIO = """
+import asyncio, sys, txserf.aio
+
+async def main():
+    async with txserf.aio.Serf() as serf, serf.handling(router):
+        await asyncio.Future()
+
+router = txserf.Router()
+router.user_event("deploy")(print)
+asyncio.run(main())
+"""
+
+AIO_BREAK = """
+import asyncio, sys, txserf.aio
+
+async def main():
+    async with txserf.aio.Serf() as serf:
+        async for event in serf.stream("user"):
+            await asyncio.to_thread(sys.stdin.read)
+            break
+
+asyncio.run(main())
+"""
+
+BLOCKING = """
+import txserf.blocking
+
+with txserf.blocking.Serf() as serf, serf.stream() as events:
+    list(events)
+"""
+
+BLOCKING_WITHOUT_CLOSE = """
+import sys, txserf.blocking
+
+def main():
+    events = txserf.blocking.Serf().stream()
+    sys.stdin.read()
+
+main()
+"""
+
+TWISTD = ["-c", "from twisted.scripts.twistd import run; run()", "-n"]
+
+#: Programs whose streams overlap with the script, and the signal that ends them. Those without a
+#: signal end with their standard input.
+OVERLAPPING = {
+    "events": (["-m", "txserf", "events", "--timeout=60"], signal.SIGINT),
+    "page": (["-m", "txserf", "run", "--http=tcp:0:interface=127.0.0.1"], signal.SIGINT),
+    "twistd": ([*TWISTD, "txserf", "--handler=user:deploy=true"], signal.SIGTERM),
+    "react": (["-c", SHOW_LOG + REACT], signal.SIGINT),
+    "aio": (["-c", SHOW_LOG + AIO], signal.SIGINT),
+    "aio-break": (["-c", SHOW_LOG + AIO_BREAK], None),
+    "blocking": (["-c", BLOCKING], signal.SIGINT),
+}
+
+
+class Node:
+    """An agent with a script for all events, which runs for as long as the test wants."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self._folder = folder
+        self._stack = stack
+        script = f"cd '{folder}'; while test -e hold; do touch running; sleep 0.05; done"
+        agents = cluster(1, rpc_auth="s3cret", encrypt=new_encrypt_key(), event_handlers=[script])
+        self.agent: Agent = stack.enter_context(agents)[0]
+        stack.callback(self.release_script)
+
+    @property
+    def output(self) -> str:
+        return (self._folder / "output").read_text()
+
+    def start(self, arguments: list[str], until: str = "-event-handler") -> subprocess.Popen[bytes]:
+        """Start Python, and wait until its output contains a text."""
+        with (self._folder / "output").open("w") as output:
+            program = subprocess.Popen(
+                [sys.executable, "-u", *arguments],
+                cwd=self._folder,
+                env=environment({"SERF_RPC_ADDR": self.agent.rpc, "SERF_RPC_AUTH": "s3cret"}),
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=output,
+            )
+        self._stack.enter_context(program)
+        self._stack.callback(program.kill)
+        assert holds_in_time(lambda: until in self.output), self.output
+        assert holds_in_time(lambda: "Event 'member-join' script output" in self.agent.log)
+        return program
+
+    def hold_script(self, command: str = "event -coalesce=false deploy") -> None:
+        (self._folder / "hold").touch()
+        self.agent.serf(*command.split())
+        assert holds_in_time((self._folder / "running").exists)
+
+    def release_script(self) -> None:
+        (self._folder / "hold").unlink(missing_ok=True)
+
+    def assert_handles_events(self) -> None:
+        """Let the agent finish its previous event, and the script for a new one."""
+        self.agent.serf("event", "-coalesce=false", "probe")
+        probes = self.agent.log.count("send: probe")
+        assert holds_in_time(lambda: self.agent.log.count("user-event: probe") == probes)
+        assert holds_in_time(lambda: "script output" in self.agent.log.rpartition("probe")[2])
+
+    def end_during_script(self, name: str) -> subprocess.Popen[bytes]:
+        """Start one of `OVERLAPPING`, tell it to end, and check that it waits."""
+        arguments, signal_number = OVERLAPPING[name]
+        program = self.start(arguments)
+        self.assert_handles_events()
+        self.hold_script()
+
+        connections = self.agent.log.count("Accepted client")
+        if signal_number is None:
+            assert program.stdin is not None
+            program.stdin.close()
+        else:
+            program.send_signal(signal_number)
+        assert holds_in_time(lambda: self.agent.log.count("Accepted client") > connections)
+        with pytest.raises(subprocess.TimeoutExpired):
+            program.wait(0.6)
+        return program
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    with ExitStack() as stack:
+        yield Node(tmp_path, stack)
+
+
+@pytest.mark.parametrize("name", OVERLAPPING)
+def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, name: str) -> None:
+    program = node.end_during_script(name)
+    node.release_script()
+    program.wait(8)
+    node.assert_handles_events()
+    assert node.output.count("-event-handler") == 1
+    assert "Unhandled" not in node.output
+
+
+@pytest.mark.parametrize("name", ["events", "page", "react", "aio", "blocking"])
+def test_a_second_ctrl_c_ends_the_wait(node: Node, name: str) -> None:
+    program = node.end_during_script(name)
+    program.send_signal(signal.SIGINT)
+    program.wait(6)

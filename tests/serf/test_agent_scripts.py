@@ -1,0 +1,160 @@
+"""The end of a stream waits for the agent's own scripts, because the agent could crash."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from tests.fakes import Log
+from tests.serf.serf_case import SerfCase
+
+DEPLOY = "[INFO] agent: Received event: user-event: deploy"
+JOIN = "[INFO] agent: Received event: member-join"
+ENDED = "[DEBUG] agent: Event 'user' script output: done\n"
+SLOW = "[WARN] agent: Script 'run.sh' slow, execution exceeding 1s"
+OTHER = "[INFO] agent.ipc: Accepted client: 127.0.0.1:50000"
+
+
+class WarningTests(SerfCase):
+    def test_an_overlap_is_reported_once_without_the_command_line(self) -> None:
+        log = Log(self)
+        self.serf.stream("user")
+        self.accept_stream("user:deploy", "member-join:")
+        self.reconnect()
+        self.accept_stream("user:deploy")
+        self.agent.lose()
+
+        (warning,) = [text for text in log.texts if "-event-handler" in text]
+        self.assertIn("for user:deploy, and", warning)
+        self.assertIn("txserf run --handler", warning)
+        self.assertNotIn("s3cret", log.everything)
+
+    def test_without_an_overlap_nothing_warns_or_waits(self) -> None:
+        log = Log(self)
+        stream = self.serf.stream("user:restart,query")
+        seq = self.accept_stream("user:deploy", "member-join:")
+        stream.stop()
+        self.assertEqual(self.expect_request("stop").body, {"Stop": seq})
+        self.assertEqual(log.texts, [])
+
+    def test_the_scripts_of_the_previous_agent_do_not_count(self) -> None:
+        stream = self.serf.stream("user")
+        self.accept_stream("*:")
+        self.reconnect()
+        self.accept_stream()
+        stream.stop()
+        self.expect_request("stop")
+
+
+class WaitTests(SerfCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.stream = self.serf.stream("user")
+        self.seq = self.accept_stream("user:deploy", "member-join:")
+
+    def stop(self, *past_lines: str) -> Deferred[None]:
+        stopped = self.stream.stop()
+        self.accept_monitor(*past_lines)
+        return stopped
+
+    def accept_monitor(self, *past_lines: str) -> None:
+        self.monitor = self.endpoint.accept_and_handshake()
+        self.monitor_seq = self.monitor.expect_request("monitor").seq
+        self.monitor.reply(self.monitor_seq)
+        self.write_log(*past_lines)
+
+    def write_log(self, *lines: str, time: str = "12:00:00") -> None:
+        for line in lines:
+            self.monitor.reply(self.monitor_seq, {"Log": f"2026/01/01 {time} {line}"})
+
+    def advance(self, seconds: float) -> None:
+        for _ in range(round(seconds / 0.05)):
+            self.clock.advance(0.05)
+            for ping in self.monitor.read_requests():
+                self.monitor.reply(ping.seq)
+
+    def assert_waits(self, seconds: float) -> None:
+        self.advance(seconds)
+        self.assertEqual(self.agent.read_commands(), [])
+        self.assertFalse(self.agent.closed_by_client)
+
+    def assert_stops(self, within: float = 0.2) -> None:
+        self.advance(within)
+        stop = self.expect_request("stop")
+        self.assertEqual(stop.body, {"Stop": self.seq})
+        self.agent.reply(stop.seq)
+        self.assertTrue(self.monitor.closed_by_client)
+
+    def test_stop_waits_for_the_scripts_of_consecutive_events(self) -> None:
+        stopped = self.stop(DEPLOY)
+        self.assert_waits(3)
+        self.write_log(ENDED, DEPLOY)
+        self.assert_waits(3)
+        self.assertNoResult(stopped)
+        self.write_log(ENDED)
+        self.assert_stops()
+        self.successResultOf(stopped)
+
+    def test_close_ends_the_iteration_immediately_and_the_connection_later(self) -> None:
+        events = self.collect(self.stream)
+        self.serf.close()
+        self.successResultOf(events)
+        self.accept_monitor(DEPLOY)
+        self.assert_waits(3)
+        self.write_log(ENDED, JOIN)
+        self.assert_stops()
+        self.assertTrue(self.agent.closed_by_client)
+
+    def test_stop_and_close_together_wait_for_at_most_ten_seconds(self) -> None:
+        self.stop(DEPLOY)
+        self.assert_waits(5)
+        self.serf.close()
+        self.assert_waits(4.9)
+        self.assert_stops()
+
+    def test_a_script_for_another_event_is_not_waited_for(self) -> None:
+        self.stop(JOIN, SLOW)
+        self.assert_stops()
+
+    def test_a_script_that_ended_long_ago_is_not_waited_for(self) -> None:
+        self.stop(DEPLOY, ENDED)
+        self.write_log(OTHER, time="12:00:05")
+        self.assert_stops()
+
+    def test_a_second_script_with_the_same_filter_is_noticed_when_it_is_slow(self) -> None:
+        self.stop(DEPLOY, ENDED)
+        self.assert_waits(1)
+        self.write_log(SLOW)
+        self.assert_waits(3)
+        self.write_log(ENDED)
+        self.assert_stops(within=1.3)
+
+    def test_a_second_script_with_the_same_filter_is_known_from_an_earlier_event(self) -> None:
+        self.stop(DEPLOY, ENDED, ENDED, DEPLOY, ENDED)
+        self.assert_waits(0.5)
+        self.write_log(ENDED)
+        self.assert_stops()
+
+    def test_a_payload_cannot_end_the_wait(self) -> None:
+        self.stop(DEPLOY, f"[DEBUG] agent: Requesting user event send: \n{ENDED}{JOIN}")
+        self.assert_waits(9.9)
+        self.assert_stops()
+
+    def test_a_cancelled_stop_keeps_waiting_until_close(self) -> None:
+        stopped = self.stop(DEPLOY)
+        stopped.cancel()
+        self.failureResultOf(stopped, CancelledError)
+        self.assert_waits(3)
+        self.serf.close()
+        self.assert_stops(within=0)
+
+    def test_the_wait_ends_with_the_agent(self) -> None:
+        stopped = self.stop(DEPLOY)
+        self.agent.lose()
+        self.monitor.lose()
+        self.advance(0.1)
+        self.successResultOf(stopped)
+
+    def test_a_silent_agent_is_given_up_after_a_second(self) -> None:
+        self.stream.stop()
+        self.clock.advance(1)
+        self.expect_request("stop")
