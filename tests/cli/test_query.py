@@ -189,6 +189,13 @@ class BatchTests(CliCase):
         self.assertEqual(command.exit_code(2), 1)
         self.assert_stopped_at_n3(command, "unknown")
 
+    def test_a_member_that_is_down_is_skipped_and_named(self) -> None:
+        self.cluster.fail("n3")
+        self.advance(15)
+        command = self.deploy()
+        self.assertEqual(command.exit_code(2), 0)
+        self.assertIn("skipping n3, which is down", command.errors)
+
     def test_the_members_of_a_refused_query_were_not_asked(self) -> None:
         command = self.start("query", "deploy", "--batch", "2", "--payload", "x" * 2000)
         self.assertEqual(command.exit_code(1), 1)
@@ -197,5 +204,6 @@ class BatchTests(CliCase):
     def test_mistakes_are_usage_errors(self) -> None:
         for size in ("0", "-1", "1.5", "all"):
             self.assertEqual(main(["query", "deploy", "--batch", size]), 2)
-        command = self.start("query", "deploy", "--batch", "2", "--expect", "1")
-        self.assertEqual(command.exit_code(0.2), 2)
+        for option in ("--expect=1", "--timeout=0"):
+            command = self.start("query", "deploy", "--batch", "2", option)
+            self.assertEqual(command.exit_code(0.2), 2)

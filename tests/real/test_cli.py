@@ -58,6 +58,18 @@ def test_an_operator_finds_and_removes_a_silent_web_server() -> None:
         assert txserf("leave", "-a", far.rpc).stdout == f"{far.name} has left\n"
 
 
+def test_a_closed_terminal_withdraws_advertised_tags(
+    agent: Agent, request: pytest.FixtureRequest
+) -> None:
+    previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+    request.addfinalizer(lambda: signal.signal(signal.SIGHUP, previous))
+    with piped("advertise", "http=80", "-a", agent.rpc) as process:
+        assert holds_in_time(lambda: "http=80" in agent.serf("members"))
+        process.send_signal(signal.SIGHUP)
+        assert process.wait(30) == 128 + signal.SIGHUP
+    assert "http=80" not in agent.serf("members")
+
+
 # -- hosts and keys
 
 

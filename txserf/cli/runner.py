@@ -1,4 +1,4 @@
-"""Run a command in the reactor, and cancel it on SIGINT or SIGTERM."""
+"""Run a command in the reactor, and cancel it on a signal."""
 
 from __future__ import annotations
 
@@ -68,8 +68,8 @@ class _Runner:
     """
     Runs the reactor until a coroutine has returned its exit code.
 
-    SIGINT and SIGTERM cancel the coroutine. The exit code is then 128 plus the number of the
-    signal. A second signal ends the process immediately. An error of standard output also
+    SIGINT, SIGTERM and SIGHUP cancel the coroutine. The exit code is then 128 plus the number of
+    the signal. A second signal ends the process immediately. An error of standard output also
     cancels the coroutine, and is raised.
     """
 
@@ -112,6 +112,9 @@ class _Runner:
         self._task = Deferred.fromCoroutine(coroutine)
         signal.signal(signal.SIGINT, self._signal_received)
         signal.signal(signal.SIGTERM, self._signal_received)
+        # A closed terminal must not leave advertised tags behind. Under nohup, it changes nothing.
+        if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+            signal.signal(signal.SIGHUP, self._signal_received)
         self._task.addBoth(self._stop)
 
     def _write_message(self, text: str) -> None:

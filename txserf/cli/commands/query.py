@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from txserf.cli.selector import Selector
     from txserf.rpc.model import Member
     from txserf.serf.query import Query
-    from txserf.serf.serf import Serf
 
 
 @command(
@@ -59,9 +58,11 @@ async def query(
     required = _parse_expect(expect)
     if batch is not None and required is not None:
         raise click.UsageError("--batch needs an answer from every member; leave out --expect")
+    if context.timeout == 0:
+        raise click.UsageError("--timeout must be above 0, because every query has a time limit")
 
     serf = context.serf
-    selector, members = await _choose_recipients(serf, name, select)
+    selector, members = await _choose_recipients(context, name, select, warn=batch is not None)
     names = [member.name for member in members]
     send = partial(serf.query, name, read_payload(payload), timeout=context.timeout, expect="all")
     if batch is None:
@@ -81,13 +82,17 @@ def _parse_expect(expect: str) -> int | None:
 
 
 async def _choose_recipients(
-    serf: Serf, name: str, select: Sequence[str]
+    context: CommandContext, name: str, select: Sequence[str], *, warn: bool
 ) -> tuple[Selector, list[Member]]:
-    """Return the selector and its members, or raise `IncompleteResult` if none is alive."""
+    """
+    Return the selector and its members, or raise `IncompleteResult` if none is alive.
+
+    :param warn: whether to name the members that would be selected if they had not failed.
+    """
     from txserf.cli.selector import Selector, escape_names
 
     Selector(select)  # reports a mistake before the agent is asked
-    members = await serf.members()
+    members = await context.serf.members()
     living = [member for member in members if member.status == "alive"]
 
     words = escape_names(select, members)
@@ -98,9 +103,14 @@ async def _choose_recipients(
             message += "; use --payload to send a text"
         raise IncompleteResult(message)
 
-    # A member that the user has named counts as missing if it is down.
-    expected = [member for member in members if member.status == "alive" or member.name in select]
-    return selector, Selector(words).filter(expected)
+    recipients = []
+    for member in Selector(words).filter(members):
+        # A member that the user has named counts as missing if it is down.
+        if member.status == "alive" or member.name in select:
+            recipients.append(member)
+        elif member.status == "failed" and warn:
+            context.log.write(f"skipping {member.name}, which is down")
+    return selector, recipients
 
 
 async def _ask_all(
