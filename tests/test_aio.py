@@ -8,22 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import inspect
+import gc
 import json
 import signal
 import subprocess
 import sys
 import traceback
 from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
 from pathlib import Path
 
 import pytest
-from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 
 import txserf
 from tests.mistakes import MESSAGES
-from txserf.aio import ClusterView, Serf, from_twisted
+from txserf.aio import ClusterView, QueryEvent, Serf, from_twisted
 from txserf.embedded import EmbeddedCluster
 
 pytestmark = pytest.mark.subprocess
@@ -73,7 +73,7 @@ async def cancelling_a_task_cancels_its_deferred(serf: Serf, cluster: EmbeddedCl
 
 @scenario
 async def a_stream_delivers_events_and_gaps(serf: Serf, cluster: EmbeddedCluster) -> None:
-    stream = serf.stream("user", gaps=True)  # type: ignore[arg-type]
+    stream = serf.stream("user", gaps=True)
     await stream.when_active()
     await serf.event("deploy", b"v1")
     first = await anext(stream)
@@ -94,7 +94,7 @@ async def a_cancelled_reader_loses_no_event(serf: Serf, cluster: EmbeddedCluster
     await serf.event("deploy", b"v1")
     with pytest.raises(asyncio.CancelledError):
         await reading
-    assert (await anext(stream)).name == "deploy"
+    assert (await anext(stream)).as_dict()["name"] == "deploy"
 
 
 @scenario
@@ -103,6 +103,7 @@ async def a_query_has_answers_and_a_result_and_can_be_cancelled(
 ) -> None:
     async def answer() -> None:
         async for event in serf.stream("query:load"):
+            assert isinstance(event, QueryEvent)
             await event.respond(b"0.31")
 
     answering = asyncio.create_task(answer())
@@ -202,6 +203,117 @@ async def a_script_that_exits_after_closing_its_output_finishes(
         assert (await serf.query("load", expect=1, timeout=15)).responses == {"n1": b"0.31"}
 
 
+@scenario
+async def calls_of_a_handler_work_as_tasks(serf: Serf, cluster: EmbeddedCluster) -> None:
+    router = txserf.Router[Serf]()
+    done = asyncio.Event()
+
+    @router.query("name")
+    async def name(event: QueryEvent) -> None:
+        me, _ = await asyncio.gather(router.serf.me(), asyncio.wait_for(router.serf.ping(), 20))
+        await asyncio.create_task(event.respond(me.name))
+        outcomes = await asyncio.gather(event.respond("again"), return_exceptions=True)
+        assert isinstance(outcomes[0], txserf.QueryError)
+        done.set()
+
+    async with serf.handling(router) as service:
+        await asyncio.create_task(service.when_active())
+        query = serf.query("name", expect=1, timeout=20)
+        for task in [asyncio.create_task(query), asyncio.create_task(query)]:
+            assert (await task).responses == {"n1": b"n1"}
+        await done.wait()
+
+
+@scenario
+async def a_timeout_of_asyncio_cancels_a_query(serf: Serf, cluster: EmbeddedCluster) -> None:
+    query = serf.query("nobody answers", timeout=100)
+    with pytest.raises(asyncio.TimeoutError):
+        await asyncio.wait_for(query, 0.01)
+    assert query.error is not None
+
+
+@scenario
+async def an_answer_is_sent_without_await(serf: Serf, cluster: EmbeddedCluster) -> None:
+    def answer(query: QueryEvent) -> None:
+        _ = query.respond("up")
+
+    await serf.stream("query").add_callback(answer).when_active()
+    gc.collect()  # a stream with a callback needs no other reference
+    assert (await serf.query("status", expect=1, timeout=20)).responses == {"n1": b"up"}
+
+
+@scenario
+async def callbacks_have_the_context_of_their_owner(serf: Serf, cluster: EmbeddedCluster) -> None:
+    owner = ContextVar("owner", default="nobody")
+    seen: asyncio.Queue[str] = asyncio.Queue()
+    router = txserf.Router()
+
+    @router.user_event()
+    async def record(*_: object) -> None:
+        seen.put_nowait(owner.get())
+
+    view = await ClusterView(serf, resync=0.05).when_ready()
+    owner.set("stream")
+    serf.stream("user").add_callback(lambda _: seen.put_nowait(owner.get()))
+    owner.set("view")
+    view.on_change(record)
+    owner.set("router")
+    async with serf.handling(router):
+        owner.set("sender")
+        cluster.add("w2")
+        await serf.event("deploy")
+        assert {await seen.get() for _ in range(3)} == {"stream", "view", "router"}
+
+
+@scenario
+async def a_stream_ends_when_its_reader_is_gone(serf: Serf, cluster: EmbeddedCluster) -> None:
+    opened = []
+
+    async def read() -> None:
+        async for _ in await open_stream():
+            pass
+
+    async def open_stream() -> txserf.aio.EventStream:
+        stream = serf.stream("user")
+        opened.append(stream.twisted)
+        return stream
+
+    reader = asyncio.create_task(read())
+    await serf.ping()
+    reader.cancel()
+    await from_twisted(opened[0].finished)
+
+
+@scenario
+async def closing_lets_a_callback_finish(serf: Serf, cluster: EmbeddedCluster) -> None:
+    started = asyncio.Event()
+    names = []
+
+    async def slow(_: object) -> None:
+        started.set()
+        names.append((await serf.me()).name)
+
+    await serf.stream("user").add_callback(slow).when_active()
+    sending = asyncio.gather(serf.event("first"), serf.event("waits, and is discarded"))
+    await started.wait()
+    await serf.close()
+    await sending
+    assert names == ["n1"]
+
+
+@scenario
+async def a_callback_can_close_the_serf(serf: Serf, cluster: EmbeddedCluster) -> None:
+    closed = asyncio.Event()
+
+    async def close(_: object) -> None:
+        await serf.close()
+        closed.set()
+
+    serf.monitor("DEBUG").add_callback(close)
+    await closed.wait()
+    assert serf.state is txserf.SerfState.CLOSED
+
+
 async def run_scenario(function: Scenario) -> None:
     cluster = EmbeddedCluster(nodes=1)
     cluster.add("w1", tags={"role": "web"})
@@ -254,12 +366,18 @@ async def call():
 """
 
 
-@pytest.mark.parametrize("name", ["Serf", "ClusterView", "Query", "Advertisement"])
-def test_the_classes_have_the_methods_of_the_twisted_classes(name: str) -> None:
-    members = inspect.getmembers(getattr(txserf, name), callable)
-    public_methods = {method for method, _ in members if not method.startswith("_")}
-    missing = public_methods - set(dir(getattr(txserf.aio, name)))
-    assert missing <= {*dir(Service), *dir(Deferred)}
+def test_closing_printing_or_inspecting_an_unused_object_starts_nothing() -> None:
+    program = """
+import sys, unittest.mock
+serf = txserf.aio.Serf()
+view = txserf.aio.ClusterView(serf)
+for unused in (view, serf):
+    repr(unused)
+    unittest.mock.create_autospec(unused)
+    asyncio.run(unused.close())
+print(serf.state.name, "twisted.internet.reactor" in sys.modules)
+"""
+    assert run_program(program) == ("CLOSED False\n", "")
 
 
 def test_an_open_serf_is_refused_on_another_loop() -> None:

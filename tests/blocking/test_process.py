@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Callable
+from importlib.util import find_spec
 from textwrap import dedent
 from typing import Any
 
@@ -57,6 +58,37 @@ def test_the_start_is_lazy_and_installs_no_reactor(run_program: ProgramRunner) -
             assert serf.query("status", expect=1, timeout=30).responses == {"n1": b"up\\n"}
         assert "twisted.internet.reactor" not in sys.modules
     """)
+
+
+def test_closing_printing_or_inspecting_an_unused_object_starts_nothing(
+    run_program: ProgramRunner,
+) -> None:
+    run_program("""
+        from unittest.mock import create_autospec
+        client = blocking.Client()
+        for unused in (serf, view, client):
+            repr(unused)
+            create_autospec(unused)
+        view.close()
+        serf.close()
+        client.disconnect()
+        assert serf.state is txserf.SerfState.CLOSED
+        assert threading.active_count() == 1
+    """)
+
+
+def test_a_normal_exit_lets_a_callback_finish(run_program: ProgramRunner) -> None:
+    output = run_program("""
+        started = threading.Event()
+        def deploy(event):
+            started.set()
+            threading.main_thread().join()
+            print([serf.me().name for _ in range(20)][-1])
+        serf.stream("user").add_callback(deploy).when_active()
+        serf.event("deploy")
+        started.wait()
+    """)
+    assert output == "n1"
 
 
 def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(
@@ -238,6 +270,28 @@ def test_it_works_inside_an_event_loop_as_in_jupyter(run_program: ProgramRunner)
             async with txserf.aio.Serf(address) as other:
                 assert serf.members() == await other.members()
         asyncio.run(main())
+    """)
+
+
+def test_timeouts_fire_under_freezegun(run_program: ProgramRunner) -> None:
+    pytest.importorskip("freezegun", reason="freezegun not installed here; .ci/run installs it")
+    run_program("""
+        import contextlib, freezegun
+        with freezegun.freeze_time("2024-01-01"), contextlib.suppress(txserf.RequestTimeout):
+            view.wait_for(2, timeout=0.05)
+    """)
+
+
+def test_it_works_under_eventlet(run_program: ProgramRunner) -> None:
+    if find_spec("eventlet") is None:
+        pytest.skip("eventlet not installed here; .ci/run installs it")
+    run_program("""
+        import warnings
+        warnings.simplefilter("ignore")  # eventlet calls itself deprecated
+        assert "twisted.internet.pollreactor" not in sys.modules  # it would fail after the patch
+        import eventlet
+        eventlet.monkey_patch()
+        serf.ping()
     """)
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import logging
 import threading
 import traceback
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 from queue import Queue
 from typing import Any
 
@@ -16,7 +18,7 @@ from typing_extensions import assert_type
 
 import txserf
 from tests.agents import holds_in_time
-from txserf import blocking
+from txserf import blocking, constant
 from txserf.blocking import ClusterView, EmbeddedCluster, Serf
 
 
@@ -50,7 +52,7 @@ def test_iteration_continues_after_a_timeout(blocking_serf: Serf) -> None:
         next(stream)
     blocking_serf.event("deploy")
     stream.timeout = None
-    assert next(stream).name == "deploy"
+    assert next(stream).as_dict()["name"] == "deploy"
 
 
 def test_closing_ends_the_iteration_of_another_thread(blocking_serf: Serf) -> None:
@@ -79,6 +81,79 @@ def test_callbacks_make_calls_in_one_thread_that_ends_with_the_stream(blocking_s
     blocking_serf.close()
     (thread,) = threads
     assert holds_in_time(lambda: not thread.is_alive())
+
+
+def test_a_callback_has_the_context_of_its_owner(blocking_serf: Serf) -> None:
+    owner = ContextVar("owner", default="nobody")
+    seen: Queue[str] = Queue()
+    stream = blocking_serf.stream("user")
+    owner.set("me")
+    stream.add_callback(lambda _: seen.put(owner.get())).when_active()
+    blocking_serf.event("deploy")
+    assert seen.get() == "me"
+
+
+def test_lazy_arguments_are_read_in_the_thread_of_the_caller(blocking_serf: Serf) -> None:
+    threads = []
+
+    def names() -> Iterator[str]:
+        threads.append(threading.current_thread())
+        yield "n1"
+
+    blocking_serf.query("load", nodes=names(), timeout=0.001)
+    blocking_serf.set_tags(delete=names())
+    assert threads == [threading.current_thread()] * 2
+
+
+@pytest.mark.parametrize("closed", ["changes", "view", "serf"])
+def test_closing_lets_a_callback_finish_its_calls(blocking_serf: Serf, closed: str) -> None:
+    started = threading.Event()
+    finished = threading.Event()
+
+    def slow(_: object) -> None:
+        started.set()
+        for _ in range(20):
+            view.nearest()
+            blocking_serf.ping()
+        finished.set()
+
+    view = ClusterView(blocking_serf)
+    changes = view.changes().add_callback(slow)
+    started.wait()
+    {"changes": changes.stop, "view": view.close, "serf": blocking_serf.close}[closed]()
+    assert finished.is_set()
+
+
+def test_closing_gives_up_on_a_callback_once(
+    blocking_serf: Serf, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(constant, "DRAIN_TIMEOUT", 0.01)
+    barrier = threading.Barrier(2, timeout=30)
+    view = ClusterView(blocking_serf)
+    view.on_change(lambda old, new: [barrier.wait(), barrier.wait()])
+    barrier.wait()
+    view.close()
+    blocking_serf.close()
+    barrier.wait()
+    assert holds_in_time(lambda: caplog.text.count("has not finished") == 1)
+
+
+def test_states_are_reported_in_order(blocking_cluster: EmbeddedCluster) -> None:
+    states: Queue[txserf.SerfState] = Queue()
+    serf = Serf(blocking_cluster.endpoints())
+    serf.on_state_change(states.put)
+    assert serf.when_connected().connected_host == serf.hosts[0]
+    serf.close()
+    assert [states.get().name for _ in range(3)] == ["CONNECTING", "CONNECTED", "CLOSED"]
+
+
+def test_an_unused_serf_stays_closed_until_with(blocking_cluster: EmbeddedCluster) -> None:
+    serf = Serf(blocking_cluster.endpoints())
+    serf.close()
+    with pytest.raises(txserf.Closed):
+        serf.ping()
+    with serf:
+        assert list(ClusterView(serf).members) == ["n1"]
 
 
 def test_a_forgotten_serf_is_closed_with_its_last_stream(blocking_cluster: EmbeddedCluster) -> None:

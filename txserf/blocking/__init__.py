@@ -15,8 +15,9 @@ from txserf.blocking.client import Client
 from txserf.blocking.embedded import EmbeddedAgent, EmbeddedCluster
 from txserf.blocking.endpoint import Endpoint
 from txserf.blocking.serf import Advertisement, RouterService, Serf
-from txserf.blocking.streams import Feed, QueryEvent, Stream
+from txserf.blocking.streams import EventStream, Feed, LogStream, QueryEvent, Stream
 from txserf.blocking.view import ClusterView
+from txserf.connection.state import SerfState
 from txserf.errors import (
     AuthenticationError,
     Closed,
@@ -25,6 +26,12 @@ from txserf.errors import (
     Disconnected,
     InvalidHostURL,
     InvalidRequest,
+    JoinError,
+    KeyringError,
+    NoMember,
+    Overloaded,
+    ProtocolError,
+    QueryError,
     RequestTimeout,
     RpcError,
     SerfError,
@@ -44,15 +51,24 @@ __all__ = [
     "EmbeddedAgent",
     "EmbeddedCluster",
     "Endpoint",
+    "EventStream",
     "Feed",
     "InvalidHostURL",
     "InvalidRequest",
+    "JoinError",
+    "KeyringError",
+    "LogStream",
+    "NoMember",
+    "Overloaded",
+    "ProtocolError",
+    "QueryError",
     "QueryEvent",
     "RequestTimeout",
     "RouterService",
     "RpcError",
     "Serf",
     "SerfError",
+    "SerfState",
     "StopReceiveData",
     "Stream",
     "_exception",

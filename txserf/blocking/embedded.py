@@ -10,7 +10,14 @@ from twisted.internet.interfaces import IAddress, IListeningPort
 
 from txserf import embedded
 from txserf.blocking.endpoint import Endpoint
-from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward, forward_and_wait, proxy_of
+from txserf.blocking.proxy import (
+    ForwardedAttribute,
+    Proxy,
+    forward,
+    forward_and_wait,
+    proxy_of,
+    read_now,
+)
 from txserf.blocking.streams import QueryEvent, wrap_in_worker
 from txserf.blocking.workers import WorkerPool
 from txserf.errors import hides_arguments
@@ -130,6 +137,7 @@ class EmbeddedCluster:
         self, name: str, tags: Mapping[str, str] | None = None, *, join: bool = True
     ) -> EmbeddedAgent:
         """Start another agent; see `txserf.embedded.EmbeddedCluster.add`."""
+        tags = read_now(tags)
         self.proxy.call(lambda target: target.add(name, tags, join=join))
         return EmbeddedAgent(self.proxy, name)
 
@@ -141,4 +149,8 @@ class EmbeddedCluster:
     partition = forward(embedded.EmbeddedCluster.partition)
     heal = forward(embedded.EmbeddedCluster.heal)
     leave = forward_and_wait(embedded.EmbeddedCluster.leave)
-    close = forward_and_wait(embedded.EmbeddedCluster.close)
+
+    def close(self) -> None:
+        """Stop all agents; see `txserf.embedded.EmbeddedCluster.close`."""
+        if self.proxy.is_used:
+            self.proxy.call(embedded.EmbeddedCluster.close)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Iterable, Mapping
+from types import EllipsisType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from twisted.internet.defer import Deferred
 
+from txserf.adapters.docstrings import copy_help
 from txserf.blocking.thread import Inbox, ReactorThread, reactor_thread
 from txserf.system.reactors import IReactor
 
@@ -35,6 +37,7 @@ class Proxy(Generic[Target]):
         self._finalize = finalize
         self._thread = thread
         self._targets: dict[ReactorThread, Target] = {}
+        self._closed_in: int | None = None  # a process ID
 
     def __del__(self) -> None:
         if self._finalize is not None:
@@ -46,11 +49,28 @@ class Proxy(Generic[Target]):
         """Whether only a parent process can use this proxy."""
         return self._thread is not None and self._thread.is_inherited
 
+    @property
+    def is_used(self) -> bool:
+        """Whether this process has created its Twisted object."""
+        return any(not thread.is_inherited for thread in list(self._targets))
+
+    @property
+    def is_closed_unused(self) -> bool:
+        """Whether this process has called `close_if_unused`, and nothing else."""
+        return self._closed_in == os.getpid() and not self.is_used
+
+    def close_if_unused(self) -> bool:
+        """Return whether there is no Twisted object. If so, it will be finalized when created."""
+        self._closed_in = os.getpid()  # first, because another thread may just be creating it
+        return not self.is_used
+
     def target(self) -> Target:
         """Return the Twisted object. Call this only on the reactor."""
         thread = reactor_thread()
         if thread not in self._targets:
             self._targets[thread] = self._create(cast(IReactor, thread.reactor))
+            if self._closed_in == os.getpid() and self._finalize is not None:
+                self._finalize(self._targets[thread])
         return self._targets[thread]
 
     @overload
@@ -70,14 +90,27 @@ def proxy_of(target: Target, finalize: Callable[[Target], object] | None = None)
     return proxy
 
 
+def read_now(argument: T) -> T:
+    """Read a lazy collection, such as a QuerySet, in the caller's thread and transaction."""
+    if isinstance(argument, (str, bytes, bytearray, memoryview)) or callable(argument):
+        return argument
+    if isinstance(argument, Mapping):
+        return cast(T, dict(argument))
+    if isinstance(argument, Iterable):
+        return cast(T, list(argument))
+    return argument
+
+
 def forward(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
     """Return a method that calls a method of the Twisted object behind ``self.proxy``."""
 
-    @functools.wraps(method)
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        values = [read_now(value) for value in args]
+        options = {name: read_now(value) for name, value in kwargs.items()}
         # Look the method up by name, because a subclass may override it.
-        return self.proxy.call(lambda target: getattr(target, method.__name__)(*args, **kwargs))
+        return self.proxy.call(lambda target: getattr(target, method.__name__)(*values, **options))
 
+    copy_help(method, call)
     return call
 
 
@@ -89,16 +122,22 @@ def forward_and_wait(
 
 
 class ForwardedAttribute(Generic[T]):
-    """An attribute of the Twisted object behind ``self.proxy``."""
+    """See the attribute of the same name in the Twisted API."""
+
+    def __init__(self, *, unused: T | EllipsisType = ...) -> None:
+        """:param unused: the value before the first call, so that reading it starts nothing."""
+        self._unused = unused
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
     def __get__(self, instance: Any, owner: type | None = None) -> T:
-        value: Any = self
-        if instance is not None:
-            value = instance.proxy.call(lambda target: getattr(target, self._name))
-        return value  # type: ignore[no-any-return]  # as the class declares it
+        if instance is None:
+            return cast(T, self)
+        if self._unused is not ... and not instance.proxy.is_used:
+            return self._unused
+        return cast(T, instance.proxy.call(lambda target: getattr(target, self._name)))
 
     def __set__(self, instance: Any, value: T) -> None:
+        value = read_now(value)
         instance.proxy.call(lambda target: setattr(target, self._name, value))

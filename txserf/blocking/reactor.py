@@ -13,26 +13,27 @@ import os
 import select
 import sys
 import threading
+import time
 from contextlib import suppress
+from importlib import import_module
+from typing import Any
 
-if sys.platform == "win32":
-    from twisted.internet.selectreactor import SelectReactor as BaseReactor
-else:
-    # Unlike epoll and kqueue, poll has no state in the kernel that a forked child would share.
-    from twisted.internet.pollreactor import PollReactor as BaseReactor
+from twisted.internet.posixbase import PosixReactorBase
+
+from txserf.system.reactors import use_steady_clock
 
 # In seconds. poll() refuses a timeout of more than 24 days.
 _MAX_POLL_TIMEOUT = 3600.0
 
 
-class PrivateReactor(BaseReactor):
+class PrivateReactor(PosixReactorBase):
     """A reactor that is never installed, and that a forked child can abandon."""
 
     _registerAsIOThread = False  # isInIOThread() belongs to the global reactor
     _abandoned = False
 
     def installWaker(self) -> None:
-        if sys.platform != "win32":
+        if hasattr(select, "poll"):
             # gevent may have patched poll() since Twisted imported it, as in gunicorn --preload.
             self._poller = select.poll()
         super().installWaker()
@@ -54,9 +55,31 @@ class PrivateReactor(BaseReactor):
         """In a forked child, release the parent's connections without shutting them down."""
         self._abandoned = True
         with open(os.devnull, "rb") as null:
-            for selectable in {*self.getReaders(), *self.getWriters()}:
+            selectables: set[Any] = {*self.getReaders(), *self.getWriters()}
+            for selectable in selectables:
                 self.removeReader(selectable)
                 self.removeWriter(selectable)
                 # Do not close the descriptor, because its Python object still owns the number.
                 with suppress(OSError):  # the parent was just closing it
                     os.dup2(null.fileno(), selectable.fileno(), inheritable=False)
+
+
+def create_reactor() -> PrivateReactor:
+    """Return a new reactor. Its base class is chosen late, because eventlet removes poll()."""
+    base: type[PosixReactorBase]
+    if hasattr(select, "poll"):
+        # Unlike epoll and kqueue, poll has no state in the kernel that a forked child would share.
+        base = import_module("twisted.internet.pollreactor").PollReactor
+    else:
+        base = import_module("twisted.internet.selectreactor").SelectReactor
+
+    reactor: PrivateReactor = type("PrivateReactor", (PrivateReactor, base), {})()
+    use_steady_clock(reactor, _unfrozen_time)
+    return reactor
+
+
+def _unfrozen_time() -> float:
+    """Return the time of a clock that freezegun does not stop, unlike time.monotonic()."""
+    if sys.platform == "win32":
+        return time.monotonic()
+    return time.clock_gettime(time.CLOCK_MONOTONIC)

@@ -3,24 +3,35 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from twisted.internet.defer import Deferred
 
 from txserf import constant
+from txserf.adapters.callbacks import CallbackGroup, in_callback
 from txserf.blocking.endpoint import check_hosts
-from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
-from txserf.blocking.streams import Stream, wrap_in_worker
+from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of, read_now
+from txserf.blocking.streams import (
+    EventStream,
+    LogStream,
+    QueryEvent,
+    add_listener,
+    close_after,
+    wrap_in_worker,
+)
 from txserf.blocking.thread import reactor_thread
-from txserf.blocking.workers import WorkerPool, is_worker_thread
-from txserf.connection.hosts import Hosts
+from txserf.blocking.workers import WorkerPool
+from txserf.callbacks import Callback
+from txserf.connection.hosts import Host, Hosts
+from txserf.connection.state import SerfState
 from txserf.errors import hides_arguments
 from txserf.handlers import service as router_service
 from txserf.handlers.router import Router
-from txserf.rpc.model import LogLine
+from txserf.handlers.routes import Routes
+from txserf.rpc.model import Gap, MemberEvent, QueryResult, UserEvent
 from txserf.serf import advertise, serf
 
 if TYPE_CHECKING:
@@ -40,16 +51,25 @@ class Advertisement:
 
 
 class RouterService:
-    """The state of running handlers: ``queued``, ``working``, ``dropped`` and ``unready``."""
+    """The running handlers of `Serf.handling`, like `txserf.handlers.RouterService`."""
 
-    def __init__(self, target: router_service.RouterService) -> None:
+    def __init__(self, target: router_service.RouterService, workers: WorkerPool) -> None:
         self.proxy = proxy_of(target)
+        self._workers = workers
 
     queued = ForwardedAttribute[int]()
     working = ForwardedAttribute[int]()
     dropped = ForwardedAttribute[int]()
+    unreadable = ForwardedAttribute[int]()
     unready = ForwardedAttribute[str | None]()
+    concurrency = ForwardedAttribute[int]()
+    handler_timeout = ForwardedAttribute[float | None]()
     when_active = forward_and_wait(router_service.RouterService.when_active)
+
+    def replace(self, routes: Routes) -> None:
+        """Use the handlers of ``router.routes()`` from now on, also for the events that wait."""
+        routes = routes.with_wrapper(partial(wrap_in_worker, self._workers))
+        self.proxy.call(lambda target: target.replace(routes))
 
 
 class Serf:
@@ -61,8 +81,8 @@ class Serf:
         with txserf.blocking.Serf("10.0.0.1,10.0.0.2") as serf:
             print(serf.members(status="alive"))
 
-    It has the methods of `txserf.Serf`, with the same arguments and errors. Methods that return a
-    Deferred there wait and return its result, so ``query()`` returns the `QueryResult`.
+    It has the methods of `txserf.Serf`, with the same arguments and errors. They wait for their
+    result, so ``query()`` returns the `QueryResult`.
 
     Creating it starts nothing. The first call of a process opens a connection, which all its
     threads share.
@@ -91,11 +111,14 @@ class Serf:
         )
         parsed_hosts = create(hosts, auth_key=auth_key).hosts  # this checks all arguments
         check_hosts(parsed_hosts)
-        self._hosts = parsed_hosts
-        self.proxy = Proxy(lambda reactor: create(parsed_hosts, reactor=reactor), serf.Serf.close)
+        self.hosts = parsed_hosts
+        self._callbacks = Proxy(lambda _: CallbackGroup())
+        self.proxy: Proxy[serf.Serf] = Proxy(
+            lambda reactor: create(parsed_hosts, reactor=reactor), partial(_close, self._callbacks)
+        )
 
     def __repr__(self) -> str:
-        hosts = ",".join(host.label for host in self._hosts)
+        hosts = ",".join(host.label for host in self.hosts)
         return f"<blocking.Serf: {hosts}>"
 
     def __enter__(self) -> Self:
@@ -107,36 +130,54 @@ class Serf:
 
     def close(self) -> None:
         """
-        Withdraw the tags that this process advertises, and close its connection.
+        Let running callbacks finish, withdraw the tags of this process, and close its connection.
 
-        Streams end, and calls raise `Disconnected` until the next ``with``.
+        Streams end, and calls raise `Closed` until the next ``with``.
         During `handling`, a call from a handler or callback only starts the closing.
         """
-        may_be_handler = is_worker_thread()
+        if self.proxy.close_if_unused():
+            return
+        wait = not in_callback.get()
 
         def close(target: serf.Serf) -> object:
-            closed = self._close_on_reactor()
-            if may_be_handler and target.close_hooks:
+            closed = _close(self._callbacks, target, wait)
+            if not wait and target.close_hooks:
                 return None  # the closing may wait for the caller
             return closed
 
         self.proxy.call(close)
 
-    def _close_on_reactor(self) -> Deferred[None]:
-        target = self.proxy.target()
-
-        def remove_exit_hook(_: None) -> None:
-            if not target.running:  # another thread may have opened it again
-                reactor_thread().at_exit.discard(self._close_on_reactor)
-
-        return target.close().addCallback(remove_exit_hook)
+    def _close_at_exit(self, target: serf.Serf) -> None:
+        """Let callbacks finish and streams end in order, even if the program calls no `close`."""
+        close = partial(_close, self._callbacks, target)
+        reactor_thread().at_exit.setdefault(self._callbacks, close)
 
     def when_connected(self, timeout: float | None = None) -> Self:
         """Connect, and wait until the agent answers; see `txserf.Serf.when_connected`."""
         self.ping(timeout=timeout)
         return self
 
-    why_disconnected = ForwardedAttribute[str | None]()
+    @property
+    def state(self) -> SerfState:
+        """What this `Serf` is doing in this process, as a `SerfState`."""
+        if self.proxy.is_closed_unused:
+            return SerfState.CLOSED
+        if not self.proxy.is_used:
+            return SerfState.IDLE
+        return self.proxy.call(lambda target: target.state)
+
+    def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:
+        """Report every new `state` in a worker thread; see `txserf.Serf.on_state_change`."""
+
+        def subscribe(callback: Callback[SerfState]) -> Callable[[], None]:
+            return self.proxy.target().on_state_change(callback)
+
+        return add_listener(self, self._callbacks, subscribe, function)
+
+    connected_host = ForwardedAttribute[Host | None](unused=None)
+    connections = ForwardedAttribute[int](unused=0)
+    failovers = ForwardedAttribute[int](unused=0)
+    why_disconnected = ForwardedAttribute[str | None](unused="not connected")
 
     members = forward_and_wait(serf.Serf.members)
     me = forward_and_wait(serf.Serf.me)
@@ -145,7 +186,6 @@ class Serf:
     force_leave = forward_and_wait(serf.Serf.force_leave)
     set_tags = forward_and_wait(serf.Serf.set_tags)
     event = forward_and_wait(serf.Serf.event)
-    query = forward_and_wait(serf.Serf.query)
     install_key = hides_arguments(forward_and_wait(serf.Serf.install_key))
     use_key = hides_arguments(forward_and_wait(serf.Serf.use_key))
     remove_key = hides_arguments(forward_and_wait(serf.Serf.remove_key))
@@ -155,16 +195,66 @@ class Serf:
     rtt = forward_and_wait(serf.Serf.rtt)
     ping = forward_and_wait(serf.Serf.ping)
 
+    def query(
+        self,
+        name: str,
+        payload: bytes | str = b"",
+        *,
+        nodes: Iterable[str] | None = None,
+        tags: Mapping[str, str] = {},
+        acks: bool = True,
+        timeout: float | None = None,
+        relay_factor: int = 0,
+        expect: int | Literal["all"] | None = None,
+    ) -> QueryResult:
+        """Ask the nodes a question, and wait for the answers; see `txserf.Serf.query`."""
+        nodes = read_now(nodes)
+        tags = read_now(tags)
+
+        def ask(target: serf.Serf) -> Deferred[QueryResult]:
+            return target.query(
+                name,
+                payload,
+                nodes=nodes,
+                tags=tags,
+                acks=acks,
+                timeout=timeout,
+                relay_factor=relay_factor,
+                expect=expect,
+            )
+
+        return self.proxy.call(ask)
+
     def advertise(self, tags: Mapping[str, str], *, any_node: bool = False) -> Advertisement:
         """Keep tags until `close`, or until this process exits; see `txserf.Serf.advertise`."""
+        tags = read_now(tags)
 
         def start(target: serf.Serf) -> Advertisement:
             advertisement = Advertisement(target.advertise(tags, any_node=any_node))
-            reactor_thread().at_exit.add(self._close_on_reactor)
+            # This refers to `self`, so that garbage collection does not withdraw the tags.
+            reactor_thread().at_exit[self._callbacks] = lambda: _close(self._callbacks, target)
             return advertisement
 
         return self.proxy.call(start)
 
+    @overload
+    def stream(
+        self,
+        type: str = "*",
+        *,
+        buffer: int | None = None,
+        gaps: Literal[False] = False,
+        timeout: float | None = None,
+    ) -> EventStream[UserEvent | MemberEvent | QueryEvent]: ...
+    @overload
+    def stream(
+        self,
+        type: str = "*",
+        *,
+        buffer: int | None = None,
+        gaps: bool,
+        timeout: float | None = None,
+    ) -> EventStream[UserEvent | MemberEvent | QueryEvent | Gap]: ...
     def stream(
         self,
         type: str = "*",
@@ -172,29 +262,33 @@ class Serf:
         buffer: int | None = None,
         gaps: bool = False,
         timeout: float | None = None,
-    ) -> Stream[Any]:
+    ) -> EventStream:
         """
         Follow events; see `txserf.Serf.stream`.
 
         :param timeout: seconds to wait for each event; see `Feed`.
         """
 
-        def start(target: serf.Serf) -> Stream[Any]:
-            return Stream(self, target.stream(type, buffer=buffer, gaps=gaps), timeout)
+        def start(target: serf.Serf) -> EventStream:
+            events = target.stream(type, buffer=buffer, gaps=gaps)
+            self._close_at_exit(target)
+            return EventStream(self, self._callbacks.target(), events, timeout)
 
         return self.proxy.call(start)
 
     def monitor(
         self, level: str = "INFO", *, buffer: int | None = None, timeout: float | None = None
-    ) -> Stream[LogLine]:
+    ) -> LogStream:
         """
         Follow the agent's log; see `txserf.Serf.monitor`.
 
         :param timeout: seconds to wait for each line; see `Feed`.
         """
 
-        def start(target: serf.Serf) -> Stream[LogLine]:
-            return Stream(self, target.monitor(level, buffer=buffer), timeout)
+        def start(target: serf.Serf) -> LogStream:
+            lines = target.monitor(level, buffer=buffer)
+            self._close_at_exit(target)
+            return LogStream(self, self._callbacks.target(), lines, timeout)
 
         return self.proxy.call(start)
 
@@ -211,20 +305,20 @@ class Serf:
         :raises InvalidRequest: for an invalid option, and if a handler is a coroutine function.
         """
         workers = WorkerPool()
-        routes = router.routes().with_wrapper(partial(wrap_in_worker, workers))
 
         def bind(target: serf.Serf) -> RouterService:
             service = router.bind(target, **options)
-            service.replace(routes)
+            self._close_at_exit(target)
             # The handlers run in worker threads, which must not call the Twisted `Serf`.
             router.serf = self._wrap_router_serf(router.serf)
-            return RouterService(service)
+            return RouterService(service, workers)
 
         def stop(service: router_service.RouterService) -> Deferred[None]:
             workers.close()
             return service.stopService()
 
         service = self.proxy.call(bind)
+        service.replace(router.routes())
         self.when_connected()
         try:
             service.proxy.call(router_service.RouterService.startService)
@@ -241,3 +335,13 @@ class Serf:
         restricted = copy.copy(self)
         restricted.proxy = proxy_of(target)
         return restricted
+
+
+def _close(callbacks: Proxy[CallbackGroup], target: serf.Serf, wait: bool = True) -> Deferred[None]:
+    """Close a Twisted `Serf` after its callbacks. Call this only on the reactor."""
+
+    def remove_exit_hook(_: None) -> None:
+        if not target.running:  # another thread may have opened it again
+            reactor_thread().at_exit.pop(callbacks, None)
+
+    return close_after(callbacks.target(), target.close, wait).addCallback(remove_exit_hook)

@@ -3,26 +3,27 @@
 from __future__ import annotations
 
 import math
+import threading
 from collections import deque
 from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from twisted.internet.defer import Deferred
 
-from txserf.blocking.proxy import ForwardedAttribute, forward_and_wait, proxy_of
+from txserf.adapters.callbacks import CallbackGroup, Starter, callback_context, in_callback
+from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
 from txserf.blocking.thread import reactor_thread
 from txserf.blocking.workers import WorkerPool, check_plain_functions
 from txserf.callbacks import Callback
 from txserf.errors import RequestTimeout
+from txserf.generics import T
 from txserf.rpc import model
 from txserf.rpc.arguments import check_seconds
 from txserf.serf import feed, streams
 
 if TYPE_CHECKING:
     from typing_extensions import Self
-
-T = TypeVar("T")
 
 
 class QueryEvent(model.QueryEvent, frozen=True):
@@ -47,11 +48,53 @@ def make_thread_safe(item: Any) -> Any:
 
 
 def wrap_in_worker(
-    workers: WorkerPool, function: Callable[[Any], object]
-) -> Callable[[Any], Deferred[Any]]:
-    """Return a callback for the reactor, which passes its item to *function* in a worker."""
+    workers: WorkerPool, function: Callable[..., object]
+) -> Callable[..., Deferred[Any]]:
+    """Return a callback for the reactor, which runs *function* in the context of the caller."""
     check_plain_functions(function)
-    return lambda item: workers.submit(function, make_thread_safe(item))
+    context = callback_context()
+    # Every worker keeps its copy, because libraries store their connections in the context.
+    worker = threading.local()
+
+    @wraps(function, updated=())
+    def run(*args: object) -> object:
+        if not hasattr(worker, "context"):
+            worker.context = context.copy()
+        return worker.context.run(function, *args)
+
+    return wraps(run)(lambda *args: workers.submit(run, *map(make_thread_safe, args)))
+
+
+def add_listener(
+    owner: object,
+    callbacks: Proxy[CallbackGroup],
+    subscribe: Callable[[Starter], Callable[[], None]],
+    function: Callable[..., object],
+) -> Callable[[], None]:
+    """
+    Give a listener of a `Serf` or view its own worker, and return a function that ends the calls.
+
+    :param subscribe: runs on the reactor, and adds a callback to the Twisted object.
+    """
+    workers = WorkerPool(owner)
+    start = wrap_in_worker(workers, function)
+
+    def add(group: CallbackGroup) -> Callable[[], None]:
+        unsubscribe = subscribe(group.track(start))
+        closed = group.closed.wait().addBoth(lambda _: workers.close())
+
+        def remove() -> None:
+            unsubscribe()
+            closed.cancel()
+
+        return partial(reactor_thread().call, remove)
+
+    return callbacks.call(add)
+
+
+def close_after(callbacks: CallbackGroup, close: Callable[[], Any], wait: bool) -> Deferred[None]:
+    """Close an object after its running callbacks. Call this only on the reactor."""
+    return Deferred.fromCoroutine(callbacks.close(close, reactor_thread().reactor, wait))
 
 
 class Feed(Generic[T]):
@@ -69,14 +112,22 @@ class Feed(Generic[T]):
     unreadable = ForwardedAttribute[int]()
     error = ForwardedAttribute[BaseException | None]()
 
-    def __init__(self, owner: object, target: feed.Feed[T], timeout: float | None) -> None:
+    def __init__(
+        self, owner: object, callbacks: CallbackGroup, target: feed.Feed[Any], timeout: float | None
+    ) -> None:
         self.proxy = proxy_of(target, _stop)
         self.timeout = timeout
         self._check_timeout()
         self._owner = owner  # it would be closed if it were garbage collected
-        self._workers: WorkerPool | None = None
+        self._repr = repr(target)
+        self._callbacks = CallbackGroup(callbacks, endless=True)
+        self._workers = workers = WorkerPool()
+        target.finished.addCallback(lambda _: workers.close())
         # Items wait here, because Ctrl-C would lose them if they were the result of a call.
         self._received: deque[T] = deque()
+
+    def __repr__(self) -> str:
+        return self._repr
 
     def __enter__(self) -> Self:
         return self
@@ -130,22 +181,19 @@ class Feed(Generic[T]):
             `StopReceiveData` stops the feed.
         :raises InvalidRequest: for anything but a plain function.
         """
+        starters = [wrap_in_worker(self._workers, function) for function in functions]
 
         def add(target: feed.Feed[T]) -> None:
-            if self._workers is None:
-                workers = WorkerPool(self)
-                self._workers = workers
-                target.finished.addCallback(lambda _: workers.close())
-
-            callbacks = [wrap_in_worker(self._workers, function) for function in functions]
-            target.add_callback(*callbacks)
+            self._workers.owner = self
+            target.add_callback(*map(self._callbacks.track, starters))
 
         self.proxy.call(add)
         return self
 
     def stop(self) -> None:
-        """Discard the waiting items, and end the iteration, also in other threads."""
-        self.proxy.call(_stop)
+        """Let a running callback finish, discard the waiting items, and end every iteration."""
+        wait = not in_callback.get()
+        self.proxy.call(lambda target: close_after(self._callbacks, partial(_stop, target), wait))
         self._received.clear()
 
 
@@ -154,7 +202,24 @@ def _stop(target: Any) -> object:
 
 
 class Stream(Feed[T]):
-    """A `Feed` of events or log lines, like `txserf.EventStream` and `txserf.LogStream`."""
+    """A `Feed` of events or log lines."""
 
     is_active = ForwardedAttribute[bool]()
     when_active = forward_and_wait(streams.Stream.when_active)
+
+
+class EventStream(Stream[T]):
+    """A `Stream` of events, like `txserf.EventStream`."""
+
+    type = ForwardedAttribute[str]()
+    lost_at = ForwardedAttribute[float | None]()
+
+    if TYPE_CHECKING:  # as in `txserf.EventStream`
+
+        def add_callback(self, *functions: Callback[Any]) -> Self: ...
+
+
+class LogStream(Stream[model.LogLine]):
+    """A `Stream` of log lines, like `txserf.LogStream`."""
+
+    level = ForwardedAttribute[str]()

@@ -16,10 +16,9 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from txserf.blocking.log import LoggingObserver
-from txserf.blocking.reactor import PrivateReactor
+from txserf.blocking.reactor import create_reactor
 from txserf.errors import Disconnected
 from txserf.log import thread_observer
-from txserf.system.reactors import use_steady_clock
 
 # Seconds after which a waiting thread notices a signal that was delivered to another thread.
 _SIGNAL_CHECK_INTERVAL = 0.25
@@ -58,18 +57,17 @@ class ReactorThread:
     """
     A private reactor in a daemon thread.
 
-    :ivar at_exit: functions that run on the reactor when the process exits normally.
+    :ivar at_exit: functions that run on the reactor when the process exits normally, by owner.
     """
 
     def __init__(self) -> None:
         # If the reactor imported these during a fork, the child would wait for the import forever.
         import_module("twisted.internet.endpoints")
         import_module("encodings.idna")
-        self.reactor = PrivateReactor()  # type: ignore[no-untyped-call]  # untyped in Twisted
-        self.at_exit: set[Callable[[], Deferred[None]]] = set()
+        self.reactor = create_reactor()
+        self.at_exit: dict[object, Callable[[], Deferred[None]]] = {}
         self._pid = os.getpid()
         self._thread = threading.Thread(target=self._run_reactor, name="txserf", daemon=True)
-        use_steady_clock(self.reactor)
         self._observer = LoggingObserver()
         self._thread.start()
 
@@ -94,11 +92,11 @@ class ReactorThread:
 
     def run_exit_hooks(self) -> Deferred[Any]:
         """Call the functions in `at_exit`. Call this only on the reactor."""
-        return DeferredList([function() for function in list(self.at_exit)])
+        return DeferredList([function() for function in list(self.at_exit.values())])
 
     def submit(self, function: Callable[..., object], *args: object) -> None:
-        """Call a function on the reactor without waiting. In a forked child, do nothing."""
-        if not self.is_inherited:
+        """Call a function on the reactor without waiting, if it still runs in this process."""
+        if not self.is_inherited and not sys.is_finalizing():
             self.reactor.callFromThread(function, *args)
 
     def call(self, function: Callable[[], object], inbox: Inbox | None = None) -> Any:

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait
+from txserf.adapters.callbacks import CallbackGroup, Starter, in_callback
+from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, read_now
 from txserf.blocking.serf import Serf
-from txserf.blocking.streams import Feed
+from txserf.blocking.streams import Feed, add_listener, close_after
 from txserf.blocking.thread import reactor_thread
-from txserf.blocking.workers import WorkerPool, check_plain_functions
 from txserf.cluster import view
 from txserf.cluster.changes import Change
 from txserf.cluster.matching import TagMatch
@@ -46,6 +46,25 @@ class _Selection(NamedTuple):
         return self.source.revision == self.revision and not self.source.stale
 
 
+class _LazyMembers(Mapping[str, Member]):
+    """The members of an unused view. Only reading them starts it, so that it can be inspected."""
+
+    def __init__(self, read: Callable[[], Mapping[str, Member]]) -> None:
+        self._read = cache(read)
+
+    def __repr__(self) -> str:
+        return repr(self._read())
+
+    def __getitem__(self, name: str) -> Member:
+        return self._read()[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._read())
+
+    def __len__(self) -> int:
+        return len(self._read())
+
+
 class ClusterView:
     """
     The members of a cluster, kept up to date in the background.
@@ -73,11 +92,16 @@ class ClusterView:
     ) -> None:
         if not isinstance(serf, Serf):
             raise InvalidRequest("ClusterView: serf must be a txserf.blocking.Serf")
+        tags = read_now(tags)
         create = partial(view.ClusterView, status=status, tags=tags, resync=resync, grace=grace)
         create(TwistedSerf(Host()))  # this checks all arguments
         self.serf = serf
         self._cache: dict[object, _Selection] = {}
+        self._callbacks = Proxy(lambda _: CallbackGroup(serf._callbacks.target()))
         self.proxy = Proxy(lambda _: create(serf.proxy.target()), view.ClusterView.stopService)
+
+    def __repr__(self) -> str:
+        return f"<blocking.ClusterView of {self.serf!r}>"
 
     def __enter__(self) -> Self:
         self.proxy.call(view.ClusterView.startService)  # also after `close`
@@ -91,8 +115,11 @@ class ClusterView:
         self.close()
 
     def close(self) -> None:
-        """Stop following the cluster in this process. The `Serf` stays open."""
-        self.proxy.call(view.ClusterView.stopService)
+        """Let running callbacks finish, and stop in this process. The `Serf` stays open."""
+        if self.proxy.close_if_unused():
+            return
+        wait = not in_callback.get()
+        self.proxy.call(lambda target: close_after(self._callbacks.target(), target.close, wait))
 
     def when_ready(self, timeout: float | None = None) -> Self:
         """Wait until the members are known; see `txserf.ClusterView.when_ready`."""
@@ -102,6 +129,11 @@ class ClusterView:
     @property
     def members(self) -> Mapping[str, Member]:
         """A copy of the current members by name, sorted by name."""
+        if self.proxy.is_used:
+            return self._copy_members()
+        return _LazyMembers(self._copy_members)
+
+    def _copy_members(self) -> Mapping[str, Member]:
         return self._read_when_ready(lambda target: dict(target.members))
 
     def select(
@@ -112,6 +144,8 @@ class ClusterView:
         **more_tags: TagMatch,
     ) -> list[Member]:
         """Return the members with this status and these tags; see `txserf.ClusterView.select`."""
+        if type(tags) is not dict:  # the cached case is so fast that even this call would count
+            tags = read_now(tags)
 
         def select(target: view.ClusterView) -> _Selection:
             members = target.select(status=status, tags=tags, **more_tags)
@@ -138,6 +172,7 @@ class ClusterView:
         **more_tags: TagMatch,
     ) -> Ring[Member]:
         """Return a `Ring` of the members that match; see `txserf.ClusterView.ring`."""
+        tags = read_now(tags)
         return self._read_when_ready(
             lambda target: target.ring(status=status, tags=tags, **more_tags)
         )
@@ -151,17 +186,8 @@ class ClusterView:
         result: T = self.proxy.call(read)
         return result
 
-    @property
-    def stale(self) -> bool:
-        """Whether the members may be out of date. This never waits for an agent."""
-        return self.proxy.call(lambda target: _ensure_started(target).stale)
-
-    @property
-    def isolated(self) -> bool:
-        """Whether the agent is cut off; see `txserf.ClusterView.isolated`."""
-        return self.proxy.call(lambda target: _ensure_started(target).isolated)
-
-    repairs = ForwardedAttribute[int]()
+    stale = ForwardedAttribute[bool](unused=True)
+    isolated = ForwardedAttribute[bool](unused=False)
 
     # These take tags as keyword arguments, and mypy objects that one might be called "self".
     nearest = forward_and_wait(view.ClusterView.nearest)  # type: ignore[arg-type]
@@ -175,7 +201,7 @@ class ClusterView:
         """
 
         def start(target: view.ClusterView) -> Feed[Change]:
-            return Feed(self, target.changes(buffer=buffer), timeout)
+            return Feed(self, self._callbacks.target(), target.changes(buffer=buffer), timeout)
 
         return self.proxy.call(start)
 
@@ -187,23 +213,11 @@ class ClusterView:
 
         :returns: a function that ends the calls.
         """
-        check_plain_functions(function)
-        thread = reactor_thread()
-        workers = WorkerPool(self)
 
-        def subscribe(target: view.ClusterView) -> Callable[[], None]:
-            unsubscribe = _ensure_started(target).on_change(partial(workers.submit, function))
-            assert target.stream is not None
-            target.stream.finished.addCallback(lambda _: workers.close())
-            return unsubscribe
+        def subscribe(callback: Starter) -> Callable[[], None]:
+            return _ensure_started(self.proxy.target()).on_change(callback)
 
-        unsubscribe = self.proxy.call(subscribe)
-
-        def stop_calls() -> None:
-            thread.call(unsubscribe)
-            thread.call(workers.close)
-
-        return stop_calls
+        return add_listener(self, self._callbacks, subscribe, function)
 
 
 def _is_cacheable(status: object, tags: object, more_tags: Mapping[str, object]) -> bool:

@@ -21,11 +21,6 @@ _JobQueue: TypeAlias = "queue.SimpleQueue[Callable[[], None] | None]"
 _THREAD_NAME = "txserf-worker"
 
 
-def is_worker_thread() -> bool:
-    """Return whether the caller is a callback or a handler."""
-    return threading.current_thread().name == _THREAD_NAME
-
-
 def check_plain_functions(*functions: object) -> None:
     """Raise `InvalidRequest` for a coroutine function, or for an object that is not callable."""
     check_callables(functions)
@@ -47,7 +42,7 @@ class WorkerPool:
     """
 
     def __init__(self, owner: object = None) -> None:
-        self._owner = owner
+        self.owner = owner
         self._idle: list[_JobQueue] = []
         self._closed = False
 

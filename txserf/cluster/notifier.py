@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from txserf.cluster.changes import Change, ChangeCallback, Changes
 from txserf.errors import SerfError
@@ -77,6 +77,8 @@ class ChangeNotifier:
         waiters = self._waiters
         self._waiters = Waiters()
         iterators = [listener for listener in self.listeners if isinstance(listener, Changes)]
+        if not waiters and not iterators:
+            return succeed(None)  # an unused view must not install a reactor
         ended: Deferred[None] = Deferred()
 
         def end() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+from collections.abc import Callable
 from threading import Lock
 from types import ModuleType
 from typing import TypeAlias, Union, cast
@@ -80,14 +81,16 @@ def time_source(reactor: object | None) -> IReactorTime:
     return IReactorTime(reactor_or_global(reactor))
 
 
-def use_steady_clock(reactor: IReactorTime) -> None:
+def use_steady_clock(
+    reactor: IReactorTime, monotonic: Callable[[], float] = lambda: time.monotonic()
+) -> None:
     """
     Give a reactor a clock that starts at the date, but is never set back like the system clock.
 
     Only a process that txserf owns may do this.
     """
-    offset = reactor.seconds() - time.monotonic()
-    reactor.seconds = lambda: offset + time.monotonic()  # type: ignore[method-assign]
+    offset = reactor.seconds() - monotonic()
+    reactor.seconds = lambda: offset + monotonic()  # type: ignore[method-assign]
 
 
 def time_of_day(clock: IReactorTime, at: float | None = None) -> float:

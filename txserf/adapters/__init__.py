@@ -1,0 +1,1 @@
+"""What `txserf.aio` and `txserf.blocking` have in common."""

@@ -1,0 +1,65 @@
+"""
+`txserf.Serf` and `txserf.ClusterView` for asyncio programs, such as those with FastAPI or aiohttp.
+
+They work on any event loop, because every loop gets a reactor of its own.
+"""
+
+from __future__ import annotations
+
+from txserf.aio.forwarding import QueryEvent
+from txserf.aio.serf import Advertisement, RouterService, Serf
+from txserf.aio.streams import Changes, EventStream, LogStream, Query, Stream
+from txserf.aio.view import ClusterView
+from txserf.callbacks import from_twisted
+from txserf.connection.state import SerfState
+from txserf.errors import (
+    AuthenticationError,
+    Closed,
+    ConnectError,
+    ConnectionLost,
+    Disconnected,
+    InvalidHostURL,
+    InvalidRequest,
+    JoinError,
+    KeyringError,
+    NoMember,
+    Overloaded,
+    ProtocolError,
+    QueryError,
+    RequestTimeout,
+    RpcError,
+    SerfError,
+    StopReceiveData,
+)
+
+__all__ = [
+    "Advertisement",
+    "AuthenticationError",
+    "Changes",
+    "Closed",
+    "ClusterView",
+    "ConnectError",
+    "ConnectionLost",
+    "Disconnected",
+    "EventStream",
+    "InvalidHostURL",
+    "InvalidRequest",
+    "JoinError",
+    "KeyringError",
+    "LogStream",
+    "NoMember",
+    "Overloaded",
+    "ProtocolError",
+    "Query",
+    "QueryError",
+    "QueryEvent",
+    "RequestTimeout",
+    "RouterService",
+    "RpcError",
+    "Serf",
+    "SerfError",
+    "SerfState",
+    "StopReceiveData",
+    "Stream",
+    "from_twisted",
+]
