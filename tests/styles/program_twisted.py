@@ -1,6 +1,5 @@
 """A user's program with Twisted. mypy and pyright check it; every ignore marks a mistake."""
 
-
 from typing_extensions import assert_type
 
 import txserf

@@ -148,7 +148,7 @@ class Serf(Wrapper[serf.Serf]):
 
         Any event loop can then open it again.
         """
-        if self._loop is not None:
+        if self.state is not SerfState.IDLE:
             self._bind_to_running_loop()
         await close_after(self._callbacks, self.twisted.close)
         if not self.twisted.running:  # another task may have opened it again
