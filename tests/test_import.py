@@ -45,3 +45,31 @@ class ImportTests(SynchronousTestCase):
         statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"
         others = "import txserf.cli.main, txserf.service.tap, txserf.web.api, txserf.web.service"
         self.assertNotIn("twisted.internet.reactor", modules_after(f"{statement}; {others}"))
+
+
+# This is what Twisted 26 does if pyOpenSSL is installed, but service_identity is not.
+_BREAK_ENDPOINTS = """
+import sys, txserf
+class Finder:
+    def find_spec(name, *_):
+        if name == "twisted.internet.endpoints":
+            raise ModuleNotFoundError(name="service_identity")
+sys.meta_path.insert(0, Finder)
+"""
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "from twisted.internet.task import react; react(lambda _: txserf.Serf().members())",
+        "import asyncio, txserf.aio; asyncio.run(txserf.aio.Serf().members())",
+        "import txserf.blocking; txserf.blocking.Serf().members()",
+        "from txserf.cli.main import main; main(['members'])",
+    ],
+    ids=["twisted", "aio", "blocking", "command"],
+)
+def test_without_service_identity_a_call_says_what_to_install(program: str) -> None:
+    argv = [sys.executable, "-c", _BREAK_ENDPOINTS + program]
+    errors = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True).stderr
+    assert "pip install service_identity" in errors
+    assert "RequestTimeout" not in errors

@@ -21,7 +21,7 @@ class ClientCase(SynchronousTestCase):
         environ = {key: value for key, value in os.environ.items() if not key.startswith("SERF_")}
         self.patch(os, "environ", environ)
         self.clock = Clock()
-        self.hosts = [Endpoint(), Endpoint()]
+        self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
 
     def make_client(self, hosts: Any = None, **settings: Any) -> Client:
         if hosts is None:

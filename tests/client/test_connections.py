@@ -357,7 +357,7 @@ class OrderTests(ClientCase):
 class AuthenticationRequiredTests(ClientCase):
     def test_a_filter_on_a_dedicated_connection_moves_to_the_next_host(self) -> None:
         for reconnect in (False, True):
-            self.hosts = [Endpoint(), Endpoint()]
+            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
             waiting = self.make_client(auto_reconnect=reconnect).members(Name="n[0-9]").request()
             agent = self.hosts[0].accept_and_handshake()
             dedicated = self.hosts[0].accept_and_handshake()
@@ -386,7 +386,7 @@ class AuthenticationRequiredTests(ClientCase):
 
     def test_a_request_fails_if_all_hosts_require_a_key(self) -> None:
         for reconnect in (False, True):
-            self.hosts = [Endpoint(), Endpoint()]
+            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
             waiting = self.make_client(auto_reconnect=reconnect).members().request()
             for host in self.hosts:
                 agent = host.accept_and_handshake()
@@ -402,7 +402,7 @@ class FilterTests(ClientCase):
 
     def test_an_invalid_filter_fails_only_its_command(self) -> None:
         for reconnect in (False, True):
-            self.hosts = [Endpoint(), Endpoint()]
+            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
             client, shared = self.connect_client(auto_reconnect=reconnect)
             waiting = client.members(Name="(").stats().request()
             shared.reply(shared.expect_request("stats").seq, {})
@@ -416,7 +416,7 @@ class FilterTests(ClientCase):
 
     def test_disconnect_fails_a_filter_that_is_still_connecting(self) -> None:
         for accepted in (False, True):
-            self.hosts = [Endpoint(), Endpoint()]
+            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
             client, shared = self.connect_client()
             waiting = client.members(Name="(").request(timeout=60)
             agents = [shared]

@@ -85,7 +85,7 @@ class Scenario:
 
     def __init__(self, reconnect: bool) -> None:
         self.clock = Clock()
-        self.host = Endpoint()
+        self.host = Endpoint(clock=self.clock)
         self.client = Client(
             [self.host], auto_reconnect=reconnect, reactor=self.clock, heartbeat=None
         )

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,9 +12,11 @@ from twisted.internet.defer import Deferred, DeferredList
 
 import txserf
 from tests.agents import Agent
+from tests.apps.program import run_program
 from tests.in_reactor import TEST_TIMEOUT, in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import ResponseRecorder, fails, round_trip
+from tests.test_docs import blocks, with_addresses
 from txserf.client.requests import Responses
 from txserf.connection.factory import SerfClientFactory
 
@@ -119,3 +123,18 @@ async def test_disconnecting_without_an_agent_leaves_nothing_behind(
     for result in (waiting, connected, watch):
         await fails(result, txserf.Closed)
     # The fixture `clean_reactor` checks the reactor.
+
+
+def test_the_documented_subclasses_survive_the_death_of_their_agent(
+    two_agents: list[Agent], tmp_path: Path
+) -> None:
+    (block,) = [block for block in blocks() if "(txserf.SerfProtocol)" in block.code]
+    code = with_addresses(two_agents, block.code)
+    with run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[]) as program:
+        for agent in two_agents:
+            program.wait_for_output(f"subscribed to {agent.rpc}")
+            agent.serf("event", "-coalesce=false", agent.name)
+            program.wait_for_output(f"event '{agent.name}'")
+            agent.kill()
+        program.wait_for_output("lost: ")
+        assert program.terminate() == 0

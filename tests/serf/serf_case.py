@@ -24,7 +24,7 @@ class SerfCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = Clock()
-        self.endpoint = Endpoint()
+        self.endpoint = Endpoint(clock=self.clock)
         self.serf = Serf([self.endpoint], reactor=self.clock, timeout=10.0, heartbeat=None)
         self.serf.factory.jitter = 0  # reconnect without a delay
         self.serf.startService()

@@ -164,9 +164,8 @@ class DedicatedConnectionTests(SerfCase):
         reactor = Reactor()
         serf = Serf("127.0.0.1", reactor=reactor)
         serf.startService()
-        serf.factory.hosts = (Host("agents.example"),)
-        serf.factory._host = serf.factory.hosts[0]
         reactor.connectors[0].accept().answer_handshake()
+        serf.factory._last_host = Host("agents.example")
         serf.set_tags({"a": "b"}).addErrback(lambda _: None)
         # This is the peer address of the fake transport.
         self.assertEqual(reactor.connectors[1].host, "192.168.1.1")

@@ -9,6 +9,7 @@ import queue
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
@@ -62,7 +63,8 @@ class ReactorThread:
 
     def __init__(self) -> None:
         # If the reactor imported these during a fork, the child would wait for the import forever.
-        import_module("twisted.internet.endpoints")
+        with suppress(ImportError):  # the first attempt to connect reports it
+            import_module("twisted.internet.endpoints")
         import_module("encodings.idna")
         self.reactor = create_reactor()
         self.at_exit: dict[object, Callable[[], Deferred[None]]] = {}

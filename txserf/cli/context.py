@@ -56,7 +56,7 @@ class CommandContext:
     async def execute(self, command: Command) -> int:
         """Connect, run the command, and return its exit code."""
         # Fail quickly if no agent is running, but reconnect after a connection is lost.
-        self.serf.factory.maxRetries = 0  # type: ignore[assignment]  # Twisted's type is None
+        self.serf.factory.maxRetries = 0
         connected = self.serf.when_connected(math.inf)
         connected.addCallbacks(
             callback=lambda _: self.enable_retries(),

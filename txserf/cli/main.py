@@ -28,7 +28,7 @@ from txserf.cli.commands.service import demo, run
 from txserf.cli.commands.template import template
 from txserf.cli.completion import COMPLETION_VARIABLE, print_completion
 from txserf.cli.options import ALL_FORMATS, common_options
-from txserf.errors import hides_arguments, printable
+from txserf.errors import hides_arguments, printable, reason_text
 
 
 class SectionedGroup(click.Group):
@@ -113,6 +113,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     except OSError as error:
         _discard_output()
         _print_error(f"cannot write the output: {error.strerror}")
+        return 1
+    except ImportError as error:
+        _print_error(reason_text(error))
         return 1
     except KeyboardInterrupt:
         return 128 + signal.SIGINT

@@ -1,0 +1,135 @@
+"""Subclasses see the same calls as those of Twisted's own ``ReconnectingClientFactory``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from twisted.internet.protocol import Protocol, ReconnectingClientFactory
+
+from tests.fakes import Reactor
+from txserf import SerfClientFactory, SerfProtocol
+
+# What ``clientConnectionLost`` and ``clientConnectionFailed`` may do.
+Reaction = Callable[[Any, Any, Callable[[], object]], object]
+REACTIONS: dict[str, Reaction] = {
+    "super": lambda factory, connector, base: base(),
+    "retry": lambda factory, connector, base: factory.retry(connector),
+    "connect": lambda factory, connector, base: connector.connect(),
+    "later": lambda factory, connector, base: factory.clock.callLater(3, connector.connect),
+    "nothing": lambda factory, connector, base: None,
+    "stop before": lambda factory, connector, base: (factory.stopTrying(), base()),
+    "stop after": lambda factory, connector, base: (base(), factory.stopTrying()),
+}
+OUTCOMES = ["refuse", "drop", "serve", "refuse", "serve", "serve", *["refuse"] * 4]
+
+
+def make_factory(bases: tuple[Any, Any], react: Reaction, calls_super: bool) -> Any:
+    """Return a factory that records every call of itself and of its protocols in ``seen``."""
+    factory_base, protocol_base = bases
+    seen: list[object] = []
+
+    class RecordingProtocol(protocol_base):  # type: ignore[misc, valid-type]  # a variable
+        def __init__(self) -> None:
+            if calls_super:
+                super().__init__()
+
+        def connectionMade(self) -> None:
+            if calls_super:
+                super().connectionMade()
+                self.factory.resetDelay()
+            seen.append("connectionMade")
+
+        def connectionLost(self, reason: Any) -> None:
+            if calls_super:
+                super().connectionLost(reason)
+            seen.append(("connectionLost", reason.type))
+
+    class RecordingFactory(factory_base):  # type: ignore[misc, valid-type]  # a variable
+        protocol = RecordingProtocol
+        maxDelay = 2
+
+        def __init__(self) -> None:
+            if calls_super:
+                super().__init__()
+            self.seen = seen
+
+        def startFactory(self) -> None:
+            seen.append("startFactory")
+
+        def stopFactory(self) -> None:
+            seen.append("stopFactory")
+
+        def startedConnecting(self, connector: Any) -> None:
+            seen.append(("startedConnecting", connector.state, connector.getDestination()))
+            if calls_super:
+                super().startedConnecting(connector)
+
+        def buildProtocol(self, addr: Any) -> Any:
+            seen.append(("buildProtocol", addr))
+            if calls_super:
+                return super().buildProtocol(addr)
+            self.resetDelay()
+            return RecordingProtocol()
+
+        def clientConnectionLost(self, connector: Any, reason: Any) -> None:
+            base = super().clientConnectionLost
+            react(self, connector, lambda: base(connector, reason))
+            seen.append(("clientConnectionLost", connector.state, reason.type, self.retries))
+
+        def clientConnectionFailed(self, connector: Any, reason: Any) -> None:
+            base = super().clientConnectionFailed
+            react(self, connector, lambda: base(connector, reason))
+            seen.append(("clientConnectionFailed", connector.state, reason.type, self.retries))
+
+    return RecordingFactory()
+
+
+def play(factory: Any, reactor: Reactor, outcomes: list[str]) -> None:
+    """End the attempts of a factory in these ways, as long as it makes any."""
+    for outcome in outcomes:
+        reactor.advance(4)
+        connector = reactor.connectors[-1]
+        if connector.state != "connecting":
+            return
+        if outcome == "refuse":
+            connector.refuse()
+            continue
+
+        agent = connector.accept()
+        if outcome == "serve" and isinstance(factory, SerfClientFactory):
+            assert agent.answer_handshake()[1].body == {"AuthKey": "k"}
+            assert factory.open_connection is not None
+            assert factory.open_connection.factory is factory
+        reactor.advance(2)
+        agent.lose()
+
+
+@pytest.mark.parametrize("reaction", REACTIONS)
+@pytest.mark.parametrize("calls_super", [True, False])
+@pytest.mark.parametrize("way", ["start", "connectTCP"])
+def test_a_subclass_sees_the_calls_of_twisted(
+    reaction: str, calls_super: bool, way: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SERF_RPC_AUTH", "k")
+    monkeypatch.setenv("SERF_RPC_ADDR", "127.0.0.1:7400" if way == "start" else "127.0.0.2")
+
+    def record(bases: tuple[Any, Any], way: str, retries: int | None, outcomes: list[str]) -> Any:
+        reactor = Reactor()
+        monkeypatch.setattr("txserf.connection.connector.reactor_or_global", lambda _: reactor)
+        factory = make_factory(bases, REACTIONS[reaction], calls_super)
+        factory.clock = reactor
+        factory.maxRetries = retries
+        if way == "start":
+            factory.start()
+        else:
+            reactor.connectTCP("127.0.0.1", 7400, factory)
+        play(factory, reactor, outcomes)
+        return factory.seen
+
+    for retries in (None, 0, 2):
+        for outcomes in (OUTCOMES, OUTCOMES[2:]):
+            ours = record((SerfClientFactory, SerfProtocol), way, retries, outcomes)
+            theirs = record((ReconnectingClientFactory, Protocol), "connectTCP", retries, outcomes)
+            assert ours == theirs

@@ -1,0 +1,215 @@
+"""The connector behind ``SerfClientFactory.start()``. The factory decides when it connects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import attrs
+from twisted.internet import error
+from twisted.internet.abstract import isIPv6Address
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import (
+    IAddress,
+    IConnector,
+    IDelayedCall,
+    IProtocol,
+    IProtocolFactory,
+    IStreamClientEndpoint,
+)
+from twisted.internet.protocol import Factory, connectionDone
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from txserf.connection.hooks import call_after
+from txserf.connection.hosts import Host, peer_label
+from txserf.connection.protocol import SerfProtocol
+from txserf.errors import ConnectError
+from txserf.log import Logger
+from txserf.system.reactors import ReactorLike, reactor_or_global
+
+_log = Logger(namespace="txserf.connection")
+
+
+def connect_to(
+    host: Host, reactor: ReactorLike | None, timeout: float, build: Callable[[IAddress], object]
+) -> Deferred[IProtocol]:
+    """Connect the protocol that *build* returns. A custom endpoint may fail with any error."""
+    factory: Any = Factory()
+    factory.buildProtocol = build
+    factory.noisy = False
+    try:
+        return host.make_endpoint(reactor_or_global(reactor), timeout).connect(factory)
+    except Exception:
+        return fail()
+
+
+async def wait_until_open(protocol: SerfProtocol, attempt: Deferred[IProtocol]) -> SerfProtocol:
+    """Wait for a connection and its handshake. Closing the protocol cancels the attempt."""
+    protocol.when_closed().addCallback(lambda _: attempt.cancel())
+    try:
+        await attempt
+        reason = await protocol.opened
+    except Exception:
+        protocol.close()  # the endpoint may still connect it
+        raise
+    if reason is not None:
+        raise reason
+    return protocol
+
+
+@implementer(IConnector)
+class FailoverConnector:
+    """
+    Calls a factory like the connector of ``connectTCP()``, but every attempt uses the next host.
+
+    :param factory: a ``SerfClientFactory``.
+    :ivar state: "disconnected", "connecting" or "connected", as in Twisted's connectors.
+    :ivar target: the host of the latest attempt.
+    """
+
+    def __init__(
+        self, factory: Any, next_host: Callable[[], Host], reactor: ReactorLike | None
+    ) -> None:
+        self.factory = factory
+        self.state = "disconnected"
+        self.target: Host = factory.hosts[0]
+        self._next_host = next_host
+        self._reactor = reactor
+        self._attempt: Deferred[Any] | None = None  # until its connection has ended
+        self._protocol: Any = None
+        self._timer: IDelayedCall  # ends the attempt
+
+    def __repr__(self) -> str:
+        return f"<FailoverConnector: {self.target.label}, {self.state}>"
+
+    @property
+    def host(self) -> str:
+        """The address of the latest attempt."""
+        return self.target.address if self.target.endpoint is None else self.target.label
+
+    @property
+    def port(self) -> int:
+        """The port of the latest attempt; 0 for an endpoint."""
+        return self.target.port if self.target.endpoint is None else 0
+
+    @property
+    def transport(self) -> Any:
+        """The transport while there is a connection, else None."""
+        return getattr(self._protocol, "transport", None)
+
+    def getDestination(self) -> IAddress:
+        # Twisted's connector also returns an IPv4Address for a host name.
+        address_type = IPv6Address if isIPv6Address(self.host) else IPv4Address
+        return address_type("TCP", self.host, self.port)
+
+    def connect(self) -> None:
+        if self.state != "disconnected":
+            raise RuntimeError(f"cannot connect while {self.state}")
+
+        self.state = "connecting"
+        self.target = self._next_host()
+        if not self.factory.numPorts:
+            self.factory.doStart()
+
+        timeout = self.factory.connect_timeout
+        attempt = self._attempt = Deferred()
+        attempt.addCallback(connect_to, self._reactor, timeout, partial(self._build, attempt))
+        self._abort_after(timeout, Failure(error.TimeoutError()))
+        self.factory.startedConnecting(self)
+        if attempt is self._attempt:  # the factory may have stopped it
+            attempt.callback(self.target)
+            self._watch(attempt)
+
+    def _watch(self, attempt: Deferred[Any]) -> None:
+        """Report a failure, but never inside `connect`, which the factory may call again."""
+        inside_connect = True
+
+        def failed(reason: Failure) -> None:
+            if attempt is not self._attempt:
+                return
+            if self.transport is not None:
+                self.transport.loseConnection()
+            elif inside_connect:
+                self._cancel_timer()
+                self._abort_after(0, reason)
+            else:
+                self._end(reason)
+
+        attempt.addErrback(failed)
+        inside_connect = False
+
+    def stopConnecting(self) -> None:
+        if self.state != "connecting":
+            raise error.NotConnectingError()
+        self._abort(Failure(error.UserError()))
+
+    def disconnect(self) -> None:
+        if self.state == "connecting":
+            self.stopConnecting()
+        elif self.transport is not None:
+            self.transport.loseConnection()
+
+    def _build(self, attempt: Deferred[Any], address: IAddress) -> Any:
+        if attempt is not self._attempt:  # the endpoint has ignored the cancellation
+            unwanted = SerfProtocol(reactor=self.factory.time())
+            unwanted.close()
+            return unwanted
+
+        def lost(_: object, reason: Failure = connectionDone) -> None:
+            if attempt is self._attempt:
+                self._end(reason)
+
+        self.state = "connected"
+        self._cancel_timer()
+        try:
+            self._protocol = self.factory.buildProtocol(address)
+        except Exception:
+            _log.failure("buildProtocol() failed for {host}", host=self.target.label)
+            raise
+        if self._protocol is not None:
+            call_after(self._protocol, "connectionLost", lost)
+        return self._protocol
+
+    def _abort(self, reason: Failure) -> None:
+        attempt, self._attempt = self._attempt, None
+        assert attempt is not None
+        attempt.addErrback(lambda _: None).cancel()
+        self._end(reason)
+
+    def _end(self, reason: Failure) -> None:
+        """End the attempt or its connection, and report that to the factory."""
+        was_connected = self.state == "connected"
+        self.state = "disconnected"
+        self._attempt = self._protocol = None
+        self._cancel_timer()
+
+        if was_connected:
+            self.factory.clientConnectionLost(self, reason)
+        else:
+            self.factory.clientConnectionFailed(self, reason)
+        if self.state == "disconnected":  # the factory has not called `connect`
+            self.factory.doStop()
+
+    def _abort_after(self, delay: float, reason: Failure) -> None:
+        self._timer = self.factory.time().callLater(delay, self._abort, reason)
+
+    def _cancel_timer(self) -> None:
+        if self._timer.active():
+            self._timer.cancel()
+
+
+@implementer(IStreamClientEndpoint)
+@attrs.frozen(repr=False)
+class Destination:
+    """The address of a program's connector. Only that connector knows whether it needs TLS."""
+
+    _connector: IConnector
+
+    def __repr__(self) -> str:
+        return peer_label(self._connector.getDestination())
+
+    def connect(self, factory: IProtocolFactory) -> Deferred[IProtocol]:
+        return fail(ConnectError(f"cannot open a second connection to {self!r}; use start()"))
