@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.endpoints import TCP4ServerEndpoint
 from twisted.internet.interfaces import IListeningPort, IStreamClientEndpoint
 from twisted.internet.task import Clock
 
@@ -108,6 +107,8 @@ class EmbeddedCluster:
             available.
         """
         reactor = self._scheduler.clock
+
+        from twisted.internet.endpoints import TCP4ServerEndpoint  # late, because it loads TLS
 
         async def listen_all() -> list[IListeningPort]:
             ports: list[IListeningPort] = []
