@@ -54,3 +54,8 @@ def test_importing_txserf_does_not_need_pytest() -> None:
         "import txserf.embedded, txserf; txserf.Serf, txserf.Client"
     )
     subprocess.run([sys.executable, "-c", code], check=True, cwd=Path(txserf.__file__).parents[1])
+
+
+def test_a_conftest_may_name_the_installed_plugin(pytestconfig: pytest.Config) -> None:
+    """This is what ``pytest_plugins`` does. It fails unless the entry point has the same name."""
+    pytestconfig.pluginmanager.import_plugin("txserf.pytest_plugin")
