@@ -1,8 +1,8 @@
 """
 Measure the share of a core that an idle view costs: ``python -m benchmarks.idle_view``.
 
-A simulated hour passes on a ``Clock``. The CPU time includes the prepared answers of the agent, but
-no socket.
+Ten simulated minutes pass on a ``Clock``. The CPU time includes the prepared answers of the agent,
+but no socket.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from benchmarks.decoding import connect_to_fake_agent, time_receiving
 from tests.fakes import MEMBER, reply
 from txserf.rpc import codec
 
-SECONDS = 3600
+SECONDS = 600
 TAGS = {"role": "web", "zone": "eu-west-1a", "version": "1.24.3", "http": "8080"}
+STATS = {"agent": {"name": "node-000000"}, "serf": {"health_score": "0"}, "tags": TAGS}
 
 
 def idle_share(size: int) -> float:
@@ -31,10 +32,9 @@ def idle_share(size: int) -> float:
     start = time.process_time()
     for _ in range(SECONDS):
         for request in agent.read_requests():
-            if request.command == "members":
-                time_receiving(agent.protocol.dataReceived, reply(request.seq) + body)
-            else:
-                agent.reply(request.seq)
+            time_receiving(agent.protocol.dataReceived, reply(request.seq) + body)
+        for request in agent.read_requests():
+            agent.reply(request.seq, STATS)
         serf.clock.advance(1)
     elapsed = time.process_time() - start
 

@@ -10,6 +10,8 @@ from twisted.internet.defer import succeed
 from tests.cluster.view_case import ViewCase
 from txserf import Router
 from txserf.rpc.model import Gap
+from txserf.serf.durable_stream import DurableStream
+from txserf.serf.watcher import Trust
 
 
 class DetectionTests(ViewCase):
@@ -60,10 +62,10 @@ class DetectionTests(ViewCase):
         self.run_for(10.0)
         self.nodes.fail("n1")
         self.run_for(45.0)
-        self.assertTrue(view.isolation.has_unconfirmed_failures)
+        self.assertIs(view.trust, Trust.ISOLATED)
 
         self.run_for(15.0)
-        self.assertFalse(view.isolation.has_unconfirmed_failures)
+        self.assertGreater(view.trust, Trust.ISOLATED)
 
     def test_a_real_failure_is_reported_without_a_ping(self) -> None:
         isolated = self.record_isolation(8)
@@ -78,12 +80,22 @@ class DetectionTests(ViewCase):
         self.run_for(60.0)
         self.assertEqual(isolated, [False] * 6)
 
+    def test_an_acknowledged_ping_is_trusted_for_30_seconds(self) -> None:
+        self.record_isolation(14)
+        stats = {"agent": {"name": "n1"}, "serf": {"health_score": "7"}}
+        self.patch(self.serf, "stats", lambda: succeed(stats))
+        for number in range(3, 15):
+            self.nodes.fail(f"n{number}")
+            self.run_for(4.0)
+        self.assertEqual(self.query.call_count, 2)
+
 
 class FailoverTests(ViewCase):
     def test_the_gap_after_a_failover_includes_the_isolation(self) -> None:
         self.nodes.failure_detection = 5.0
         items: list[Any] = []
-        view = self.ready_view(on_event=items.append)
+        DurableStream(self.serf, items.append, pins_agent=False).follow("user")
+        view = self.ready_view()
         recorder = self.record_changes(view)
         self.run_for(100.0)
         cut_at = self.clock.seconds()
@@ -133,7 +145,7 @@ class FailoverTests(ViewCase):
         self.nodes.add("n4", join=False)
         self.nodes.fail("n2")
         self.serf = self.new_serf("n4", "n2")
-        view = self.ready_view(resync=None, grace=0)
+        view = self.ready_view(grace=0)
         self.run_for(60.0)
         self.assertEqual(self.serf.factory.connections, 1)
 

@@ -22,8 +22,7 @@ class SchedulingTests(TemplateCase):
             self.nodes.add(f"w{number:02}")
         self.run_for(EVENT_DELAY)
         view = self.ready_view()
-        # During a burst, the agent sends events every three seconds, so settle must be longer.
-        self.start_template(view=view, settle=4.0)
+        self.start_template(view=view, settle=4.0, at_most=20.0)
         self.commands.clear()
 
         change_times: list[float] = []
@@ -71,17 +70,17 @@ class SchedulingTests(TemplateCase):
 
     def test_while_the_view_is_stale_nothing_is_written(self) -> None:
         view = self.ready_view()
-        template = self.start_template(view=view)
+        self.start_template(view=view)
         self.pop_commands()
 
         self.nodes.fail("n3")
-        self.run_for(EVENT_DELAY - 1.0)
+        while view.members["n3"].status == "alive":
+            self.run_for(0.1)
         for name in ("n1", "n2"):
             self.nodes.fail(name)
         self.run_for(0.2)
         self.assertTrue(view.stale)
 
-        template._runner._member_changed(None, None)
         self.file.write_text("old")
         self.run_for(30.0)
         self.assertEqual(self.file.read_text(), "old")
@@ -151,6 +150,21 @@ class WriteTests(TemplateCase):
         self.run_for(20.0)
         self.assertEqual(self.file.read_text(), "n4\n")
         self.assertEqual(self.pop_commands(), ["reload"])
+
+    def test_a_view_that_selects_one_member_is_written_immediately(self) -> None:
+        self.set_tags("n2", role="db")
+        self.file.write_text("old")
+        self.start_template(self.new_view(tags={"role": "db"}))
+        self.assertEqual(self.file.read_text(), "n2\n")
+
+    def test_a_file_that_a_single_node_has_created_follows_its_changes(self) -> None:
+        self.nodes.add("n4", join=False)
+        self.serf = self.new_serf("n4")
+        self.source.write_text("{{ agent.tags.get('role') }}")
+        self.start_template()
+        self.set_tags("n4", role="db")
+        self.run_for(3.0)
+        self.assertEqual(self.file.read_text(), "db")
 
     def test_isolation_holds_the_file_until_a_minute_after_the_last_failure(self) -> None:
         self.nodes = self.cluster(8)

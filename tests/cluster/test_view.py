@@ -34,7 +34,8 @@ class SnapshotTests(ViewCase):
 
     def test_a_resync_silently_finds_a_restart_without_an_event(self) -> None:
         events: list[object] = []
-        view = self.ready_view(on_event=events.append)
+        self.serf.stream().add_callback(events.append)
+        view = self.ready_view()
         self.run_for(30.0)
         with capturedLogs() as logged:
             self.nodes.restart("n3", {"version": "2"})
@@ -42,17 +43,6 @@ class SnapshotTests(ViewCase):
         self.assertEqual(names_of(view.select(version="2")), ["n3"])
         self.assertEqual(events, [])
         self.assertEqual(logged, [])
-
-    def test_on_event_is_called_after_the_view_has_changed(self) -> None:
-        seen: list[str] = []
-
-        def record(event: object) -> None:
-            seen.append(view.members["n3"].status)
-
-        view = self.ready_view(resync=None, on_event=record)
-        self.nodes.fail("n3")
-        self.run_for(EVENT_DELAY)
-        self.assertEqual(seen, ["failed"])
 
     def test_a_join_a_leave_a_failure_and_new_tags_are_followed(self) -> None:
         view = self.ready_view()

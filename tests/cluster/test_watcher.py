@@ -1,4 +1,4 @@
-"""A view stays correct across reconnects, late events and failed snapshots."""
+"""A view stays correct across reconnects and failed snapshots."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ class ReconnectTests(ViewCase):
         self.assertEqual(view.members, self.read_members())
 
     def test_unlisted_members_are_removed_after_the_grace_period(self) -> None:
-        view = self.view_after_agent_restart(grace=30.0, resync=None)
+        view = self.view_after_agent_restart(grace=30.0)
         self.run_for(27.0)
         self.assertEqual(len(view.members), 4)
-        self.run_for(1.0)
+        self.run_for(4.0)
         self.assertEqual(list(view.members), ["n4"])
 
     def test_without_grace_unlisted_members_are_removed_immediately(self) -> None:
@@ -82,29 +82,6 @@ class ReconnectTests(ViewCase):
         self.assertTrue(view.isolated)
         self.assertFalse(view.stale)
         self.assertEqual(self.serf.factory.connections, connections)
-
-    def test_a_resync_repairs_and_counts_unreported_changes(self) -> None:
-        self.nodes = self.cluster(2)
-        self.serf = self.new_serf("n1")
-        view = self.ready_view(resync=30.0)
-        no_resync = self.ready_view(resync=None)
-        recorder = self.record_changes(view)
-        # n2 is alive, so only this agent lists it as leaving, and there is no event.
-        done = self.serf.force_leave("n2")
-        self.run_for(EVENT_DELAY)
-        self.successResultOf(done)
-        self.assertEqual(self.statuses_of(view)["n2"], "alive")
-
-        self.run_for(30.0)
-        self.assertEqual(recorder.pop_changes(), [("n2", "alive", "leaving")])
-        self.assertEqual(view.repairs, 1)
-        self.assertEqual(no_resync.repairs, 0)
-        self.assertEqual(view.select(status="leaving"), [view.members["n2"]])
-        self.assertEqual(self.statuses_of(no_resync)["n2"], "alive")  # until the next reconnect
-
-        self.nodes.agents["n1"].drop_connections()
-        self.run_for(60.0)
-        self.assertEqual(no_resync.members, self.read_members())
 
     def test_a_wrong_key_fails_waiting_calls_and_is_retried(self) -> None:
         self.nodes = self.cluster(1, auth_key="secret")
@@ -166,43 +143,17 @@ class FakeAgentTests(SerfCase):
     def member(self, name: str, status: str = "alive", **tags: str) -> dict[str, object]:
         return {**MEMBER, "Name": name, "Status": status, "Tags": tags}
 
-    def send_event(self, seq: int, kind: str, *members: dict[str, object]) -> None:
-        self.agent.reply(seq, {"Event": f"member-{kind}", "Members": list(members)})
-
-    def send_members(self, *members: dict[str, object]) -> None:
-        self.agent.reply(self.expect_request("members").seq, {"Members": list(members)})
-
     def statuses(self) -> dict[str, str]:
         return {name: str(member.status) for name, member in self.view.members.items()}
 
-    def test_events_during_a_snapshot_cause_one_more_snapshot(self) -> None:
-        seq = self.accept_stream()
-        self.send_event(seq, "join", self.member("n2"))
-        self.send_event(seq, "update", self.member("n2", role="web"))
-        self.send_members(self.member("n1"))
-        self.send_members(self.member("n1"), self.member("n2", role="web"))
-        self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
-        self.assertEqual(self.agent.read_requests(), [])
-        self.assertEqual(self.view.repairs, 0)
-
-    def test_a_late_event_does_not_undo_a_newer_snapshot(self) -> None:
-        seq = self.accept_stream()
-        self.send_members(self.member("n1", version="2"))
-        self.send_event(seq, "leave", self.member("n1", "left", version="1"))
-        self.send_members(self.member("n1", version="2"))
-        self.clock.advance(0)
-        self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
-
     def test_a_large_cluster_is_read_less_often(self) -> None:
-        self.accept_stream()
         self.send_members(*(self.member(f"n{number}") for number in range(2000)))
-        self.clock.advance(9.0)
+        self.clock.advance(1.0)
         self.assertEqual(self.agent.read_requests(), [])
         self.clock.advance(1.0)
         self.expect_request("members")
 
     def test_listeners_are_notified_in_a_later_turn(self) -> None:
-        seq = self.accept_stream()
         ready = self.view.when_ready()
         waiting = self.view.wait_for(1)
         self.send_members(self.member("n1"))
@@ -214,40 +165,33 @@ class FakeAgentTests(SerfCase):
         self.assertIs(self.successResultOf(ready), self.view)
         self.assertEqual(names_of(self.successResultOf(waiting)), ["n1"])
 
-        self.send_event(seq, "failed", self.member("n1", "failed"))
+        self.clock.advance(1.0)
         self.send_members(self.member("n1", "failed"))
         self.assertEqual(self.recorder.changes[1:], [])
 
         self.clock.advance(0)
         self.assertEqual(len(self.recorder.changes), 2)
 
-    def test_a_snapshot_is_repeated_after_a_reconnect(self) -> None:
-        self.accept_stream()
-        self.expect_request("members")
+    def test_the_list_of_a_lost_agent_is_discarded(self) -> None:
+        self.agent.reply(self.expect_request("members").seq, {"Members": [self.member("n1")]})
         self.reconnect()
-        seq_by_command = {request.command: request.seq for request in self.agent.read_requests()}
-        self.assertEqual(set(seq_by_command), {"stream", "members"})
-
-        # These members arrive before the stream is open, so changes in between could be missing.
-        self.agent.reply(seq_by_command["members"], {"Members": [self.member("n1")]})
+        self.agent.reply(self.expect_request("stats").seq, {})
         self.assertTrue(self.view.stale)
-        self.agent.reply(seq_by_command["stream"])
-        self.agent.reply(self.agent.answer_stats().seq)
-        self.send_members(self.member("n1"), self.member("n2"))
+
         self.clock.advance(0)
-        self.assertEqual(self.statuses(), {"n1": "alive", "n2": "alive"})
-        self.assertEqual(len(self.recorder.pop_changes()), 2)
+        self.send_members(self.member("n2"))
+        self.clock.advance(0)
+        self.assertEqual(self.recorder.pop_changes(), [("n2", None, "alive")])
         self.assertFalse(self.view.stale)
 
     def test_changes_after_a_reconnect_are_sorted_by_name(self) -> None:
-        self.accept_stream()
         self.send_members(self.member("n3"), self.member("n1"), self.member("n5"))
         self.clock.advance(0)
         self.recorder.pop_changes()
         self.reconnect()
         self.assertTrue(self.view.stale)
 
-        self.accept_stream()
+        self.clock.advance(0)
         self.send_members(
             self.member("n4"), self.member("n3", "left"), self.member("n2"), self.member("n1")
         )
@@ -262,10 +206,8 @@ class FakeAgentTests(SerfCase):
             ],
         )
         self.assertEqual(list(self.view.members), ["n1", "n2", "n3", "n4"])
-        self.assertEqual(self.view.repairs, 0)
 
     def test_a_failed_snapshot_is_retried_with_backoff(self) -> None:
-        self.accept_stream()
         delays = []
         for _ in range(8):
             self.agent.reply(self.expect_request("members").seq, {"Members": "none"})
@@ -278,29 +220,7 @@ class FakeAgentTests(SerfCase):
         self.send_members(self.member("n1"))
         self.assertFalse(self.view.stale)
 
-    def test_a_burst_shares_snapshots_and_does_not_block_on_event(self) -> None:
-        events: list[object] = []
-        self.accept_stream()
-        self.view.stopService()
-        self.agent.read_requests()
-        self.view = ClusterView(self.serf, on_event=events.append)
-        self.view.startService()
-        members = [self.member(f"n{number}") for number in range(1000)]
-        seq = self.accept_stream()
-        self.send_members(*members)
-        snapshots = 0
-        for member in members[:50]:
-            requests = self.agent.read_requests()
-            self.send_event(seq, "update", member)
-            for request in requests:
-                snapshots += 1
-                self.agent.reply(request.seq, {"Members": members})
-            self.clock.advance(0.02)
-        self.assertLessEqual(snapshots, 4)
-        self.assertGreater(len(events), 30)
-
     def test_a_resync_that_fails_keeps_the_members_and_makes_the_view_stale(self) -> None:
-        self.accept_stream()
         self.send_members(self.member("n1"))
         self.clock.advance(5.0)
         self.agent.reply(self.expect_request("members").seq, {"Members": 3})
@@ -310,7 +230,6 @@ class FakeAgentTests(SerfCase):
     def test_stopping_during_a_snapshot_fails_waiting_calls(self) -> None:
         ready = self.view.when_ready()
         waiting = self.view.wait_for(1, timeout=9.0)
-        self.accept_stream()
         request = self.expect_request("members")
         stopped = self.view.stopService()
         self.assertNoResult(ready)
@@ -320,32 +239,26 @@ class FakeAgentTests(SerfCase):
         self.failureResultOf(waiting, Disconnected)
 
         self.agent.reply(request.seq, {"Members": [self.member("n1")]})  # too late
-        self.assertNoResult(stopped)
-        self.agent.reply(self.expect_request("stop").seq)
         self.successResultOf(stopped)
         self.assertEqual(self.recorder.pop_changes(), [])
 
     def test_cancelling_the_stop_logs_no_error(self) -> None:
-        self.accept_stream()
         stopped = self.view.stopService()
         stopped.cancel()
         self.clock.advance(0)
         self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_undelivered_changes_are_delivered_after_a_restart(self) -> None:
-        self.accept_stream()
         self.send_members(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [])
 
-        self.agent.reply(self.expect_request("stop").seq)
         self.view.startService()
         self.clock.advance(0)
         self.assertEqual(self.recorder.pop_changes(), [("n1", None, "alive")])
 
     def test_closing_the_serf_suspends_the_view_until_a_restart(self) -> None:
-        self.accept_stream()
         self.send_members(self.member("n1"))
         changes = self.view.changes()
         closed = self.serf.close()
@@ -360,16 +273,13 @@ class FakeAgentTests(SerfCase):
 
         self.view.startService()  # This also starts the Serf.
         self.agent = self.endpoint.accept_and_handshake()
-        self.accept_stream()
         self.send_members(self.member("n1"))
         self.assertFalse(self.view.stale)
 
     def test_a_stopped_view_raises_disconnected(self) -> None:
-        self.accept_stream()
         self.send_members(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
-        self.agent.reply(self.expect_request("stop").seq)
         for call in (
             lambda: self.view.members,
             self.view.select,

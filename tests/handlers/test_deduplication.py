@@ -17,6 +17,7 @@ from txserf.embedded import EmbeddedCluster
 from txserf.handlers import RouterService
 from txserf.handlers.deduplication import Deduplicator
 from txserf.rpc.model import Event
+from txserf.serf.watcher import Snapshot
 
 
 class DuplicateTests(RouterCase):
@@ -133,20 +134,23 @@ class DeduplicatorCase(SynchronousTestCase):
         self.deduplicator = Deduplicator(self.serf, self.path)
         self.deduplicator.open()
         self.addCleanup(lambda: self.deduplicator.close())
+        self.connected_at = self.clock.seconds()
         self.poll("alive alive alive", event_clock=1, seconds=5)
 
     def poll(self, statuses: str, event_clock: int, seconds: int) -> None:
         numbered = enumerate(statuses.split(), 1)
         members = [Member.new(f"n{number}", status=status) for number, status in numbered]
+        stats = {"serf": {"event_time": str(event_clock)}}
         for _ in range(seconds // 5):
-            self.deduplicator.expire(members, event_clock)
+            uptime = self.clock.seconds() - self.connected_at
+            self.deduplicator.expire(Snapshot(members, stats, mock.sentinel.connection, uptime))
             self.clock.advance(5)
 
     def restart(self) -> None:
         self.deduplicator.close()
         self.deduplicator = Deduplicator(self.serf, self.path)
         self.deduplicator.open()
-        self.deduplicator.agent_changed()
+        self.connected_at = self.clock.seconds()
 
     def handle(self, *events: UserEvent) -> None:
         for event in events:

@@ -30,7 +30,41 @@ class MembershipTests(RouterCase):
 
         self.advance(10)
         self.assertEqual(existing, ["join n1 n3"])
-        self.assertEqual(changes, ["join n3"])
+        self.assertEqual(changes, [])
+
+    def test_a_join_around_the_start_arrives_once(self) -> None:
+        existing = self.record(existing=True)
+        changes = self.record()
+        for turns in range(6):
+            name = f"new{turns}"
+            serf = Serf(self.cluster.agents["n1"].endpoint(), reactor=self.clock)
+            service = self.router.bind(serf)
+            service.startService()
+            self.clock.pump([0.0] + [0.2] * turns)
+            self.cluster.add(name)
+            self.cluster.settle(self.clock)
+            service.stopService()
+            self.assertEqual(" ".join(existing).count(name), 1)
+            self.assertEqual(changes[turns:], [f"join {name}"])
+
+    def test_changes_right_after_the_start_arrive_with_one_settle(self) -> None:
+        changes = self.record()
+        self.cluster.settle(self.clock)
+        self.router.bind(self.serf).startService()
+        self.cluster.add("n3")
+        self.cluster.leave("n2")
+        self.cluster.settle(self.clock)
+        self.assertCountEqual(changes, ["join n3", "leave n2"])
+
+    def test_a_first_member_handler_does_not_receive_older_changes(self) -> None:
+        service = self.bind()
+        self.cluster.add("n3")
+        self.advance(2)
+        changes = self.record()
+        service.replace(self.router.routes())
+        self.cluster.fail("n2")
+        self.advance(5)
+        self.assertEqual(changes, ["failed n2"])
 
     def test_existing_is_only_allowed_for_join_handlers(self) -> None:
         self.assertRaises(InvalidRequest, self.router.member_event, "failed", existing=True)
@@ -47,7 +81,7 @@ class MembershipTests(RouterCase):
         self.cluster.fail("n3")
         self.cluster.leave("n4")
         self.advance(10)
-        self.cluster.add("n5")  # its event arrives after the member list
+        self.cluster.add("n5")
         self.advance(0.3)
         self.serf.startService()
         for seconds in (0.3, 10):
@@ -82,7 +116,7 @@ class MembershipTests(RouterCase):
         self.advance(6)
         self.assertEqual(changes, ["update n2"])
 
-    def test_a_join_that_the_agent_merges_with_an_update_is_not_lost(self) -> None:
+    def test_a_join_and_an_update_within_one_interval_are_one_join(self) -> None:
         changes = self.record()
         self.bind()
 
@@ -90,7 +124,7 @@ class MembershipTests(RouterCase):
         self.advance(0.3)
         new.set_tags({"http": "80"})
         self.advance(10)
-        self.assertEqual(changes, ["join n3", "update n3"])
+        self.assertEqual(changes, ["join n3"])
 
     def test_members_unknown_to_a_restarted_agent_fail_after_a_minute(self) -> None:
         changes = self.record()

@@ -365,9 +365,7 @@ class TimerTests(SerfCase):
         router.user_event("b")(lambda event: pending)
         service = router.bind(self.serf, state=new_folder(self) / "state")
         service.startService()
-        seq = self.accept_stream()
-        self.agent.reply(self.expect_request("members").seq, {"Members": []})
-        self.agent.reply(self.expect_request("stats").seq, {})
+        seq = self.accept_stream_and_poll()
         for name in ("a", "b"):
             self.agent.reply(seq, user_event(name))
 
@@ -377,24 +375,27 @@ class TimerTests(SerfCase):
 
 
 class FailureTests(SerfCase):
-    """The service reports when no more events will ever arrive."""
+    """The service reports why no events arrive."""
 
     def setUp(self) -> None:
         super().setUp()
         self.log = Log(self)
         self.reasons: list[type[BaseException]] = []
-        service = Router().bind(self.serf)
+        router = Router()
+        router.query()(lambda event: None)
+        service = router.bind(self.serf)
         service.failed = lambda reason: self.reasons.append(type(reason))
         service.startService()
         self.addCleanup(service.stopService)
 
     def test_a_rejected_key_after_reconnecting_is_reported(self) -> None:
-        self.accept_stream()
+        self.accept_stream_and_poll()
         self.assertEqual(self.log.texts.count("ready: handling events"), 1)
 
         self.clock.advance(2.0)  # losing a younger connection would cause a backoff
         self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key="k"),)
         self.agent.lose()
+        self.clock.advance(0)
         self.agent = self.endpoint.accept()
         self.agent.answer_handshake("Invalid authentication token")
         self.agent.finish_closing()
@@ -402,7 +403,7 @@ class FailureTests(SerfCase):
         self.assertIn("cannot follow the events: ", "\n".join(self.log.texts))
 
     def test_a_rejected_stream_is_reported(self) -> None:
-        self.agent.reply(self.expect_request("stream").seq, error="Invalid event filter")
+        self.agent.reply(self.agent.read_requests()[0].seq, error="Invalid event filter")
         self.assertEqual(self.reasons, [RpcError])
 
     def test_closing_the_serf_is_not_reported(self) -> None:

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
-from txserf.handlers import Observer, Outcome, work
+from txserf.handlers import Observer, Outcome
 from txserf.handlers.handler import FunctionHandler
 from txserf.handlers.task import describe
 
@@ -314,8 +314,3 @@ class NameTests(RouterCase):
         for function in (describe, partial(partial(describe), 1)):
             self.assertEqual(FunctionHandler(function).label, "txserf.handlers.task.describe")
         self.assertEqual(FunctionHandler(self.received.append).label, "?.list.append")
-
-
-def test_the_former_import_path_still_works() -> None:
-    assert work.Observer is Observer
-    assert work.Outcome is Outcome

@@ -39,6 +39,30 @@ async def test_a_lone_agent_can_repeat_an_event_after_its_restart(
     assert [event.ltime for event in recorder.events] == [1, 1]
 
 
+# -- reloads
+
+
+@in_reactor
+async def test_a_reload_keeps_an_event_that_a_script_of_the_agent_holds_back(
+    new_harness: NewHarness,
+) -> None:
+    with cluster(1, event_handlers=["user:deploy=sleep 1.5"]) as (agent,):
+        recorder = EventRecorder()
+        # The agent calls its script and the streams in random order, so one router may be lucky.
+        harnesses = [new_harness(agent) for _ in range(4)]
+        for harness in harnesses:
+            harness.router.user_event("deploy", "end")(recorder)
+            await harness.start()
+
+        await harness.serf.event("deploy")
+        for harness in harnesses:
+            harness.router.user_event("other")(recorder)
+            harness.service.replace(harness.router.routes())
+        await harness.serf.event("end")
+        events = await recorder.wait_for(8)
+        assert sorted(event.name for event in events) == ["deploy"] * 4 + ["end"] * 4
+
+
 # -- scripts: environment and input
 
 #: A script that saves the environment that it was started with, and its standard input.

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Endpoint, ReceivedRequest
+from tests.fakes import MEMBERS, Endpoint, ReceivedRequest
 from txserf.serf.serf import Serf
 
 T = TypeVar("T")
@@ -53,6 +53,22 @@ class SerfCase(SynchronousTestCase):
         self.agent.reply(stream.seq)
         self.agent.reply(self.agent.answer_stats(*scripts).seq)
         return stream.seq
+
+    def send_members(self, *members: dict[str, object]) -> None:
+        """Answer the two requests of a poll."""
+        self.agent.reply(self.expect_request("members").seq, {"Members": list(members)})
+        self.agent.reply(self.expect_request("stats").seq, {})
+
+    def accept_stream_and_poll(self) -> int:
+        """Answer everything that a service sends at its start, and return the Seq of its stream."""
+        bodies: dict[str, Any] = {"members": MEMBERS, "stats": {}}
+        seq_by_command = {}
+        self.clock.advance(0)
+        while requests := self.agent.read_requests():
+            for request in requests:
+                seq_by_command[request.command] = request.seq
+                self.agent.reply(request.seq, bodies.get(request.command))
+        return seq_by_command["stream"]
 
     def read_next(self, items: AsyncIterator[T]) -> Deferred[T]:
         return Deferred.fromCoroutine(anext(items))  # type: ignore[arg-type]  # a coroutine

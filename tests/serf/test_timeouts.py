@@ -83,7 +83,7 @@ class WaitTests(SerfCase):
         self.successResultOf(event)
 
     def test_wait_for_has_no_default_timeout_once_the_view_is_ready(self) -> None:
-        view = ClusterView(self.serf, resync=None)
+        view = ClusterView(self.serf, resync=600)
         first = view.wait_for(1)
         with_long_timeout = view.wait_for(1, timeout=60)
         self.refuse_for(10.1)
@@ -91,9 +91,8 @@ class WaitTests(SerfCase):
 
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_handshake()
-        self.accept_stream()
         second = view.wait_for(1)
-        self.agent.reply(self.expect_request("members").seq, {"Members": []})
+        self.send_members()
         self.clock.advance(40)
         self.assertNoResult(with_long_timeout)
 
@@ -139,12 +138,10 @@ class RestartTests(SerfCase):
         self.assertIs(type(stream.error), Closed)
 
     def test_a_view_resumes_with_the_new_members(self) -> None:
-        view = ClusterView(self.serf, resync=None, grace=0)
+        view = ClusterView(self.serf, resync=600, grace=0)
         view.startService()
-        self.accept_stream()
-        self.agent.reply(
-            self.expect_request("members").seq, {"Members": [{**MEMBER, "Name": "old"}]}
-        )
+        self.clock.advance(0)
+        self.send_members({**MEMBER, "Name": "old"})
         self.assertEqual([member.name for member in view.select()], ["old"])
 
         closed = self.serf.close()
@@ -155,9 +152,7 @@ class RestartTests(SerfCase):
 
         self.serf.startService()
         self.agent = self.endpoint.accept_and_handshake()
-        self.accept_stream()
-        self.agent.reply(
-            self.expect_request("members").seq, {"Members": [{**MEMBER, "Name": "new"}]}
-        )
+        self.clock.advance(0)
+        self.send_members({**MEMBER, "Name": "new"})
         self.assertEqual([member.name for member in view.select()], ["new"])
         view.stopService()

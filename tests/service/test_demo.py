@@ -58,6 +58,8 @@ class DemoTests(SynchronousTestCase):
     def test_members_with_the_new_version_fail_until_the_old_one_is_deployed(self) -> None:
         self.run_demo(30)
         events = [line.split() for at, line in self.lines if at > 0.5]
+        while events[2][0] == "member-update":  # the deploy can take more than one poll
+            events[1] += events.pop(2)[1:]
         kinds = ["user", "member-update", "member-failed", "member-failed", "user", "member-join"]
         self.assertEqual([words[0] for words in events][:6], kinds)
         self.assertEqual(events[0][3], "2.4.1")

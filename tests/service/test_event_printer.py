@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.fakes import MEMBERS, user_event
+from tests.fakes import user_event
 from tests.serf.serf_case import SerfCase
 from txserf.formatting.records import as_text
 from txserf.service.event_printer import EventPrinter
@@ -13,14 +13,13 @@ class EventPrinterTests(SerfCase):
         lines: list[str] = []
         printer = EventPrinter(self.serf, lines.append, as_text)
         printer.startService()
-        stream = self.accept_stream()
-        self.agent.reply(self.expect_request("members").seq, MEMBERS)
+        stream = self.accept_stream_and_poll()
         self.agent.reply(stream, user_event("deploy"))
         self.assertEqual(
             [line.split()[:2] for line in lines], [["member", "n1"], ["user", "deploy"]]
         )
 
         self.reconnect()
-        self.accept_stream()
+        self.accept_stream_and_poll()
         self.assertIn("gap of ", lines[-1])
         printer.stopService()

@@ -56,8 +56,8 @@ class MakeServiceTests(OptionsCase):
         children = {type(child).__name__: child for child in service}
         for view in (children["ClusterMonitor"].view, children["TemplateService"]._view):
             self.assertIsNot(view.serf, children["RouterService"].serf)
-            self.assertEqual(view._watcher._resync, 2)
-        self.assertEqual(children["RouterService"]._poller._resync, 2)
+            self.assertEqual(view._subscriber.resync(), 2)
+        self.assertEqual(children["RouterService"]._resync, 2)
 
     def test_limits_and_state_reach_the_service(self) -> None:
         limits = "--concurrency 4 --handler-timeout 0 --drain-timeout 2.5 --state s".split()

@@ -29,11 +29,8 @@ DIFFERENCES = {
     "These are for other packages of txserf.": [
         "*.Serf.session",
         "*.Serf.close_hooks",
-        "*.ClusterView.isolation",
+        "*.Serf.watcher",
         "*.ClusterView.revision",
-        "*.ClusterView.stream",
-        "*.ClusterView.repairs",
-        "*(on_event)",
         "*.Changes.put",
         "*.Changes.finish",
         "*.RouterService.serf",

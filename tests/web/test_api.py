@@ -284,7 +284,6 @@ class StateTests(WebCase):
             "dropped": 0,
             "unreadable": 0,
             "stale": False,
-            "repairs": 0,
             "members": {"alive": 3},
             "readers": 1,
             "cut_off": 0,

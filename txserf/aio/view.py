@@ -19,7 +19,7 @@ from txserf.aio.streams import Changes
 from txserf.callbacks import from_twisted
 from txserf.cluster import view
 from txserf.cluster.matching import TagMatch
-from txserf.cluster.watcher import DEFAULT_GRACE
+from txserf.cluster.tracker import DEFAULT_GRACE
 from txserf.errors import InvalidRequest
 from txserf.rpc.model import Member
 
@@ -50,7 +50,7 @@ class ClusterView(Wrapper[view.ClusterView]):
         *,
         status: str | None = None,
         tags: Mapping[str, TagMatch] | None = None,
-        resync: float | Literal["auto"] | None = "auto",
+        resync: float | Literal["auto"] = "auto",
         grace: float = DEFAULT_GRACE,
     ) -> None:
         if not isinstance(serf, Serf):

@@ -19,7 +19,7 @@ from txserf.cluster import view
 from txserf.cluster.changes import Change
 from txserf.cluster.matching import TagMatch
 from txserf.cluster.ring import Ring
-from txserf.cluster.watcher import DEFAULT_GRACE
+from txserf.cluster.tracker import DEFAULT_GRACE
 from txserf.connection.hosts import Host
 from txserf.errors import InvalidRequest, SerfError
 from txserf.rpc.model import Member
@@ -87,7 +87,7 @@ class ClusterView:
         *,
         status: str | None = None,
         tags: Mapping[str, TagMatch] | None = None,
-        resync: float | Literal["auto"] | None = "auto",
+        resync: float | Literal["auto"] = "auto",
         grace: float = DEFAULT_GRACE,
     ) -> None:
         if not isinstance(serf, Serf):

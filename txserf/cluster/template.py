@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from pathlib import Path
 
@@ -103,33 +102,14 @@ class Template(Service):
         """The reason why the last update has failed, or None."""
         return self._runner.error
 
-    @property
-    def join_deadline(self) -> float:
-        """
-        The time until which the old file stays if the agent has not joined a cluster.
-
-        :meta private:
-        """
-        return self._runner.join_deadline
-
-    doubts_until = join_deadline  # the former name, which was documented
-
     def startService(self) -> None:
         """Start to follow the view. Also start the view if it is not running."""
-        self.start_with_deadline(math.inf)
-
-    def start_with_deadline(self, join_deadline: float) -> None:
-        """
-        Start the service with the *join_deadline* of the templates that it replaces.
-
-        :meta private:
-        """
         if self.running:
             return
         if not self.view.running:
             self.view.startService()
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._runner.start(join_deadline)
+        self._runner.start()
 
     def stopService(self) -> Deferred[None]:
         """

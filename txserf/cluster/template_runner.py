@@ -9,13 +9,15 @@ of the view, and then runs the command once for the whole group.
 from __future__ import annotations
 
 import math
+import os
 import shlex
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, NoReturn, cast
 from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock, succeed
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf import constant
@@ -25,6 +27,7 @@ from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import Member
+from txserf.serf.watcher import Trust
 from txserf.system.processes import ScriptFailed, inherited_environment, run_shell, with_last_output
 from txserf.system.reactors import IReactor
 
@@ -33,20 +36,17 @@ _log = Logger(namespace="txserf.cluster")
 # Seconds until a failed update is tried again.
 _RETRY_DELAY = 60.0
 
-# Seconds until the next attempt if an update has to wait, for example because the view is stale.
-_POLL_INTERVAL = 1.0
-
-# Seconds that an agent has to join its cluster, for example after a restart of the machine.
-_JOIN_TIMEOUT = 60.0
-
 
 # An ordered set. A stopped runner stays in it, because its reload may still be running.
 _started_runners: WeakKeyDictionary[TemplateRunner, None] = WeakKeyDictionary()
 
+# The files that were rendered from each view, also by runners that have been replaced since.
+_rendered_files: WeakKeyDictionary[ClusterView, set[Path]] = WeakKeyDictionary()
+
 
 class TemplateRunner:
     """
-    Keeps one file up to date. See `Template` for the options, `error` and `join_deadline`.
+    Keeps one file up to date. See `Template` for the options and `error`.
 
     :ivar reloading: whether this runner is in charge of its group's current reload.
     """
@@ -73,11 +73,10 @@ class TemplateRunner:
         self.running = False
         self.reloading = False
         self.error: str | None = None
-        self.join_deadline = 0.0
         self._unsubscribe: Callable[[], None] | None = None
         self._view_ready: Deferred[Any] = succeed(None)
         self._first_change_at: float | None = None  # since the last update
-        self._timer: IDelayedCall | None = None
+        self._next_update: Deferred[None] = succeed(None)  # fires when that update starts
         self._last_update: Deferred[None] = succeed(None)
         self._write_lock = DeferredLock()
         self._hold_logged = False
@@ -85,16 +84,11 @@ class TemplateRunner:
     def __repr__(self) -> str:
         return f"<Template {self._renderer.source} to {self.output.path}>"
 
-    def start(self, join_deadline: float) -> None:
-        """
-        Update the file when the view is ready, and after every change.
-
-        :param join_deadline: with ``math.inf``, the time starts to run when the agent answers.
-        """
+    def start(self) -> None:
+        """Update the file when the view is ready, and after every change."""
         self.running = True
         _started_runners[self] = None
         self.output.needs_reload = True  # The last process may have ended after it wrote the file.
-        self.join_deadline = join_deadline
 
         self._unsubscribe = self.view.on_change(self._member_changed)
         self._view_ready = self.view.when_ready(math.inf)
@@ -106,13 +100,10 @@ class TemplateRunner:
         if self._unsubscribe is not None:
             self._unsubscribe()
         self._view_ready.cancel()
-        self._cancel_timer()
+        self._next_update.cancel()
         if not self.reloading:
             self._last_update.cancel()
-
-        stopped: Deferred[None] = Deferred()
-        self._last_update.addBoth(lambda _: stopped.callback(None))
-        return stopped
+        return self.when_updated()
 
     async def update_once(self) -> None:
         """Update the file of a runner that is not running. A failure is raised, not logged."""
@@ -129,12 +120,27 @@ class TemplateRunner:
         """Whether an update, which includes its reload, is in progress."""
         return not self._last_update.called
 
+    @property
+    def required_trust(self) -> Trust:
+        """The lowest trust in the view at which a new file is better than the old one."""
+        if not os.path.exists(self.output.path):
+            return Trust.ISOLATED
+        if self.output.path in _rendered_files.get(self.view, ()):
+            return Trust.NOT_JOINED  # the view has the members of that file for its grace period
+        return Trust.FULL
+
+    def when_updated(self) -> Deferred[None]:
+        """Wait for the end of the current update, if there is one."""
+        updated: Deferred[None] = Deferred()
+        self._last_update.addBoth(lambda _: updated.callback(None))
+        return updated
+
     def start_update(self) -> None:
         """Update the file now, instead of at the scheduled time."""
-        self._cancel_timer()
+        self._next_update.cancel()
         self._hold_logged = False
         self._first_change_at = None
-        self.join_deadline = 0.0
+        _rendered_files.setdefault(self.view, set()).add(self.output.path)
 
         self._last_update = Deferred.fromCoroutine(self._update())
         self._last_update.addCallbacks(self._update_succeeded, self._update_failed)
@@ -164,43 +170,33 @@ class TemplateRunner:
         self._schedule(min(self._settle, deadline - now))
 
     def _schedule(self, delay: float) -> None:
-        self._cancel_timer()
-        self._timer = self.view.serf.clock.callLater(max(0.0, delay), self._timer_fired)
+        self._next_update.cancel()
+        self._next_update = Deferred.fromCoroutine(self._wait_for_turn(delay))
+        self._next_update.addCallback(lambda _: self._update_group())
+        self._next_update.addErrback(Failure.trap, CancelledError)
 
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+    async def _wait_for_turn(self, delay: float) -> None:
+        """Wait for the delay, and then until the view is trusted and the reload group is idle."""
+        await deferLater(self.view.serf.clock, max(0.0, delay))
+        while True:
+            group = self._reload_group()
+            busy = [runner for runner in group if runner.updating]
+            required = max(runner.required_trust for runner in group)
+            if busy:
+                await busy[0].when_updated()
+            elif self.view.trust < required:
+                self._log_hold_once()
+                await self.view.when_trusted(required)
+            else:
+                return
 
-    def _timer_fired(self) -> None:
-        """Update all files of the reload group, or postpone that."""
-        self._timer = None
-        group = self._reload_group()
-        if self.view.stale or any(runner.updating for runner in group):
-            self._schedule(_POLL_INTERVAL)
-            return
-
-        self._update_join_deadline()
-        may_still_join = self.view.serf.clock.seconds() < self.join_deadline
-        members_unreliable = may_still_join or self.view.isolation.has_unconfirmed_failures
-        if members_unreliable and any(runner.output.path.exists() for runner in group):
-            self._log_hold_once()
-            self._schedule(_POLL_INTERVAL)
-            return
-
-        for runner in group:
+    def _update_group(self) -> None:
+        for runner in self._reload_group():
             if runner.running:
                 runner.start_update()
 
-    def _update_join_deadline(self) -> None:
-        if len(self.view.members) > 1:
-            self.join_deadline = 0.0
-        else:
-            now = self.view.serf.clock.seconds()
-            self.join_deadline = min(self.join_deadline, now + _JOIN_TIMEOUT)
-
     def _log_hold_once(self) -> None:
-        if not self._hold_logged:
+        if not self._hold_logged and not self.view.stale:
             self._hold_logged = True
             _log.info(
                 "{file}: the old file stays, because the agent reaches no other member",
@@ -213,8 +209,8 @@ class TemplateRunner:
     def _update_failed(self, failure: Failure) -> None:
         if failure.check(CancelledError):  # by `stop`
             return
-        if failure.check(Disconnected):
-            self._retry_after(_POLL_INTERVAL)
+        if failure.check(Disconnected) and self.view.stale:
+            self._retry_after(0)
             return
 
         self.error = reason_text(failure)
@@ -227,7 +223,7 @@ class TemplateRunner:
             self._retry_after(_RETRY_DELAY)
 
     def _retry_after(self, delay: float) -> None:
-        if self.running and self._timer is None:
+        if self.running and self._next_update.called:
             self._schedule(delay)
 
     # Updating

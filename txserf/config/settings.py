@@ -191,8 +191,8 @@ SETTINGS = (
     Setting(
         "resync",
         _INTERVAL,
-        "Read all members again at this interval, to find changes that Serf does not report. "
-        "The default is 5 seconds, and more in clusters above 1,000 members.",
+        "Read all members at this interval, to find their changes. "
+        "The default is 1 second, and more in clusters above 1,000 members.",
     ),
     Setting(
         "concurrency",

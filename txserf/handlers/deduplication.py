@@ -21,6 +21,7 @@ from txserf.log import Logger
 from txserf.rpc.codec import as_bytes
 from txserf.rpc.model import Member, MemberStatus, UserEvent
 from txserf.serf.serf import Serf
+from txserf.serf.watcher import Snapshot
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -49,7 +50,7 @@ class Deduplicator:
         self._events: dict[EventKey, bool] = {}
         self._members: set[int] = set()  # checksums of their names
         self._unconfirmed: set[EventKey] = set()  # the agent's event clock has not passed these
-        self._connected_at = 0.0
+        self._connection: object = None
         self._all_alive_since: float | None = None
 
     def open(self) -> None:
@@ -64,6 +65,7 @@ class Deduplicator:
             raise SerfError(f"cannot use the state file {self._path}: {reason}") from None
         self._events.update(dict.fromkeys(keys[-_MAX_EVENTS:], True))
         self._members |= members
+        self._connection = None
 
     def close(self) -> None:
         """Release the state file."""
@@ -78,9 +80,9 @@ class Deduplicator:
         if EventKey.from_event(event) not in self._events:
             return False
         if len(self._members) <= 1:
-            # The agent may just have joined a cluster, which it reports up to three seconds late.
+            # The agent may have joined a cluster since the last snapshot.
             try:
-                self.update_members(await self._serf.members(timeout=_MEMBERS_TIMEOUT))
+                self._update_members(await self._serf.members(timeout=_MEMBERS_TIMEOUT))
             except SerfError:
                 return True
         return len(self._members) > 1
@@ -103,7 +105,7 @@ class Deduplicator:
         """Forget an event whose handlers were cancelled, so that it can be repeated."""
         self._events.pop(EventKey.from_event(event), None)
 
-    def update_members(self, members: Sequence[Member]) -> None:
+    def _update_members(self, members: Sequence[Member]) -> None:
         """Remember these members, except for those that have left."""
         left = _checksums(member for member in members if member.status == MemberStatus.LEFT)
         self._set_members((self._members | _checksums(members)) - left)
@@ -115,28 +117,29 @@ class Deduplicator:
         """Whether events may have to be forgotten, which needs frequent calls of `expire`."""
         return bool(self._unconfirmed)
 
-    def agent_changed(self) -> None:
-        """Collect evidence from the beginning, because the agent may have been restarted."""
-        self._unconfirmed = set(self._events)
-        self._connected_at = self._serf.clock.seconds()
-        self._all_alive_since = None
+    def expire(self, snapshot: Snapshot) -> None:
+        """Forget the events that a restarted cluster cannot replay. See the module's docstring."""
+        if snapshot.connection is not self._connection:  # the agent may have been restarted
+            self._connection = snapshot.connection
+            self._unconfirmed = set(self._events)
+            self._all_alive_since = None
 
-    def expire(self, members: Sequence[Member], event_clock: int) -> None:
-        """
-        Forget the events that a restarted cluster cannot replay. See the module's docstring.
+        event_clock = snapshot.stats.get("serf", {}).get("event_time", "")
+        if event_clock.isdecimal():
+            self._expire(snapshot, int(event_clock))
 
-        :param members: all members that the agent lists.
-        :param event_clock: the LTime that the agent will give to its next event.
-        """
+    def _expire(self, snapshot: Snapshot, event_clock: int) -> None:
+        """*event_clock* is the LTime that the agent will give to its next event."""
+        members = snapshot.members
         now = self._serf.clock.seconds()
         self._unconfirmed = {key for key in self._unconfirmed if key.ltime >= event_clock}
 
         # A machine that is gone for good must not count as a missing member forever.
-        in_sync = not self._unconfirmed and now >= self._connected_at + _SYNC_PERIOD
+        in_sync = not self._unconfirmed and snapshot.uptime >= _SYNC_PERIOD
         is_single_node = len(members) == len(self._members) == 1
         if in_sync or is_single_node:
             self._set_members(self._members & _checksums(members))
-        self.update_members(members)
+        self._update_members(members)
 
         alive = _checksums(member for member in members if member.status == MemberStatus.ALIVE)
         if not self._members.issubset(alive):

@@ -31,8 +31,7 @@ class Audience(enum.Flag):
     """
     The handlers that receive an event.
 
-    This is `ALL`, except for joins around the start of the service: some handlers receive a join
-    for every member that already exists, and the others only for new members.
+    This is `ALL`, except for the join of the members that exist at the start of the service.
     """
 
     EXISTING = enum.auto()  # scripts, and functions with `existing=True`

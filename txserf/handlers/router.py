@@ -138,8 +138,9 @@ class Router(Generic[T]):
         """
         Decorate a function that handles member events.
 
-        The function returns None or an awaitable, as for `user_event`. It also receives the changes
-        for which no event has arrived, for example because the agent was unreachable.
+        The function returns None or an awaitable, as for `user_event`. The events are the
+        differences between two member lists, which the router reads every second. So a join and an
+        update within that time are one join.
 
         :param kinds: ``join``, ``leave``, ``failed``, ``update`` or ``reap``. Without kinds, the
             function handles all.
@@ -264,8 +265,7 @@ class Router(Generic[T]):
         :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in
             ``dropped``.
-        :param resync: seconds after which all members are read again, to find the changes that Serf
-            does not report. ``"auto"``: as for `ClusterView`.
+        :param resync: seconds after which all members are read again, as for `ClusterView`.
         :param state: a file in which handled events are remembered, so that they are recognized
             after a restart. ``startService()`` locks it, and raises `SerfError` if it is in use or
             not writable.

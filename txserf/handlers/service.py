@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
@@ -12,19 +13,22 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from txserf.callbacks import wait_at_exit
-from txserf.errors import Closed, Disconnected, reason_text
+from txserf.cluster.tracker import MemberTracker, member_events
+from txserf.connection.protocol import SerfProtocol
+from txserf.connection.state import SerfState
+from txserf.errors import Closed, Disconnected, SerfError, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.dispatcher import Dispatcher
 from txserf.handlers.handler import Audience
 from txserf.handlers.local_node import LocalNode, LocalNodeCache
-from txserf.handlers.membership import MemberTracker
 from txserf.handlers.observer import Observer, notify
-from txserf.handlers.poller import MemberPoller
 from txserf.handlers.routes import Routes
 from txserf.log import Logger
-from txserf.rpc.model import Event, Gap, MemberEvent
+from txserf.rpc.model import Event, Gap
+from txserf.serf.durable_stream import DurableStream
 from txserf.serf.serf import Serf
-from txserf.serf.streams import EventStream
+from txserf.serf.watcher import Resync, Snapshot, Subscriber
+from txserf.waiters import Waiters
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -35,8 +39,8 @@ class RouterService(Service):
 
     :ivar serf: the connection to the agent.
     :ivar clock: the source of time. It is available after the start.
-    :ivar failed: called with the reason if no more events will arrive, for example because every
-        agent refuses the key.
+    :ivar failed: called with the reason if every agent refuses the RPC key, or an agent refuses the
+        stream. The service continues if a later connection succeeds.
     """
 
     clock: IReactorTime
@@ -61,12 +65,16 @@ class RouterService(Service):
         self._any_node = any_node
         self._check_routes(routes)
         self._drain_timeout = drain
-        self._stream: EventStream | None = None
+        self._resync = resync
+        self._stream = DurableStream(serf, self._event_received, self._interrupted, pins_agent=True)
+        self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
+        self._connection: SerfProtocol | None = None  # of the last snapshot, until a stop or error
+        self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
         self._stopped: Deferred[None] = succeed(None)
 
         self._deduplicator = Deduplicator(serf, state)
-        self._tracker = MemberTracker(self._dispatch)
+        self._tracker = MemberTracker()
         self._local_node = LocalNodeCache(serf)
         self._dispatcher = Dispatcher(
             routes,
@@ -78,14 +86,6 @@ class RouterService(Service):
             report_status=report_status,
             observer=observer,
             on_progress=self._check_drained,
-        )
-        self._poller = MemberPoller(
-            serf,
-            self._tracker,
-            self._deduplicator,
-            self._local_node,
-            resync=resync,
-            has_event_handlers=lambda: self._dispatcher.routes.has_event_handlers,
         )
 
     def __repr__(self) -> str:
@@ -114,27 +114,37 @@ class RouterService(Service):
             self.serf.startService()
         self.serf.close_hooks.append(self._delay_close)
 
-        self._tracker.reset()
-        Deferred.fromCoroutine(self._subscribe())
+        self._tracker = MemberTracker()
+        self._subscribe()
 
-    async def _subscribe(self) -> None:
-        """Subscribe to the events, and again whenever the `Serf` is closed and restarted."""
-        stream = None
-        while stream is self._stream:  # until the service is stopped
-            # The stream contains all events, so that `replace` does not need a new one.
-            stream = self.serf.stream("*", gaps=True)
-            stream.add_callback(self._event_received)
-            self._stream = stream
-            self._agent_changed()
+    def _subscribe(self) -> None:
+        self._stream.follow(self._dispatcher.routes.stream_filter)
+        self.serf.watcher.subscribe(self._subscriber)
 
-            await stream.finished
-            self._poller.stop()
-            if isinstance(stream.error, Closed):
-                await self.serf.when_restarted()
-            elif stream.error is not None:
-                _log.error("cannot follow the events: {reason}", reason=reason_text(stream.error))
-                self.failed(stream.error)
-                return
+    def _interval(self) -> Resync:
+        """Return how often this service needs the members."""
+        routes = self._dispatcher.routes
+        may_fail_over = bool(routes.stream_filter) and len(self.serf.hosts) > 1
+        if not routes.has_event_handlers and not may_fail_over:
+            return math.inf
+        if self._deduplicator.needs_polling:
+            return "auto"
+        return self._resync
+
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        if snapshot.connection is not self._connection:
+            self._connection = snapshot.connection
+            _log.info("ready: handling events")
+        self._local_node.update(snapshot.stats)
+        self._deduplicator.expire(snapshot)
+
+        is_first = not self._tracker.members
+        for event in member_events(self._tracker.update(snapshot)):
+            if not is_first:
+                self._dispatch(event, Audience.ALL)
+            elif event.kind == "join":
+                self._dispatch(event, Audience.EXISTING)
+        self._next_snapshot.fire(None)
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):
@@ -143,10 +153,6 @@ class RouterService(Service):
                 "the stream was interrupted for up to {seconds:.3f} s; events may be missing",
                 seconds=event.resumed_at - event.lost_at,
             )
-            self._agent_changed()
-        elif isinstance(event, MemberEvent):
-            self._deduplicator.update_members(event.members)
-            self._tracker.event_received(event)  # dispatches the changes that are new
         else:
             self._dispatch(event, Audience.ALL)
 
@@ -154,13 +160,12 @@ class RouterService(Service):
         if self.running:
             self._dispatcher.dispatch(event, audience)
 
-    def _agent_changed(self) -> None:
-        """Read the members again, because events now arrive through another connection."""
-        self._poller.stop()
-        self._tracker.agent_changed()
-        self._deduplicator.agent_changed()
-        if self._stream is not None:
-            self._poller.start(self._stream)
+    def _interrupted(self, reason: SerfError) -> None:
+        self._connection = None
+        self._next_snapshot.fail(reason)
+        if not isinstance(reason, Closed):
+            _log.error("cannot follow the events: {reason}", reason=reason_text(reason))
+            self.failed(reason)
 
     # -- stopping
 
@@ -179,10 +184,9 @@ class RouterService(Service):
             self._drained = Deferred()
             self._stopped = Deferred.fromCoroutine(self._drain_and_close())
 
-            stream = self._stream
-            assert stream is not None
-            self._stream = None
-            stream.stop()
+            self.serf.watcher.unsubscribe(self._subscriber)
+            self._stream.stop()
+            self._interrupted(Closed("the service of the router was stopped"))
             self._dispatcher.process_queues()
 
         stopped: Deferred[None] = Deferred()
@@ -238,11 +242,18 @@ class RouterService(Service):
         """
         Use other handlers from now on, also for the events that wait.
 
+        Events that both the old and the new handlers select are neither lost nor repeated. Others
+        arrive as soon as `when_active` fires.
+
         :param routes: the new handlers, from ``router.routes()``.
         :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
         """
         self._check_routes(routes)
+        if not self._dispatcher.routes.has_event_handlers:
+            self._tracker = MemberTracker()  # the service has not followed the members so far
         self._dispatcher.routes = routes
+        if self.running:
+            self._subscribe()
         self._dispatcher.process_queues()  # in case `concurrency` has increased
 
     def _check_routes(self, routes: Routes) -> None:
@@ -296,20 +307,21 @@ class RouterService(Service):
     @property
     def unreadable(self) -> int:
         """How many events were skipped because txserf could not read them."""
-        if self._stream is None:
+        if self._stream.current is None:
             return 0
-        return self._stream.unreadable
+        return self._stream.current.unreadable
 
     @property
     def unready(self) -> str | None:
         """The reason why events may be missed at the moment, or None."""
-        if self._stream is None:
+        if not self.running:
             return "not running"
-        if self._stream.error is not None:
-            return reason_text(self._stream.error)
+        stream = self._stream.current
+        if stream is not None and stream.error is not None:
+            return reason_text(stream.error)
         if self.serf.why_disconnected:
             return self.serf.why_disconnected
-        if not self._stream.is_active:
+        if not self._stream.is_active or self._connection is None:
             return "not subscribed"
         return None
 
@@ -319,7 +331,7 @@ class RouterService(Service):
 
     def when_active(self, timeout: float | None = None) -> Deferred[None]:
         """
-        Wait until the service receives every event that is sent.
+        Wait until the service receives every event that is sent, and every change of a member.
 
         :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
             limit.
@@ -327,7 +339,17 @@ class RouterService(Service):
             answers in time, with `RpcError` if the agent refuses the stream, and with
             `Disconnected` if the service is not running.
         """
-        if self._stream is None:
+        if not self.running:
             message = "the service of the router is not running; call startService() first"
             return fail(Disconnected(message))
-        return self._stream.when_active(timeout)
+        if self.serf.state is SerfState.CLOSED:
+            return fail(Closed("the Serf of this router is closed"))
+
+        async def wait() -> None:
+            if self._connection is None or not self._connection.is_open:
+                await self._next_snapshot.wait()
+            if self._stream.current is not None:
+                await self._stream.current.when_active(math.inf)
+
+        waiting = Deferred.fromCoroutine(wait())
+        return self.serf.add_timeout(waiting, timeout, f"{self!r}: not subscribed")

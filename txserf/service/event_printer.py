@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.python.failure import Failure
 
-from txserf.errors import SerfError
+from txserf.cluster.tracker import MemberTracker, member_events
 from txserf.formatting.members import name_order
 from txserf.formatting.records import Format
+from txserf.rpc.model import Event, Gap, Member
+from txserf.serf.durable_stream import DurableStream
 from txserf.serf.serf import Serf
+from txserf.serf.watcher import Resync, Snapshot, Subscriber
 
 
 class EventPrinter(Service):
@@ -22,34 +22,39 @@ class EventPrinter(Service):
     :param serf: the connection. Its owner starts and stops it.
     :param write: called with every line.
     :param format: formats the lines.
+    :param resync: see `ClusterView`.
     """
 
-    def __init__(self, serf: Serf, write: Callable[[str], object], format: Format) -> None:
+    def __init__(
+        self, serf: Serf, write: Callable[[str], object], format: Format, resync: Resync = "auto"
+    ) -> None:
         self._serf = serf
         self._write = write
         self._format = format
-        self._printing: Deferred[None] = succeed(None)
+        self._stream = DurableStream(serf, self._print, pins_agent=False)
+        self._tracker = MemberTracker()
+        self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
 
     def startService(self) -> None:
         """Start to follow the cluster."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._printing = Deferred.fromCoroutine(self._print_events())
-        # The errors of agents are reported by RouterService.
-        self._printing.addErrback(Failure.trap, CancelledError, SerfError)
+        self._stream.follow("user,query")
+        self._serf.watcher.subscribe(self._subscriber)
 
     def stopService(self) -> None:
-        """Stop writing. The stream ends with its `Serf`."""
+        """Stop writing."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
-        self._printing.cancel()
+        self._stream.stop()
+        self._serf.watcher.unsubscribe(self._subscriber)
 
-    async def _print_events(self) -> None:
-        # Open the stream before reading the members, so that no change in between is missed.
-        events = self._serf.stream("*", gaps=True)
-        await events.when_active(math.inf)
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        is_first = not self._tracker.members
+        changes = self._tracker.update(snapshot)
+        if is_first:
+            self._print(*sorted(snapshot.members, key=name_order))
+        else:
+            self._print(*member_events(changes))
 
-        members = await self._serf.members(timeout=math.inf)
-        for member in sorted(members, key=name_order):
-            self._write(self._format(member))
-
-        async for event in events:
-            self._write(self._format(event))
+    def _print(self, *records: Member | Event | Gap) -> None:
+        for record in records:
+            self._write(self._format(record))

@@ -109,7 +109,7 @@ def _make_children(
     # Handlers stop first, because a template's reload command may hang.
     children += [templates, router_service]
     if not (config.handler or config.app or config.template or options.is_demo):
-        children.append(_make_event_printer(serf, write))
+        children.append(_make_event_printer(config, view_serf, write))
     if cluster is not None:
         children.insert(0, _make_demo(options, cluster, write, on_failure, web))
 
@@ -160,10 +160,10 @@ def _bind_router(
     return service
 
 
-def _make_event_printer(serf: Serf, write: Callable[[str], object]) -> EventPrinter:
+def _make_event_printer(config: Config, serf: Serf, write: Callable[[str], object]) -> EventPrinter:
     console = Console(sys.__stdout__)
     now = partial(time_of_day, serf.clock)
-    return EventPrinter(serf, write, line_format("text", console, now))
+    return EventPrinter(serf, write, line_format("text", console, now), config.resync or "auto")
 
 
 def _write_line(output: BackgroundWriter, on_failure: _FailureCallback, line: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable
 from typing import Literal
 
@@ -76,15 +75,13 @@ class TemplateService(Service):
     async def _stop_and_start(self) -> None:
         """Stop all templates. If the service is running, start the current ones."""
         stopping = [template.stopService() for template in self._active]
-        # A reload does not wait again for the agent to join its cluster.
-        join_deadline = min((template.join_deadline for template in self._active), default=math.inf)
         self._active.clear()
         for stopped in stopping:
             await stopped
 
         if self.running:
             for template in self._configured:
-                template.start_with_deadline(join_deadline)
+                template.startService()
                 self._active.append(template)
 
         if not self._active and self._view.running:

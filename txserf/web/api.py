@@ -271,16 +271,15 @@ class APIResource(Resource):
             "stale": monitor.view.stale,
             "isolated": monitor.view.isolated,
             "isolations": monitor.isolations(),
-            "repairs": monitor.view.repairs,
             "members": monitor.count_by_status(),
             "events": monitor.event_counts,
             "readers": len(self._broadcaster.subscribers),
             "cut_off": self._broadcaster.cut_off,
             "actions": self._access.actions_enabled,
         }
-        if monitor.view.stream is not None:
-            state["dropped"] = monitor.view.stream.dropped
-            state["unreadable"] = monitor.view.stream.unreadable
+        if monitor.stream.current is not None:
+            state["dropped"] = monitor.stream.current.dropped
+            state["unreadable"] = monitor.stream.current.unreadable
         return state
 
     def _timestamp(self, clock_time: float | None = None) -> int:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from typing import Literal
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
 from txserf.cluster.coordinates import CoordinateCache
+from txserf.cluster.tracker import MemberTracker, member_events
 from txserf.cluster.view import ClusterView
-from txserf.rpc.model import EVENT_TYPES, Event, Gap, Member
+from txserf.rpc.model import EVENT_TYPES, Event, Gap
+from txserf.serf.durable_stream import DurableStream
 from txserf.serf.serf import Serf
+from txserf.serf.watcher import Snapshot, Subscriber
 from txserf.system.reactors import time_of_day
 from txserf.web.history import History
 
@@ -26,6 +27,7 @@ class ClusterMonitor(Service):
     :param history: records the events and changes.
     :param resync: see `ClusterView`.
     :ivar view: the members.
+    :ivar stream: the user events and queries.
     :ivar has_members: whether the members have been read at least once.
     :ivar coordinates: the coordinates of members.
     :ivar node: the name of the agent's own node, or None while it is unknown.
@@ -39,7 +41,8 @@ class ClusterMonitor(Service):
         self, serf: Serf, history: History, resync: float | Literal["auto"] = "auto"
     ) -> None:
         self.serf = serf
-        self.view = ClusterView(serf, resync=resync, on_event=self._event_received)
+        self.view = ClusterView(serf, resync=resync)
+        self.stream = DurableStream(serf, self._event_received, pins_agent=False)
         self.has_members = False
         self.coordinates = CoordinateCache(serf)
         self.history = history
@@ -47,18 +50,23 @@ class ClusterMonitor(Service):
         self.version = 0
         self.event_counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
         self.gaps = 0
-        self.view.on_change(self._member_changed)
+        self._tracker = MemberTracker()
+        self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
 
     def startService(self) -> None:
         """Start to follow the cluster."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         self.started_at = self.serf.clock.seconds()
         self._since = self.started_at
-        self.view.when_ready(math.inf).addCallbacks(self._view_ready, _ignore_failure)
+        self.stream.follow("user,query")
+        self.view.startService()  # first, so that it has every change before clients learn of it
+        self.serf.watcher.subscribe(self._subscriber)
 
     def stopService(self) -> Deferred[None]:
-        """Stop. The Deferred fires when the agent has ended the stream."""
+        """Stop following the cluster."""
         super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        self.stream.stop()
+        self.serf.watcher.unsubscribe(self._subscriber)
         return self.view.stopService()
 
     # -- the state
@@ -70,7 +78,7 @@ class ClusterMonitor(Service):
             return self.serf.why_disconnected
         if not self.running:
             return "not running"
-        if self.view.stream is None or not self.view.stream.is_active:
+        if not self.stream.is_active:
             return "not subscribed"
         if not self.has_members:
             return "the members are not read yet"
@@ -84,7 +92,7 @@ class ClusterMonitor(Service):
         While the agent is connected, this is when events began to arrive. While it is unreachable,
         this is when it last answered. Before the first connection, it is the start of the service.
         """
-        stream = self.view.stream
+        stream = self.stream.current
         if stream is not None and stream.lost_at is not None:
             return stream.lost_at
         return self._since
@@ -100,7 +108,7 @@ class ClusterMonitor(Service):
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""
         periods = []
-        for period in self.view.isolation.periods:
+        for period in self.serf.watcher.isolation.periods:
             # The start is rounded down, so that it is before the sample of the first failure.
             start = int(time_of_day(self.serf.clock, period.start)) * 1000
             end = None
@@ -115,37 +123,25 @@ class ClusterMonitor(Service):
 
     # -- events
 
-    def _view_ready(self, view: ClusterView) -> None:
-        self.has_members = True
-        self._since = self.serf.clock.seconds()
-        self._request_node_name()
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        self.node = snapshot.stats.get("agent", {}).get("name")
+        changes = self._tracker.update(snapshot)
+        self.version += len(changes)
+        for change in changes:
+            self.history.record_change(change.old, change.new)
 
-    def _request_node_name(self) -> None:
-        def stats_received(stats: dict[str, dict[str, str]]) -> None:
-            self.node = stats.get("agent", {}).get("name")
-
-        self.node = None
-        self.serf.stats().addCallbacks(stats_received, _ignore_failure)
-
-    def _member_changed(self, old: Member | None, new: Member | None) -> None:
-        self.version += 1
-        self.history.record_change(old, new)
-
-        if self.history.began is None:
-            # The view reports its first members one by one, but they are not news.
-            all_counted = self.history.by_status.total() == len(self.view.members)
-            if all_counted:
-                self.history.start()
+        if self.has_members:
+            for event in member_events(changes):
+                self._event_received(event)
+        else:  # the first members are not news
+            self.has_members = True
+            self._since = self.serf.clock.seconds()
+            self.history.start()
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):
             self.gaps += 1
             self._since = event.resumed_at
-            self._request_node_name()
         else:
             self.event_counts[event.type] += 1
         self.history.record_event(event)
-
-
-def _ignore_failure(failure: Failure) -> None:
-    """Ignore the failure, because the view has already logged it."""

@@ -12,9 +12,8 @@ records of ``/events``:
 - Only clients with the token receive ``answers`` and ``errors``.
 - ``members`` contains names in ``/history``. In ``/events``, it contains members without ``last``.
 - ``last.before`` is null for a new member.
-- Some changes cause no event, because txserf finds them only when it reads all members again. Read
-  ``/members`` again when ``gaps`` or ``repairs`` in ``/state`` has grown and ``stale`` is false.
-  With ``If-None-Match``, this costs little.
+- Member events are the differences between two member lists, also after a gap. Only the status
+  ``leaving`` causes no event.
 """
 
 from __future__ import annotations

@@ -164,13 +164,13 @@ export class Cluster {
 
   // Load members and history again, unless the events have reported all changes.
   async #reload({ force = false } = {}) {
-    const { members = {}, stale, gaps, repairs } = this.#state ?? {};
+    const { members = {}, stale, gaps } = this.#state ?? {};
     const isLoading = this.#pendingRecords !== null;
     const serverHasMembers = Object.keys(members).length > 0;
     if (isLoading || !serverHasMembers) return;
 
     // If one of these values changes, the page may have missed something.
-    const version = [this.#connectionCount, stale, gaps, repairs, members.failed].join();
+    const version = [this.#connectionCount, stale, gaps, members.failed].join();
     const isOutdated = version !== this.#loadedVersion && this.#connectionCount > 0;
     if (!isOutdated && !force) return;
 

@@ -45,7 +45,6 @@ function renderStatistics(state) {
     createDefinition("Gaps", state.gaps),
     createDefinition("Dropped events", state.dropped),
     createDefinition("Unreadable records", state.unreadable),
-    createDefinition("Changes found by a resync", state.repairs),
     createDefinition("Open pages and readers", state.readers),
     createDefinition("Readers disconnected", state.cut_off),
     createDefinition("Running for", format.duration(serverTime() - state.started)),

@@ -6,20 +6,28 @@ Such an agent reports that its peers fail, one by one. ``docs/reliability.rst`` 
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
+from txserf.callbacks import Callback
 from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import Host
-from txserf.errors import ConnectionLost, StopReceiveData
+from txserf.connection.protocol import SerfProtocol
+from txserf.connection.state import SerfState
+from txserf.errors import ConnectionLost
 from txserf.log import Logger
-from txserf.rpc.model import Ack, Answer, Member, MemberStatus
-from txserf.serf.serf import Serf
+from txserf.rpc.model import Member, MemberStatus
+from txserf.serf.query import Query
 
-_log = Logger(namespace="txserf.cluster")
+_log = Logger(namespace="txserf.serf")
 
 # An agent's health score grows from 0 to 7 while its probes get no answer (Lifeguard's local
 # health multiplier). Below this score, a failure is believed without a ping.
@@ -28,12 +36,15 @@ _UNHEALTHY_SCORE = 5
 # In a cluster of three, an agent fails its first peer so early that its score is still low.
 _UNHEALTHY_SCORE_WITH_ONE_PEER = 2
 
-# Seconds that peers have to acknowledge each attempt of a ping. There are several attempts, because
-# a ping is gossiped to a few random peers. If many have died, it can miss the survivors.
-_PING_TIMEOUTS = (0.5, 0.5, 0.5, 1.0)
+# Seconds to wait after each attempt of a ping, while the snapshot is held back. There are several
+# attempts, because a ping goes to a few random peers. If many have died, it can miss the survivors.
+_PING_PAUSES = (0.25, 0.25, 0.25, 0.75)
 
-# Seconds between two pings of an isolated agent.
+# Seconds for which the result of a ping is trusted, because every ping goes to the whole cluster.
 _PING_INTERVAL = 30.0
+
+# Seconds between two searches for a better agent.
+_SEARCH_INTERVAL = 5.0
 
 # Seconds that another agent of the host list has to answer.
 _STATS_TIMEOUT = 2.0
@@ -44,7 +55,22 @@ _SCORE_DELAY = 10.0
 # Seconds after which the last failure that an isolated agent has reported is believed.
 _CONFIRMATION_DELAY = 60.0
 
-_Stats = Mapping[str, Mapping[str, str]]
+Stats = Mapping[str, Mapping[str, str]]
+
+
+class SerfLike(Protocol):
+    """The part of `Serf` that its watcher uses. Importing `Serf` here would be a cycle."""
+
+    @property
+    def clock(self) -> IReactorTime: ...
+    @property
+    def factory(self) -> SerfClientFactory: ...
+    @property
+    def state(self) -> SerfState: ...
+    def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]: ...
+    def members(self) -> Deferred[list[Member]]: ...
+    def stats(self) -> Deferred[dict[str, dict[str, str]]]: ...
+    def query(self, name: str, *, timeout: float) -> Query: ...
 
 
 @attrs.define
@@ -63,7 +89,7 @@ class IsolationDetector:
     :ivar periods: the latest isolations. Each lasts as long as it has unconfirmed failures.
     """
 
-    def __init__(self, serf: Serf) -> None:
+    def __init__(self, serf: SerfLike) -> None:
         self.isolated = False
         self.periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._serf = serf
@@ -71,7 +97,10 @@ class IsolationDetector:
         self._failed: set[str] = set()
         self._unconfirmed: set[str] = set()  # reported as failed during an isolation
         self._unconfirmed_until = 0.0
-        self._pinged_at = 0.0
+        self._connection: SerfProtocol | None = None
+        self._pinged_at = -math.inf
+        self._acknowledged_at = -math.inf
+        self._searched_at = -math.inf
         self._healthy_at = 0.0  # when the agent was last known to reach its cluster
 
     @property
@@ -82,39 +111,44 @@ class IsolationDetector:
         return bool(self._unconfirmed) and self._serf.clock.seconds() < self._unconfirmed_until
 
     @property
-    def needs_polling(self) -> bool:
-        """Whether `check` must be called again even without an event."""
-        can_fail_over = len(self._serf.hosts) > 1
-        return self.isolated or (self._standalone and can_fail_over)
-
-    @property
     def _standalone(self) -> bool:
         """Whether the agent has no peers, as after a restart without a join."""
         return self._alive_count == 1 and not self._failed
 
-    def reset(self) -> None:
+    def _reset(self, connection: SerfProtocol) -> None:
         """Forget the previous agent, because there is a new connection."""
         self.isolated = False
+        self._connection = connection
         self._failed = set()
+        self._acknowledged_at = -math.inf
+        self._searched_at = -math.inf
         self._healthy_at = self._serf.clock.seconds()
         self._update_periods()
 
-    async def check(self, members: list[Member]) -> None:
+    async def check(self, connection: SerfProtocol, members: list[Member], stats: Stats) -> None:
         """
         Update the state from a snapshot of the members.
 
-        :raises ConnectionLost: if this has switched to a better agent. Discard the snapshot then.
+        :raises ConnectionLost: if the connection has ended, as after a switch to a better agent.
         """
-        alive_count = sum(member.status == MemberStatus.ALIVE for member in members)
-        failed = {member.name for member in members if member.status == MemberStatus.FAILED}
+        if connection is not self._connection:
+            self._reset(connection)
+        score = _health_score(stats)
+        if score == 0:
+            self._healthy_at = max(self._healthy_at, self._serf.clock.seconds() - _SCORE_DELAY)
+
+        alive_count = len(_names_with(MemberStatus.ALIVE, members))
+        failed = set(_names_with(MemberStatus.FAILED, members))
         newly_failed = failed - self._failed
         if alive_count <= 1:
             # One of two nodes cannot tell a cut from a death, and a death is more probable.
             isolated = len(failed) > 1
         elif self.isolated and self._alive_count <= 1:
             isolated = False  # a peer has returned, but the score needs some time to fall
+        elif (newly_failed or self.isolated) and score >= _unhealthy_score(alive_count):
+            isolated = await self._peers_are_silent(stats["agent"]["name"])
         else:
-            isolated = await self._peers_are_silent(alive_count, after_failure=bool(newly_failed))
+            isolated = False
 
         if isolated and not self.isolated:
             _log.warn("the agent reaches no other member; the failures it reports may not be real")
@@ -126,7 +160,9 @@ class IsolationDetector:
         self._failed = failed
         self._update_unconfirmed(newly_failed)
         self._update_periods()
-        await self._fail_over()
+        await self._fail_over(connection)
+        if not connection.is_open:
+            raise ConnectionLost(f"left {connection.host}", host=connection.host)
 
     def _update_unconfirmed(self, newly_failed: set[str]) -> None:
         # An agent that was restarted during the cut knows nothing about the earlier failures.
@@ -138,41 +174,39 @@ class IsolationDetector:
             self._unconfirmed |= newly_failed
             self._unconfirmed_until = self._serf.clock.seconds() + _CONFIRMATION_DELAY
 
-    async def _peers_are_silent(self, alive_count: int, after_failure: bool) -> bool:
+    async def _peers_are_silent(self, own_name: str) -> bool:
         """Return whether the agent reaches none of the peers that it still lists as alive."""
-        suspicious = after_failure or self.isolated
-        if not suspicious and len(self._serf.hosts) == 1:
-            return False  # only a failover needs to know when the agent was last healthy
-
-        stats = await self._serf.stats()
         now = self._serf.clock.seconds()
-        score = _health_score(stats)
-        if score == 0:
-            self._healthy_at = max(self._healthy_at, now - _SCORE_DELAY)
-        if not suspicious or score < _unhealthy_score(alive_count):
+        if now < self._acknowledged_at + _PING_INTERVAL:
             return False
         if self.isolated and now < self._pinged_at + _PING_INTERVAL:
             return True
 
         self._pinged_at = now
-        timeouts = list(_PING_TIMEOUTS)
-        if self.isolated:
-            timeouts = [max(timeouts)]  # this only confirms what is known
-        for timeout in timeouts:
-            if await self._ping_peers(stats["agent"]["name"], timeout):
-                return False
+        if await self._ping_peers(own_name):
+            self._acknowledged_at = self._serf.clock.seconds()
+            return False
         return True
 
-    async def _ping_peers(self, own_name: str, timeout: float) -> bool:
+    async def _ping_peers(self, own_name: str) -> bool:
         """Return whether any peer acknowledges the query that ``serf reachability`` sends."""
+        timeout = sum(_PING_PAUSES)
+        pauses = list(_PING_PAUSES)
+        if self.isolated:
+            pauses = [timeout]  # this only confirms what is known
 
-        def stop_at_first_peer(item: Ack | Answer) -> None:
-            if item.node != own_name:
-                raise StopReceiveData
-
-        ping = self._serf.query("_serf_ping", timeout=timeout)
-        result = await ping.add_callback(stop_at_first_peer)
-        return any(node != own_name for node in result.acks)
+        nodes: set[str] = set()
+        failures: list[Failure] = []
+        for pause in pauses:
+            ping = self._serf.query("_serf_ping", timeout=timeout)
+            ping.add_callback(lambda ack: nodes.add(ack.node))
+            ping.addErrback(failures.append)
+            await deferLater(self._serf.clock, pause)
+            if failures:
+                failures[0].raiseException()
+            if nodes - {own_name}:
+                return True
+        return False
 
     def _update_periods(self) -> None:
         now = self._serf.clock.seconds()
@@ -182,12 +216,9 @@ class IsolationDetector:
         elif ongoing and not self.isolated and not self.has_unconfirmed_failures:
             self.periods[-1].end = now
 
-    async def _fail_over(self) -> None:
+    async def _fail_over(self, connection: SerfProtocol) -> None:
         """Leave an isolated or standalone agent if another one reaches its cluster."""
         factory = self._serf.factory
-        connection = factory.open_connection
-        if connection is None:
-            return
         if not self.isolated and not self._standalone:
             connection.isolated_since = None
             return
@@ -196,20 +227,21 @@ class IsolationDetector:
 
         connection.isolated_since = self._healthy_at
         if self.isolated and factory.pinned_by:
-            return  # Another stream would lose the events that this agent catches up on later.
+            return  # A stream would lose the events that this agent catches up on later.
+        if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
+            return
 
         host = await _first_healthy_host(factory)
+        self._searched_at = self._serf.clock.seconds()
         if host is not None and self._standalone and connection.is_open:
             # If it has joined in the meantime, leaving would lose the events that it now replays.
-            members = await self._serf.members(status=MemberStatus.ALIVE)
-            if len(members) > 1:
+            members = await self._serf.members()
+            if len(_names_with(MemberStatus.ALIVE, members)) > 1:
                 host = None
         if host is not None and connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
             factory.switch_to(host, reason)
-        if not connection.is_open:
-            raise ConnectionLost(f"left {connection.host}", host=connection.host)
 
 
 async def _first_healthy_host(factory: SerfClientFactory) -> Host | None:
@@ -249,6 +281,10 @@ async def _is_healthy(factory: SerfClientFactory, host: Host) -> bool:
     return alive_count > 1 and _health_score(stats) < _unhealthy_score(alive_count)
 
 
+def _names_with(status: MemberStatus, members: list[Member]) -> list[str]:
+    return [member.name for member in members if member.status is status]
+
+
 def _unhealthy_score(alive_count: int) -> int:
     """Return the lowest score of an isolated agent that lists this many members as alive."""
     if alive_count <= 2:
@@ -256,5 +292,5 @@ def _unhealthy_score(alive_count: int) -> int:
     return _UNHEALTHY_SCORE
 
 
-def _health_score(stats: _Stats) -> int:
-    return int(stats["serf"]["health_score"])
+def _health_score(stats: Stats) -> int:
+    return int(stats.get("serf", {}).get("health_score", 0))

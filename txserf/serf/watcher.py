@@ -1,0 +1,223 @@
+"""
+`MemberWatcher` polls the member list of a `Serf`, for everything that follows the members.
+
+It does not subscribe to member events. They are late and incomplete, and the end of such a stream
+can crash an agent that has scripts of its own.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Callable
+from typing import Literal
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from txserf.connection.protocol import SerfProtocol
+from txserf.connection.state import SerfState
+from txserf.errors import Closed, ConnectionLost, SerfError, reason_text
+from txserf.log import Logger
+from txserf.rpc.model import Member
+from txserf.serf.isolation import IsolationDetector, SerfLike, Stats
+
+_log = Logger(namespace="txserf.serf")
+
+#: Seconds between two polls. With ``math.inf``, there is one poll for every connection.
+Resync = float | Literal["auto"]
+
+# "auto" means one poll a second up to this many members, and fewer in proportion above.
+_MEMBERS_PER_SECOND = 1000
+
+# Seconds until a failed poll is tried again. They double with every failure.
+_MIN_BACKOFF = 1.0
+_MAX_BACKOFF = 60.0
+
+# Seconds that an agent has to join its cluster, for example after a restart of the machine.
+_JOIN_TIMEOUT = 60.0
+
+
+class Trust(enum.IntEnum):
+    """How far the last snapshot can be trusted, from the worst to the best."""
+
+    STALE = enum.auto()  # the agent is unreachable, or the last poll has failed
+    ISOLATED = enum.auto()  # members may be listed as failed only because the agent was cut off
+    NOT_JOINED = enum.auto()  # the agent knows only itself, but may still join its cluster
+    FULL = enum.auto()
+
+
+@attrs.frozen
+class Snapshot:
+    """
+    The result of one poll.
+
+    :ivar members: the members, sorted by name.
+    :ivar stats: the agent's reply to ``stats``.
+    :ivar connection: after a change of this, the agent may be another one, or was restarted.
+    :ivar uptime: the seconds since the first snapshot of this connection.
+    """
+
+    members: list[Member]
+    stats: Stats
+    connection: SerfProtocol
+    uptime: float
+
+
+@attrs.frozen(eq=False)
+class Subscriber:
+    """
+    A user of a `MemberWatcher`.
+
+    :ivar on_snapshot: called after every poll.
+    :ivar on_error: called when the `Serf` is closed or has given up. Snapshots follow if it
+        connects again.
+    :ivar resync: returns the interval that this subscriber needs now. The shortest one counts.
+    """
+
+    on_snapshot: Callable[[Snapshot], object]
+    on_error: Callable[[SerfError], object] = lambda reason: None
+    resync: Callable[[], Resync] = lambda: "auto"
+
+
+class MemberWatcher:
+    """
+    Polls the members while it has subscribers. Its polls also reconnect a `Serf` that has given up.
+
+    :ivar isolation: checks every snapshot before the subscribers receive it.
+    """
+
+    def __init__(self, serf: SerfLike) -> None:
+        self.isolation = IsolationDetector(serf)
+        self._serf = serf
+        self._subscribers: list[Subscriber] = []
+        self._stop_listening: Callable[[], None] = lambda: None
+        self._snapshot: Snapshot | None = None
+        self._first_snapshot_at = 0.0  # of the last snapshot's connection
+        self._backoff = 0.0  # zero unless the last poll has failed
+        self._polling: Deferred[Snapshot] | Deferred[None] = succeed(None)
+        self._timer: IDelayedCall | None = None
+
+    @property
+    def trust(self) -> Trust:
+        """How far the last snapshot can be trusted now."""
+        snapshot = self._snapshot
+        if snapshot is None or not snapshot.connection.is_open or self._backoff:
+            return Trust.STALE
+        if self.isolation.has_unconfirmed_failures:
+            return Trust.ISOLATED
+        if len(snapshot.members) == 1 and snapshot.uptime < _JOIN_TIMEOUT:
+            return Trust.NOT_JOINED
+        return Trust.FULL
+
+    def subscribe(self, subscriber: Subscriber) -> None:
+        """Add a subscriber if it is new, and poll now. Subscribers are called in this order."""
+        if not self._subscribers:
+            self._stop_listening = self._serf.on_state_change(self._state_changed)
+        if subscriber not in self._subscribers:
+            self._subscribers.append(subscriber)
+        self.poll()
+
+    def unsubscribe(self, subscriber: Subscriber) -> None:
+        """Remove a subscriber if it is there. Polling ends with the last one."""
+        if subscriber in self._subscribers:
+            self._subscribers.remove(subscriber)
+        if not self._subscribers:
+            self._stop_listening()
+            self._stop_polling()
+
+    def poll(self) -> None:
+        """Read the members now, unless that is already under way."""
+        if not self._polling.called:
+            return
+        self._cancel_timer()
+        started_at = self._serf.clock.seconds()
+        self._polling = Deferred.fromCoroutine(self._read())
+        self._polling.addCallbacks(self._publish, self._poll_failed, callbackArgs=(started_at,))
+
+    async def _read(self) -> Snapshot:
+        members = await self._serf.members()
+        connection = self._serf.factory.open_connection
+        stats = await self._serf.stats()
+        if connection is None or not connection.is_open:
+            raise ConnectionLost("the two answers may come from different agents")
+        await self.isolation.check(connection, members, stats)
+
+        now = self._serf.clock.seconds()
+        if self._snapshot is None or self._snapshot.connection is not connection:
+            self._first_snapshot_at = now
+        return Snapshot(members, stats, connection, uptime=now - self._first_snapshot_at)
+
+    def _publish(self, snapshot: Snapshot, started_at: float) -> None:
+        self._snapshot = snapshot
+        self._backoff = 0.0
+        self._notify(lambda subscriber: subscriber.on_snapshot(snapshot))
+
+        elapsed = self._serf.clock.seconds() - started_at
+        self._poll_later(self._interval(len(snapshot.members)) - elapsed)
+
+    def _interval(self, cluster_size: int) -> float:
+        """Return the shortest interval that a subscriber needs."""
+        intervals = [math.inf]
+        for subscriber in self._subscribers:
+            resync = subscriber.resync()
+            if isinstance(resync, str):
+                intervals.append(max(1.0, cluster_size / _MEMBERS_PER_SECOND))
+            else:
+                intervals.append(resync)
+        return min(intervals)
+
+    def _poll_failed(self, failure: Failure) -> None:
+        state = self._serf.state
+        if failure.check(CancelledError) or state is SerfState.CLOSED:
+            return
+        if failure.check(ConnectionLost) and state is not SerfState.FAILED:
+            self._poll_later(0)  # that poll waits for the next connection
+            return
+
+        self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), _MAX_BACKOFF)
+        self._poll_later(self._backoff)
+
+        reason = failure.value
+        if not isinstance(reason, SerfError):
+            _log.failure("cannot read the members", failure)
+        elif state is SerfState.FAILED:
+            _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
+            self._notify(lambda subscriber: subscriber.on_error(reason))
+        elif state is SerfState.CONNECTED:  # otherwise, the factory has logged the loss
+            _log.warn("cannot read the members: {reason}", reason=reason_text(reason))
+
+    def _state_changed(self, _: SerfState) -> None:
+        state = self._serf.state  # it may have changed again
+        waits_for_retry = state is SerfState.FAILED and self._backoff > 0
+        if state is SerfState.CLOSED:
+            self._stop_polling()
+            self._notify(lambda subscriber: subscriber.on_error(Closed("the Serf is closed")))
+        elif self.trust is Trust.STALE and not waits_for_retry:
+            self.poll()
+
+    def _notify(self, call: Callable[[Subscriber], object]) -> None:
+        for subscriber in list(self._subscribers):
+            if subscriber not in self._subscribers:
+                continue  # an earlier one has stopped it
+            try:
+                call(subscriber)
+            except Exception:
+                _log.failure("cannot follow the members")
+
+    def _poll_later(self, delay: float) -> None:
+        self._cancel_timer()
+        if delay != math.inf:
+            self._timer = self._serf.clock.callLater(max(0.0, delay), self.poll)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    def _stop_polling(self) -> None:
+        self._polling.cancel()
+        self._cancel_timer()
+        self._snapshot = None
+        self._backoff = 0.0
