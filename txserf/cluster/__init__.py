@@ -1,1 +1,1 @@
-"""A live view of the members, and tools that use it. Import them from `txserf`."""
+"""A live view of the members. Import its names from `txserf`."""

@@ -9,11 +9,11 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.structs import asdict, replace
 
-from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
 from txserf.config.settings import ConfigError
 from txserf.errors import InvalidRequest, hides_arguments
 from txserf.serf.serf import Serf
+from txserf.templates.template import Template
 
 _Path = Annotated[str, Meta(min_length=1)]
 

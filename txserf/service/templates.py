@@ -9,11 +9,11 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.python.failure import Failure
 
-from txserf.cluster.template import Template
 from txserf.cluster.view import ClusterView
 from txserf.config.templates import TemplateConfig
 from txserf.log import Logger
 from txserf.serf.serf import Serf
+from txserf.templates.template import Template
 
 _log = Logger(namespace="txserf.service")
 

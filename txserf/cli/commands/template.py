@@ -39,8 +39,8 @@ async def template(
     """Write the members to a file, using a Jinja2 template. First run: pip install jinja2"""
     from twisted.internet.defer import Deferred
 
-    from txserf.cluster.template import Template
     from txserf.cluster.view import ClusterView
+    from txserf.templates.template import Template
 
     permissions = _parse_mode(mode)
     view = ClusterView(context.serf)

@@ -11,9 +11,9 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
-from tests.cluster.template_case import TemplateCase
 from tests.cluster.view_case import EVENT_DELAY
-from txserf.cluster.template import Template
+from tests.templates.template_case import TemplateCase
+from txserf.templates.template import Template
 
 
 class SchedulingTests(TemplateCase):

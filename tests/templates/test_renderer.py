@@ -9,8 +9,8 @@ from unittest import SkipTest
 
 import pytest
 
-from tests.cluster.template_case import TemplateCase
 from tests.cluster.view_case import EVENT_DELAY
+from tests.templates.template_case import TemplateCase
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

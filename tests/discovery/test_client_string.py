@@ -8,11 +8,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import clientFromString
 from twisted.internet.testing import MemoryReactorClock
 
-from tests.cluster.endpoint_case import FACTORY, EndpointCase
-from txserf.cluster import client_string
-from txserf.cluster.client_string import close_shared_views, endpoint_from_string
-from txserf.cluster.endpoint import ServiceEndpoint
+from tests.discovery.endpoint_case import FACTORY, EndpointCase
 from txserf.cluster.view import ClusterView
+from txserf.discovery import client_string
+from txserf.discovery.client_string import close_shared_views, endpoint_from_string
+from txserf.discovery.endpoint import ServiceEndpoint
 from txserf.errors import Disconnected, InvalidHostURL, InvalidRequest
 from txserf.serf.serf import Serf
 

@@ -22,9 +22,9 @@ from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResp
 from zope.interface import implementer
 
 from txserf import constant
-from txserf.cluster.endpoint import ServiceEndpoint
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import Host
+from txserf.discovery.endpoint import ServiceEndpoint
 from txserf.errors import ConnectError, SerfError
 from txserf.rpc.model import Member, MemberStatus
 

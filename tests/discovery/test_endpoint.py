@@ -11,11 +11,11 @@ from twisted.internet.interfaces import IProtocol, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from zope.interface.verify import verifyObject
 
-from tests.cluster.endpoint_case import FACTORY, EndpointCase
 from tests.cluster.view_case import EVENT_DELAY
+from tests.discovery.endpoint_case import FACTORY, EndpointCase
 from tests.fakes import Log
 from txserf import constant
-from txserf.cluster.endpoint import ServiceEndpoint
+from txserf.discovery.endpoint import ServiceEndpoint
 from txserf.errors import ConnectError, Disconnected, InvalidRequest, NoMember
 from txserf.rpc.model import Coordinate, Member
 

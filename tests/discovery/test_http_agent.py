@@ -17,8 +17,8 @@ from twisted.web.iweb import IAgent, IResponse
 from zope.interface import alsoProvides
 from zope.interface.verify import verifyObject
 
-from tests.cluster.endpoint_case import EndpointCase
-from txserf.cluster.http_agent import ServiceAgent
+from tests.discovery.endpoint_case import EndpointCase
+from txserf.discovery.http_agent import ServiceAgent
 from txserf.errors import InvalidRequest, NoMember
 
 

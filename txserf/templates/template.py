@@ -8,13 +8,13 @@ from pathlib import Path
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 
-from txserf.cluster.template_output import OutputFile
-from txserf.cluster.template_renderer import TemplateRenderer
-from txserf.cluster.template_runner import TemplateRunner
 from txserf.cluster.view import ClusterView
 from txserf.errors import InvalidRequest
 from txserf.rpc.arguments import check_positive_seconds, check_seconds
 from txserf.system.processes import require_posix
+from txserf.templates.output import OutputFile
+from txserf.templates.renderer import TemplateRenderer
+from txserf.templates.runner import TemplateRunner
 
 
 class Template(Service):

@@ -21,8 +21,6 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf import constant
-from txserf.cluster.template_output import OutputFile
-from txserf.cluster.template_renderer import RenderError, TemplateRenderer
 from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.log import Logger
@@ -30,6 +28,8 @@ from txserf.rpc.model import Member
 from txserf.serf.watcher import Trust
 from txserf.system.processes import ScriptFailed, inherited_environment, run_shell, with_last_output
 from txserf.system.reactors import IReactor
+from txserf.templates.output import OutputFile
+from txserf.templates.renderer import RenderError, TemplateRenderer
 
 _log = Logger(namespace="txserf.cluster")
 

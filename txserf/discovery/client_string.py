@@ -6,9 +6,9 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList
 
-from txserf.cluster.endpoint import ServiceEndpoint
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import parse_hosts, port_number
+from txserf.discovery.endpoint import ServiceEndpoint
 from txserf.errors import InvalidRequest, hides_arguments
 from txserf.serf.serf import Serf
 from txserf.system.reactors import IReactor, ReactorLike, reactor_or_global

@@ -1,0 +1,1 @@
+"""Connections to the members of a view. Import these names from `txserf`."""

@@ -1,0 +1,1 @@
+"""Files that are rendered from the members of a view. Import `Template` from `txserf`."""
