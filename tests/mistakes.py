@@ -1,11 +1,11 @@
-"""The error messages in the table of docs/mistakes.rst."""
+"""The error messages in the table of docs/troubleshooting.rst."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
-PAGE = Path(__file__).parents[1] / "docs" / "mistakes.rst"
+PAGE = Path(__file__).parents[1] / "docs" / "troubleshooting.rst"
 CELL_START = re.compile(r"^   (?:\*|  ?) - |^     - ", re.MULTILINE)
 
 

@@ -1,4 +1,4 @@
-"""Every mistake in docs/mistakes.rst produces the message that the page shows."""
+"""Every mistake in docs/troubleshooting.rst produces the message that the page shows."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ class KeyTests(MistakeCase):
         message = self.failure_message(
             self.make_client().auth(AuthKey="wrong").members().request(), AuthenticationError
         )
-        self.assert_documented_with_host("The key is not the agent's ``rpc_auth``.", message)
+        self.assert_documented_with_host("The RPC key is not the agent's ``rpc_auth``.", message)
 
 
 class ProgramTests(MistakeCase):

@@ -44,5 +44,6 @@ def test_the_sample_for_trial_passes(tmp_path: Path) -> None:
     assert "PASSED (successes=1)" in run_as_documented("test_deploy_listener.py", tmp_path)
 
 
-def test_the_sample_for_pytest_passes(tmp_path: Path) -> None:
-    assert "1 passed" in run_as_documented("test_mean_load.py", tmp_path)
+@pytest.mark.parametrize("sample", ["test_mean_load.py", "test_deploy_handler.py"])
+def test_a_sample_for_pytest_passes(sample: str, tmp_path: Path) -> None:
+    assert "1 passed" in run_as_documented(sample, tmp_path)

@@ -20,12 +20,19 @@ from txserf import constant
 from txserf.service.options import Options
 
 PAGE = (Path(__file__).parents[2] / "docs" / "service.rst").read_text()
+PRODUCTION = (Path(__file__).parents[2] / "docs" / "production.rst").read_text()
 
 
 def code_block(language: str, containing: str = "") -> str:
     """Return the page's only block of a language that contains this text."""
     blocks = re.findall(rf"^\.\. code-block:: {language}\n\n((?:    .*\n|\n)+)", PAGE, re.MULTILINE)
     (found,) = [text for text in blocks if containing in text]
+    return textwrap.dedent(found)
+
+
+def production_file(path: str) -> str:
+    """Return the content that the page "Production" shows for a file."""
+    (found,) = re.findall(rf":caption: {path}\n\n((?:    .*\n|\n)+)", PRODUCTION)
     return textwrap.dedent(found)
 
 
@@ -87,22 +94,23 @@ class DocumentationTests(SynchronousTestCase):
     def test_the_systemd_unit_starts_and_reloads_the_service(self) -> None:
         unit = configparser.ConfigParser(interpolation=None)
         unit.optionxform = str  # type: ignore[assignment,method-assign]  # keeps the case
-        unit.read_string(code_block("ini"))
+        unit.read_string(production_file("/etc/systemd/system/txserf.service"))
         program, command, *arguments = shlex.split(unit["Service"]["ExecStart"])
         self.assertEqual(Path(program).name, "txserf")
         self.assertEqual(command, "run")
 
-        self.write_file("txserf.toml", "")
+        self.write_file("txserf/rpc.key", "s3cret", 0o600)
+        config = re.sub("/etc/|/var/lib/", "", production_file("/etc/txserf.toml"))
+        self.write_file("txserf.toml", config)
         options = self.parse(["txserf", *(word.replace("/etc/", "") for word in arguments)])
         self.assertIsNotNone(options.config.config)
         self.assertEqual(unit["Service"]["ExecReload"].split(), ["/bin/kill", "-HUP", "$MAINPID"])
         self.assertGreater(int(unit["Service"]["TimeoutStopSec"]), constant.DRAIN_TIMEOUT)
 
     def test_the_options_of_the_pod_are_accepted(self) -> None:
-        page = (Path(__file__).parents[2] / "docs" / "container.rst").read_text()
-        (arguments,) = re.findall(r"args: (\[.*\])", page)
+        (arguments,) = re.findall(r"args: (\[.*\])", PRODUCTION)
         key = self.write_file("key", "s3cret", 0o440)
-        options = self.parse(["txserf", *json.loads(arguments.replace("/etc/serf/key", key))])
+        options = self.parse(["txserf", *json.loads(arguments.replace("/etc/txserf/rpc.key", key))])
         self.assertEqual(options.config.http, "tcp:9100")
 
     def test_the_documented_drain_timeout_is_the_default(self) -> None:
