@@ -21,6 +21,7 @@ from txserf.errors import (
     Overloaded,
     ProtocolError,
     RequestTimeout,
+    RpcError,
 )
 from txserf.rpc.model import KeyReply
 from txserf.serf.serf import Serf
@@ -71,6 +72,15 @@ class LossTests(SerfCase):
         self.failureResultOf(call, CancelledError)
         self.agent = self.endpoint.accept_and_handshake()
         self.assertEqual(self.agent.read_requests(), [])
+
+    def test_a_failure_that_nobody_waits_for_is_logged_immediately(self) -> None:
+        self.serf.event("refused")
+        self.agent.reply(self.expect_request("event").seq, error="too large")
+        self.assertEqual(len(self.flushLoggedErrors(RpcError)), 1)
+
+        self.serf.members(timeout=1)
+        self.clock.advance(1)
+        self.assertEqual(len(self.flushLoggedErrors(RequestTimeout)), 1)
 
     def test_an_unanswered_leave_fails(self) -> None:
         leave = self.serf.leave()
@@ -140,7 +150,6 @@ class DedicatedConnectionTests(SerfCase):
             (self.serf.set_tags({"a": "b"}), "tags", None),
             (self.serf.force_leave("n4"), "force-leave", None),
             (self.serf.install_key("k"), "install-key", KEYS),
-            (self.serf.list_keys(), "list-keys", KEYS),
             (self.serf.leave(), "leave", None),
             (self.serf.members(name="n[12]"), "members-filtered", MEMBERS),
         ]
@@ -154,7 +163,7 @@ class DedicatedConnectionTests(SerfCase):
             self.assertTrue(agent.closed_by_client)
 
     def test_the_connection_is_closed_after_a_timeout(self) -> None:
-        call = self.serf.set_tags({"a": "b"})
+        call = self.serf.force_leave("n4")
         dedicated = self.endpoint.accept_and_handshake()
         self.clock.advance(10)
         self.failureResultOf(call, RequestTimeout)
@@ -186,7 +195,7 @@ class DedicatedConnectionTests(SerfCase):
     def test_the_connection_closes_with_the_shared_one(self) -> None:
         calls: list[Deferred[Any]] = [
             self.serf.set_tags({"a": "b"}),
-            self.serf.set_tags({"c": "d"}),
+            self.serf.force_leave("n4"),
             self.serf.list_keys(),
         ]
         working = self.endpoint.accept_and_handshake()
@@ -213,6 +222,7 @@ class DedicatedConnectionTests(SerfCase):
             (request,) = dedicated.read_requests()
             self.assertEqual(request.body, {"Key": "k1"})
             dedicated.reply(request.seq, {**KEYS, "Keys": None}, error="1/2 nodes reported failure")
+            dedicated.finish_closing()
             error = self.failureResultOf(call, KeyringError).value
             self.assertEqual(error.reply, KeyReply({}, {"n1": "hm"}, 2, 0, 2))
 

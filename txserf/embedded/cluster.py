@@ -15,12 +15,12 @@ from txserf.embedded import member_commands
 from txserf.embedded.agent import EmbeddedAgent
 from txserf.embedded.agent_process import AgentConfig
 from txserf.embedded.keyring import Keyring
-from txserf.embedded.limits import TAGS_LIMIT, too_large
 from txserf.embedded.membership import MembershipState
 from txserf.embedded.network import Network
 from txserf.embedded.node import SimulatedHost
 from txserf.embedded.scheduler import Scheduler
 from txserf.errors import hides_arguments
+from txserf.rpc.tags import TAGS_LIMIT, tags_fit
 from txserf.system.reactors import ReactorLike
 
 _FIRST_PORT = 7946
@@ -35,7 +35,7 @@ _ADDRESSES = [host for network in _NETWORKS for host in ipaddress.IPv4Network(ne
 
 
 def _check_tags(name: str, tags: Mapping[str, str]) -> None:
-    if too_large(tags, TAGS_LIMIT):
+    if not tags_fit(tags):
         raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
 
 

@@ -10,7 +10,6 @@ from txserf.rpc.codec import pack
 EVENT_LIMIT = 512
 QUERY_LIMIT = 1024
 RESPONSE_LIMIT = 1024
-TAGS_LIMIT = 512
 
 
 def too_large(fields: Mapping[str, Any], limit: int) -> bool:

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from txserf.embedded.agent_process import AgentProcess
 from txserf.embedded.errors import CommandError
-from txserf.embedded.limits import TAGS_LIMIT, too_large
 from txserf.embedded.network import GOSSIP_INTERVAL
 from txserf.embedded.node import NodeState
+from txserf.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
 
 # Seconds for which a join waits if an address does not answer.
 _TCP_TIMEOUT = 1.0
@@ -135,12 +135,9 @@ async def force_leave(process: AgentProcess, name: str, prune: bool) -> None:
 
 async def set_tags(process: AgentProcess, added: Mapping[str, str], deleted: Iterable[str]) -> None:
     """Delete tags of the agent's node, and then set others."""
-    tags = dict(process.tags)
-    for name in deleted:
-        tags.pop(name, None)
-    tags.update(added)
-    if too_large(tags, TAGS_LIMIT):
-        raise CommandError(f"Encoded length of tags exceeds limit of {TAGS_LIMIT} bytes")
+    tags = changed_tags(process.tags, added, deleted)
+    if not tags_fit(tags):
+        raise CommandError(TAGS_TOO_LARGE)
 
     process.tags = tags
     process.host.incarnation += 1

@@ -60,6 +60,11 @@ def readable(text: str | bytes) -> str:
 pack: Callable[[object], bytes] = msgpack.Packer(use_bin_type=True, unicode_errors=_ERRORS).pack
 
 
+def gossip_size(value: object) -> int:
+    """Return the bytes that *value* takes in the gossip, which uses an older MessagePack."""
+    return len(msgpack.packb(value, use_bin_type=False, unicode_errors=_ERRORS))
+
+
 def request_prefix(command: str) -> bytes:
     """Return the header of a request up to its Seq, which comes last."""
     return b"\x82" + pack("Command") + pack(command) + pack("Seq")

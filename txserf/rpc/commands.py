@@ -77,6 +77,8 @@ class Command:
         after a loss.
     :ivar slow: whether the agent may need seconds for it. It answers nothing else on that
         connection in the meantime.
+    :ivar ordered_by: what a slow command works on, if its order matters. Commands with the same
+        value take effect in the order of their calls.
     :ivar is_handshake: whether every connection begins with it.
     :ivar decode: decodes the body of a reply, or raises `ProtocolError`.
     :ivar decode_record: decodes a record, or raises `ProtocolError`.
@@ -102,6 +104,7 @@ class Command:
     shape: str = ""
     mutates: bool = False
     slow: bool = False
+    ordered_by: str = ""
     is_handshake: bool = False
     decode: Callable[[bytes], Any] = _no_body
     decode_record: Callable[[bytes], Any] = _no_body
@@ -287,6 +290,7 @@ def _key_command(name: str, summary: str) -> Command:
         shape=_KEY_REPLY_SHAPE,
         mutates=True,
         slow=True,
+        ordered_by="keyring",
         decode=decoders.read_keys,
         error=KeyringError,
     )
@@ -361,6 +365,7 @@ TAGS = Command(
     (Arg("Tags", TEXT_MAP, "tags", {}), Arg("DeleteTags", TEXTS, "delete", ())),
     mutates=True,
     slow=True,
+    ordered_by="tags",
 )
 STREAM = Command(
     "stream",
@@ -420,6 +425,7 @@ LIST_KEYS = Command(
     reply=ResponseShape.ALWAYS_BODY,
     shape=_KEY_REPLY_SHAPE,
     slow=True,
+    ordered_by="keyring",
     decode=decoders.read_keys,
     error=KeyringError,
 )

@@ -1,0 +1,100 @@
+"""Changes of the tags and of the keyring take effect in the order of the calls."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import CancelledError
+
+from tests.fakes import Agent
+from tests.serf.serf_case import SerfCase
+from tests.serf.test_connections import KEYS
+from txserf.errors import ConnectionLost, RpcError
+from txserf.rpc.tags import TAGS_TOO_LARGE
+
+
+class OrderTests(SerfCase):
+    def accept_only_attempt(self) -> Agent:
+        self.assertEqual(self.endpoint.waiting, 1)
+        return self.endpoint.accept_and_handshake()
+
+    def answer_tags(self, node_tags: dict[str, str] | None = None) -> object:
+        """Serve the next connection, and return its change. A merge first asks for *node_tags*."""
+        agent = self.accept_only_attempt()
+        if node_tags is not None:
+            agent.reply(agent.expect_request("stats").seq, {"tags": node_tags})
+        request = agent.expect_request("tags")
+        agent.reply(request.seq)
+        agent.finish_closing()
+        return request.body
+
+    def test_waiting_changes_are_merged_without_refused_or_cancelled_ones(self) -> None:
+        calls = [self.serf.set_tags({"n": str(number), "a": "1"}) for number in range(100)]
+        refused = self.serf.set_tags({"n": "x" * 200, "b": "1"})
+        cancelled = self.serf.set_tags({"c": "1"})
+        calls.append(self.serf.set_tags({"n": "last"}, delete=["a"]))
+        self.answer_tags()
+        cancelled.cancel()
+
+        merged = self.answer_tags({"other": "x" * 400})
+        self.assertEqual(merged, {"Tags": {"n": "last"}, "DeleteTags": ["a"]})
+        self.failureResultOf(refused, RpcError)
+        self.failureResultOf(cancelled, CancelledError)
+        for call in calls:
+            self.successResultOf(call)
+
+    def test_a_change_waits_five_seconds_for_a_cancelled_one_that_was_sent(self) -> None:
+        cancelled = self.serf.set_tags({"state": "busy"})
+        agent = self.accept_only_attempt()
+        cancelled.cancel()
+        self.failureResultOf(cancelled, CancelledError)
+        call = self.serf.set_tags({"state": "idle"})
+        self.clock.advance(4)
+        self.assertFalse(agent.closed_by_client or self.endpoint.waiting)
+
+        self.clock.advance(1)
+        agent.finish_closing()
+        self.answer_tags()
+        self.successResultOf(call)
+
+    def test_unsent_changes_keep_their_order_across_a_loss(self) -> None:
+        self.serf.set_tags({"a": "1"})
+        self.serf.set_tags({"a": "2", "b": "2"})
+        self.agent.lose()
+        self.serf.set_tags({"b": "3"})
+        self.agent = self.accept_only_attempt()
+        self.assertEqual(self.answer_tags({}), {"Tags": {"a": "2", "b": "3"}, "DeleteTags": []})
+
+    def test_a_change_that_was_sent_is_not_repeated_after_a_loss(self) -> None:
+        sent = self.serf.set_tags({"a": "1"})
+        self.serf.set_tags({"b": "2"})
+        self.accept_only_attempt().lose()
+        self.reconnect()
+        self.failureResultOf(sent, ConnectionLost)
+        self.assertEqual(self.answer_tags(), {"Tags": {"b": "2"}, "DeleteTags": []})
+
+    def test_the_tags_file_is_repaired_before_a_refusal_is_reported(self) -> None:
+        call = self.serf.set_tags({"a": "x" * 600})
+        agent = self.accept_only_attempt()
+        agent.reply(agent.expect_request("tags").seq, error=TAGS_TOO_LARGE)
+        self.assertEqual(agent.expect_request("tags").body, {"Tags": {}, "DeleteTags": []})
+        self.assertNoResult(call)
+        agent.lose()
+        self.failureResultOf(call, RpcError)
+
+    def test_key_commands_are_sent_one_after_another(self) -> None:
+        self.serf.install_key("new")
+        self.serf.use_key("new")
+        self.serf.remove_key("old")
+        self.serf.list_keys()
+        for command in ("install-key", "use-key", "remove-key", "list-keys"):
+            agent = self.accept_only_attempt()
+            agent.reply(agent.expect_request(command).seq, KEYS)
+            agent.finish_closing()
+
+    def test_other_slow_commands_use_at_most_eight_connections(self) -> None:
+        calls = [self.serf.force_leave(f"n{number}") for number in range(20)]
+        self.assertEqual(self.endpoint.waiting, 8)
+        for call in calls:
+            agent = self.endpoint.accept_and_handshake()
+            agent.reply(agent.expect_request("force-leave").seq)
+            agent.finish_closing()
+            self.successResultOf(call)

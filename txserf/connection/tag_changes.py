@@ -1,0 +1,78 @@
+"""
+Sends all waiting changes of tags as one request.
+
+An agent answers ``tags`` only after it has gossiped the change, which takes 0.36 s with three
+nodes. One by one, 30 changes in a row would time out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from txserf.connection.exchange import Exchange, RawCall, Reply
+from txserf.connection.protocol import SerfProtocol
+from txserf.errors import SerfError
+from txserf.rpc import codec, commands
+from txserf.rpc.commands import Command
+from txserf.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
+
+_NO_CHANGE: Mapping[str, Any] = {"Tags": {}, "DeleteTags": ()}
+
+
+async def change_tags(connection: SerfProtocol, changes: Sequence[Exchange]) -> None:
+    """Give every change the effect and the answer that it would have if sent alone, in order."""
+    values = changes[0].values
+    refused: set[Exchange] = set()
+    is_plain = len(changes) == 1 and changes[0].compute_values is None
+    if not is_plain:
+        stats = await _call(connection, commands.STATS, {})
+        node_tags = commands.STATS.decode(codec.pack(stats.body)).get("tags", {})
+        values, refused = _merge(changes, node_tags)
+
+    error = ""
+    if is_plain or values != _NO_CHANGE:
+        for change in changes:
+            change.connection = connection
+        error = (await _call(connection, commands.TAGS, values, changes[0].seq)).error
+    if error == TAGS_TOO_LARGE:
+        # The agent has already written them to its -tags-file, and would never start again. Let it
+        # rewrite the file before the caller sees the error, because the program may exit then.
+        with suppress(SerfError):
+            await _call(connection, commands.TAGS, _NO_CHANGE)
+
+    for change in changes:
+        if not change.done:
+            change.reply_received(TAGS_TOO_LARGE if change in refused else error, None)
+
+
+def _merge(
+    changes: Sequence[Exchange], tags: Mapping[str, str]
+) -> tuple[Mapping[str, Any], set[Exchange]]:
+    """Return one request for a node that has *tags*, and the changes that would be too large."""
+    names: set[str] = set()
+    refused = set()
+    for change in changes:
+        if change.done:
+            continue
+        values = change.values if change.compute_values is None else change.compute_values(tags)
+        result = changed_tags(tags, values["Tags"], values["DeleteTags"])
+        if tags_fit(result):
+            tags = result
+            names.update(values["Tags"], values["DeleteTags"])
+        else:
+            refused.add(change)
+
+    added = {name: value for name, value in tags.items() if name in names}
+    deleted = tuple(sorted(names - added.keys()))
+    return {"Tags": added, "DeleteTags": deleted}, refused
+
+
+async def _call(
+    connection: SerfProtocol, command: Command, values: Mapping[str, Any], seq: int | None = None
+) -> Reply:
+    call = RawCall(command, values)
+    call.seq = seq
+    connection.send([call])
+    return await call.result
