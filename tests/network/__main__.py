@@ -75,10 +75,13 @@ def main() -> int:
     if options.inside:
         (name,) = options.names
         lab = Lab(options.inside)
-        if name == "random":
-            random_run(lab, options.minutes, options.seed)
-        else:
-            SCENARIOS[name](lab)
+        try:
+            if name == "random":
+                random_run(lab, options.minutes, options.seed)
+            else:
+                SCENARIOS[name](lab)
+        finally:
+            lab.check_no_panic()  # This may also explain another failure.
         return 0
 
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # Debian has nft on the PATH of root only.

@@ -9,7 +9,9 @@ import msgspec
 
 from tests.network.lab import HandlerCall, Member, alive_versions
 
-# Seconds that view, file and member handlers may lag behind the agent's member list.
+# Seconds that a view may lag behind the agent's member list.
+MAX_VIEW_LAG = 3
+# The same for the file and the member handlers.
 MAX_LAG = 10
 # Seconds that txserf may need to connect to an agent that is back.
 RECONNECT_TIME = 10
@@ -149,7 +151,8 @@ def find_violations(history: History) -> Iterator[str]:
     if lost:
         yield f"handled by the agent, but not by txserf: {lost}"
     for part, lag in lags(history).items():
-        if lag.seconds > MAX_LAG:
+        limit = MAX_VIEW_LAG if part == "view" else MAX_LAG
+        if lag.seconds > limit:
             yield f"{part} wrong about {lag.member} for {lag.seconds:.1f} s from {lag.since:.0f}"
     for start, end in history.isolations:
         if file_changed_early(history, start, end):

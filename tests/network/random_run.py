@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import random
 import signal
+import sys
 import threading
 import time
 from collections import defaultdict
@@ -57,6 +58,8 @@ class Faults:
             for fault in faults:
                 fault()
                 self.recover()
+                self.end_stream_during_script()
+                self.lab.check_no_panic()
                 if time.monotonic() > end:
                     return
 
@@ -75,6 +78,18 @@ class Faults:
             node.join(other)
         time.sleep(2)
         return False
+
+    def end_stream_during_script(self) -> None:
+        node = self.random.choice(self.lab.nodes)
+        log(f"end of a stream during the script of {node}")
+        (node.folder / "events.log").unlink(missing_ok=True)
+        command = ["txserf", "events", "query", f"--agent={node.address}"]
+        with node.spawn("events.log", sys.executable, "-m", *command) as events:
+            try:
+                wait_until(lambda: "-event-handler" in node.log("events.log"))  # its warning
+                node.rpc("query", {"Name": "slow", "FilterNodes": [node.name]})
+            finally:
+                events.terminate()
 
     def choose(self, at_least: int, at_most: int) -> list[Node]:
         return self.random.sample(self.lab.nodes, self.random.randint(at_least, at_most))

@@ -32,13 +32,16 @@ def test_an_event_may_be_missing_only_around_a_restart() -> None:
     assert check(txserf_calls=[JOIN], agent_downtimes=[(5, 15)]) == []
 
 
-def test_view_and_file_may_be_wrong_for_ten_seconds() -> None:
-    outdated = {"view": MEMBERS | {"n2": Member("alive", "0")}, "file": FILE | {"n2": "0"}}
-    assert check(samples=samples_from(20, **outdated)) == []
-    assert check(samples=samples_from(19, **outdated)) == [
-        "view wrong about n2 for 11.0 s from 19",
-        "file wrong about n2 for 11.0 s from 19",
-    ]
+def test_a_view_may_be_wrong_for_three_seconds() -> None:
+    view = MEMBERS | {"n2": Member("alive", "0")}
+    assert check(samples=samples_from(27, view=view)) == []
+    assert check(samples=samples_from(26, view=view)) == ["view wrong about n2 for 4.0 s from 26"]
+
+
+def test_a_file_may_be_wrong_for_ten_seconds() -> None:
+    file = FILE | {"n2": "0"}
+    assert check(samples=samples_from(20, file=file)) == []
+    assert check(samples=samples_from(19, file=file)) == ["file wrong about n2 for 11.0 s from 19"]
 
 
 def test_a_member_handler_must_keep_up_with_the_agents_handler() -> None:
