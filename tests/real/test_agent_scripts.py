@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.agents import Agent, cluster, holds_in_time, new_encrypt_key
-from tests.real.cli_process import environment
+from tests.real.cli_process import PROGRAM, environment
 
 SHOW_LOG = """
 import sys
@@ -75,6 +75,27 @@ def main():
 main()
 """
 
+MEMBERSHIP = """
+import sys, txserf, txserf.blocking
+
+router = txserf.Router()
+router.add_script("member-update=true")
+serf = txserf.blocking.Serf()
+with txserf.blocking.ClusterView(serf), serf.handling(router):
+    serf.advertise({"job": "1"}).when_set()
+    print("ready")
+    sys.stdin.read()
+"""
+
+SWITCH = """
+import os, sys, txserf.blocking
+
+serf = txserf.blocking.Serf([os.environ["SERF_RPC_ADDR"], sys.argv[1]])
+events = serf.stream()
+sys.stdin.read()
+txserf.blocking.ClusterView(serf).wait_for(2)
+"""
+
 TWISTD = ["-c", "from twisted.scripts.twistd import run; run()", "-n"]
 
 #: Programs whose streams overlap with the script, and the signal that ends them. Those without a
@@ -87,6 +108,7 @@ OVERLAPPING = {
     "aio": (["-c", SHOW_LOG + AIO], signal.SIGINT),
     "aio-break": (["-c", SHOW_LOG + AIO_BREAK], None),
     "blocking": (["-c", BLOCKING], signal.SIGINT),
+    "blocking-without-close": (["-c", BLOCKING_WITHOUT_CLOSE], None),
 }
 
 
@@ -177,3 +199,48 @@ def test_a_second_ctrl_c_ends_the_wait(node: Node, name: str) -> None:
     program = node.end_during_script(name)
     program.send_signal(signal.SIGINT)
     program.wait(6)
+
+
+def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
+    environ = environment({"SERF_RPC_ADDR": node.agent.rpc, "SERF_RPC_AUTH": "s3cret"})
+    pipe = subprocess.PIPE
+    command = [*PROGRAM, "events", "user", "--timeout=30"]
+    with subprocess.Popen(command, env=environ, stdout=pipe, stderr=pipe) as program:
+        assert program.stdout is not None
+        assert program.stderr is not None
+        assert b"-event-handler" in program.stderr.readline()
+        program.stdout.close()
+
+        # It cannot write the first event, and notices this during the script for the second.
+        program.send_signal(signal.SIGSTOP)
+        try:
+            node.assert_handles_events()
+            node.hold_script()
+        finally:
+            program.send_signal(signal.SIGCONT)
+        with pytest.raises(subprocess.TimeoutExpired):
+            program.wait(1)
+        node.release_script()
+        assert program.wait(8) == 141
+    node.assert_handles_events()
+
+
+def test_a_switch_to_a_better_agent_waits_for_the_script(node: Node) -> None:
+    with cluster(2, rpc_auth="s3cret") as (better, _):
+        program = node.start(["-c", SWITCH, better.rpc])
+        node.hold_script()
+        with pytest.raises(subprocess.TimeoutExpired):
+            program.communicate(timeout=1.5)
+        node.release_script()
+        assert program.wait(20) == 0, node.output
+    node.assert_handles_events()
+
+
+def test_a_program_that_only_follows_members_may_even_be_killed(node: Node) -> None:
+    program = node.start(["-c", MEMBERSHIP], until="ready")
+    node.hold_script("tags -set version=2")
+    program.kill()
+    program.wait()
+    node.release_script()
+    node.assert_handles_events()
+    assert "-event-handler" not in node.output

@@ -115,6 +115,10 @@ class ScriptGuard:
         self._session.fail(streams, Closed("this program closed the connection"))
         return stopped
 
+    def when_safe(self) -> Deferred[None]:
+        """Wait until the connection can be dropped. The streams continue in the meantime."""
+        return self._wait_for_scripts(self._overlapping)
+
     def caller_cancelled(self, failure: Failure) -> Failure:
         """
         An errback that lets the next `stop` or `close` end the current wait.
@@ -133,19 +137,21 @@ class ScriptGuard:
         stopped = self._stopped.wait().addErrback(self.caller_cancelled)
         if not is_waiting:
             self._was_cancelled = False
-            self._waiting = Deferred.fromCoroutine(self._wait_for_scripts())
-            self._waiting.addTimeout(_MAX_WAIT, self._session.clock)
-            self._waiting.addErrback(_log_failed_wait)
+            self._waiting = self._wait_for_scripts(self._stopping)
+            self._waiting.addErrback(Failure.trap, CancelledError)
             self._waiting.addCallback(self._send_stops)
         elif self._was_cancelled:
             self._waiting.cancel()
         return stopped
 
-    async def _wait_for_scripts(self) -> None:
-        """Follow the agent's log until it shows that no script endangers the stopping streams."""
-        if self._session.open_connection is None:
-            return
+    def _wait_for_scripts(self, streams: set[Exchange]) -> Deferred[None]:
+        """Wait until no script runs for these streams. The set may change in the meantime."""
+        if not streams or self._session.open_connection is None:
+            return succeed(None)
+        waiting = Deferred.fromCoroutine(self._follow_log(streams))
+        return waiting.addTimeout(_MAX_WAIT, self._session.clock).addErrback(_log_failed_wait)
 
+    async def _follow_log(self, streams: set[Exchange]) -> None:
         # A connection can have only one monitor, and the program may need that of the shared one.
         clock = self._session.clock
         connection = await self._session.factory.open_another().addTimeout(CLOSE_TIMEOUT, clock)
@@ -158,12 +164,12 @@ class ScriptGuard:
                 # The answer shows that the log is not just silent because one side was busy.
                 await connection.call("stop", {"Stop": self._session.next_seq()})
                 is_up_to_date = log.progress == progress > 0
-                if is_up_to_date and not log.may_run_script(_filters(self._stopping)):
+                if is_up_to_date and not log.may_run_script(_filters(streams)):
                     return
         finally:
             connection.close()
 
-    def _send_stops(self, _: None) -> None:
+    def _send_stops(self, _: object) -> None:
         streams, self._stopping = self._stopping, set()
         stopped, self._stopped = self._stopped, Waiters()
         answers = DeferredList([self._send_stop(stream) for stream in streams])
@@ -290,9 +296,11 @@ def _on_second_ctrl_c(reactor: Any, function: Callable[[], None]) -> Iterator[No
 
 
 def _log_failed_wait(failure: Failure) -> None:
+    if failure.check(CancelledError):
+        failure.raiseException()
     if failure.check(TimeoutError):
         _log.warn("ending a stream, although a script of the agent may still be running")
-    elif not failure.check(CancelledError):
+    else:
         _log.warn("cannot wait for the agent's scripts: {why}", why=reason_text(failure))
 
 

@@ -71,6 +71,7 @@ class SerfLike(Protocol):
     def members(self) -> Deferred[list[Member]]: ...
     def stats(self) -> Deferred[dict[str, dict[str, str]]]: ...
     def query(self, name: str, *, timeout: float) -> Query: ...
+    def when_safe_to_switch(self) -> Deferred[None]: ...
 
 
 @attrs.define
@@ -233,6 +234,8 @@ class IsolationDetector:
 
         host = await _first_healthy_host(factory)
         self._searched_at = self._serf.clock.seconds()
+        if host is not None:
+            await self._serf.when_safe_to_switch()
         if host is not None and self._standalone and connection.is_open:
             # If it has joined in the meantime, leaving would lose the events that it now replays.
             members = await self._serf.members()
