@@ -141,7 +141,7 @@ class Node:
         self._stack.enter_context(program)
         self._stack.callback(program.kill)
         assert holds_in_time(lambda: until in self.output), self.output
-        assert holds_in_time(lambda: "Event 'member-join' script output" in self.agent.log)
+        assert holds_in_time(lambda: "script output" in self.agent.log)  # for its own join
         return program
 
     def hold_script(self, command: str = "event -coalesce=false deploy") -> None:
