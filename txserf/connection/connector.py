@@ -163,12 +163,13 @@ class FailoverConnector:
                 self._end(reason)
 
         self.state = "connected"
-        self._cancel_timer()
         try:
             self._protocol = self.factory.buildProtocol(address)
         except Exception:
             _log.failure("buildProtocol() failed for {host}", host=self.target.label)
+            self.state = "connecting"  # Twisted reports this as a failed attempt
             raise
+        self._cancel_timer()
         if self._protocol is not None:
             call_after(self._protocol, "connectionLost", lost)
         return self._protocol
