@@ -279,6 +279,14 @@ def test_timeouts_fire_under_freezegun(run_program: ProgramRunner) -> None:
         import contextlib, freezegun
         with freezegun.freeze_time("2024-01-01"), contextlib.suppress(txserf.RequestTimeout):
             view.wait_for(2, timeout=0.05)
+
+        import asyncio
+        async def wait():
+            async with txserf.aio.Serf(address) as other:
+                with contextlib.suppress(txserf.RequestTimeout):
+                    await txserf.aio.ClusterView(other).wait_for(2, timeout=0.05)
+        with freezegun.freeze_time("2024-01-01", real_asyncio=True):
+            asyncio.run(wait())
     """)
 
 
@@ -291,7 +299,8 @@ def test_it_works_under_eventlet(run_program: ProgramRunner) -> None:
         assert "twisted.internet.pollreactor" not in sys.modules  # it would fail after the patch
         import eventlet
         eventlet.monkey_patch()
-        serf.ping()
+        for thread in [eventlet.spawn(serf.ping) for _ in range(10)]:
+            thread.wait()
     """)
 
 

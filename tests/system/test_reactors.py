@@ -24,8 +24,8 @@ class ClockTests(SynchronousTestCase):
     def test_the_steady_clock_is_never_set_back(self) -> None:
         reactor = Clock()
         reactor.advance(1.7e9)
-        self.patch(time, "monotonic", lambda: 5.0)
+        self.patch(time, "clock_gettime", lambda _: 5.0)
         use_steady_clock(reactor)
         reactor.advance(-3600)
-        self.patch(time, "monotonic", lambda: 7.0)
+        self.patch(time, "clock_gettime", lambda _: 7.0)
         self.assertEqual(reactor.seconds(), 1.7e9 + 2)

@@ -2,7 +2,8 @@
 A reactor that runs beside the global one.
 
 This is the only module of `txserf.blocking` that uses private names of Twisted:
-``_registerAsIOThread`` and ``_poller``. ``.ci/run`` tests it with the oldest and newest Twisted.
+``_registerAsIOThread``, ``_poller`` and ``waker.o``. ``.ci/run`` tests it with the oldest and
+newest Twisted.
 """
 
 # mypy: allow-untyped-calls
@@ -13,7 +14,6 @@ import os
 import select
 import sys
 import threading
-import time
 from contextlib import suppress
 from importlib import import_module
 from typing import Any
@@ -21,6 +21,9 @@ from typing import Any
 from twisted.internet.posixbase import PosixReactorBase
 
 from txserf.system.reactors import use_steady_clock
+
+if sys.platform != "win32":
+    import posix
 
 # In seconds. poll() refuses a timeout of more than 24 days.
 _MAX_POLL_TIMEOUT = 3600.0
@@ -37,6 +40,14 @@ class PrivateReactor(PosixReactorBase):
             # gevent may have patched poll() since Twisted imported it, as in gunicorn --preload.
             self._poller = select.poll()
         super().installWaker()
+
+    if sys.platform != "win32":
+
+        def wakeUp(self) -> None:
+            # Twisted uses os.write(), which eventlet refuses to run in two threads at a time.
+            waker: Any = self.waker
+            with suppress(BlockingIOError):  # the pipe is full, so the reactor wakes up anyway
+                posix.write(waker.o, b"x")
 
     def timeout(self) -> float:
         delay = super().timeout()
@@ -74,12 +85,5 @@ def create_reactor() -> PrivateReactor:
         base = import_module("twisted.internet.selectreactor").SelectReactor
 
     reactor: PrivateReactor = type("PrivateReactor", (PrivateReactor, base), {})()
-    use_steady_clock(reactor, _unfrozen_time)
+    use_steady_clock(reactor)
     return reactor
-
-
-def _unfrozen_time() -> float:
-    """Return the time of a clock that freezegun does not stop, unlike time.monotonic()."""
-    if sys.platform == "win32":
-        return time.monotonic()
-    return time.clock_gettime(time.CLOCK_MONOTONIC)

@@ -97,8 +97,8 @@ class ReactorThread:
         return DeferredList([function() for function in list(self.at_exit.values())])
 
     def submit(self, function: Callable[..., object], *args: object) -> None:
-        """Call a function on the reactor without waiting, if it still runs in this process."""
-        if not self.is_inherited and not sys.is_finalizing():
+        """Call a function on the reactor without waiting. In a forked child, do nothing."""
+        if not self.is_inherited:
             self.reactor.callFromThread(function, *args)
 
     def call(self, function: Callable[[], object], inbox: Inbox | None = None) -> Any:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import Callable
 from threading import Lock
 from types import ModuleType
 from typing import TypeAlias, Union, cast
@@ -59,13 +58,17 @@ def reactor_or_global(reactor: object = None) -> IReactor:
 def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> IReactor:
     """Return the reactor that runs on *loop*, and create it if there is none."""
     if loop not in _loop_reactors:
-        from txserf.system.asyncio_reactor import choose_reactor  # late, because it loads OpenSSL
+        # Import this late, because it loads OpenSSL.
+        from txserf.system.asyncio_reactor import LoopReactor, choose_reactor
 
         with _loop_reactors_lock:
             for other in list(_loop_reactors):
                 if other.is_closed():
                     del _loop_reactors[other]
-            _loop_reactors[loop] = cast(IReactor, choose_reactor(loop))
+            reactor = cast(IReactor, choose_reactor(loop))
+            if isinstance(reactor, LoopReactor):
+                use_steady_clock(reactor)
+            _loop_reactors[loop] = reactor
     return _loop_reactors[loop]
 
 
@@ -81,16 +84,21 @@ def time_source(reactor: object | None) -> IReactorTime:
     return IReactorTime(reactor_or_global(reactor))
 
 
-def use_steady_clock(
-    reactor: IReactorTime, monotonic: Callable[[], float] = lambda: time.monotonic()
-) -> None:
+def use_steady_clock(reactor: IReactorTime) -> None:
     """
     Give a reactor a clock that starts at the date, but is never set back like the system clock.
 
-    Only a process that txserf owns may do this.
+    Do this only for a reactor that txserf owns.
     """
-    offset = reactor.seconds() - monotonic()
-    reactor.seconds = lambda: offset + monotonic()  # type: ignore[method-assign]
+    offset = reactor.seconds() - _monotonic()
+    reactor.seconds = lambda: offset + _monotonic()  # type: ignore[method-assign]
+
+
+def _monotonic() -> float:
+    """Return the time of a clock that freezegun does not stop, unlike time.monotonic()."""
+    if sys.platform == "win32":
+        return time.monotonic()
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def time_of_day(clock: IReactorTime, at: float | None = None) -> float:
