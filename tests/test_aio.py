@@ -226,10 +226,14 @@ async def calls_of_a_handler_work_as_tasks(serf: Serf, cluster: EmbeddedCluster)
 
 @scenario
 async def a_timeout_of_asyncio_cancels_a_query(serf: Serf, cluster: EmbeddedCluster) -> None:
-    query = serf.query("nobody answers", timeout=100)
-    with pytest.raises(asyncio.TimeoutError):
-        await asyncio.wait_for(query, 0.01)
-    assert query.error is not None
+    async def wait(query: txserf.aio.Query) -> None:
+        await query
+
+    for start in (wait, asyncio.create_task):
+        query = serf.query("nobody answers", timeout=100)
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(start(query), 0.01)
+        assert query.error is not None
 
 
 @scenario
