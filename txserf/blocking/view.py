@@ -224,8 +224,10 @@ def _is_cacheable(status: object, tags: object, more_tags: Mapping[str, object])
     """Return whether a selection can be cached. A predicate may give another answer next time."""
     if not isinstance(tags, dict):
         return False
-    criteria = [status, *tags.values(), *more_tags.values()]
-    return all(isinstance(criterion, str | None) for criterion in criteria)
+    for criterion in (status, *tags.values(), *more_tags.values()):
+        if criterion is not None and not isinstance(criterion, str):
+            return False
+    return True
 
 
 def _ensure_started(target: view.ClusterView) -> view.ClusterView:
