@@ -21,6 +21,10 @@ REACTIONS: dict[str, Reaction] = {
     "nothing": lambda factory, connector, base: None,
     "stop before": lambda factory, connector, base: (factory.stopTrying(), base()),
     "stop after": lambda factory, connector, base: (base(), factory.stopTrying()),
+    "stop by base class": lambda factory, connector, base: (
+        base(),
+        ReconnectingClientFactory.stopTrying(factory),  # type: ignore[no-untyped-call]  # Twisted
+    ),
 }
 OUTCOMES = ["refuse", "drop", "serve", "refuse", "serve", "serve", *["refuse"] * 4]
 
