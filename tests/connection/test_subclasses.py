@@ -23,7 +23,7 @@ REACTIONS: dict[str, Reaction] = {
     "stop after": lambda factory, connector, base: (base(), factory.stopTrying()),
     "stop by base class": lambda factory, connector, base: (
         base(),
-        ReconnectingClientFactory.stopTrying(factory),  # type: ignore[no-untyped-call]  # Twisted
+        ReconnectingClientFactory.stopTrying(factory),
     ),
 }
 OUTCOMES = ["refuse", "drop", "serve", "refuse", "serve", "serve", *["refuse"] * 4]
