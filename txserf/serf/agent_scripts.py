@@ -187,11 +187,14 @@ class ScriptGuard:
 
     def _update_shutdown_trigger(self) -> None:
         # Ctrl-C and SIGTERM stop the reactor without ending an `async with` block.
+        is_needed = self._overlapping or self._stopping
+        if not is_needed and self._shutdown_trigger is None:
+            return  # Python may be exiting, and then the reactor can no longer be imported
+
         reactor = IReactorCore(self._session.clock, None)
         if reactor is None:
             return
 
-        is_needed = self._overlapping or self._stopping
         if is_needed and self._shutdown_trigger is None:
             self._shutdown_trigger = reactor.addSystemEventTrigger(
                 "before", "shutdown", lambda: Deferred.fromCoroutine(self._before_shutdown())
