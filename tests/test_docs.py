@@ -18,7 +18,7 @@ import click
 import pytest
 
 import txserf
-from tests.agents import Agent, holds_in_time
+from tests.agents import Agent, cluster, holds_in_time
 from tests.apps.program import run_program
 from txserf import constant, embedded
 from txserf.cli.main import PROGRAM
@@ -168,6 +168,13 @@ def with_addresses(agents: list[Agent], code: str) -> str:
     return code
 
 
+@pytest.fixture
+def agents_with_load() -> Iterator[list[Agent]]:
+    """Two web servers that answer the query ``load``, like those of the demo."""
+    with cluster(2, tags=[{"role": "web"}] * 2, event_handlers=["query:load=echo 0.31"]) as agents:
+        yield agents
+
+
 def environment_and_code(
     block: Block, request: pytest.FixtureRequest
 ) -> tuple[dict[str, str], str]:
@@ -175,7 +182,8 @@ def environment_and_code(
     environ = environment()
     code = block.code
     if block.needs_agents:
-        agents: list[Agent] = request.getfixturevalue("shared_cluster")
+        fixture = "agents_with_load" if "txserf query load" in code else "shared_cluster"
+        agents: list[Agent] = request.getfixturevalue(fixture)
         environ["SERF_RPC_ADDR"] = ",".join(agent.rpc for agent in agents)
         code = with_addresses(agents, code)
     return environ, code
