@@ -276,6 +276,8 @@ class EmbeddedCluster:
         streams and views know who has joined, left or failed. In a partition, it continues until
         the small side has failed its last peer.
 
+        If you gave a view or router a longer *resync*, also advance the clock by that interval.
+
         :param clock: the reactor of the cluster and of the program that you test.
         """
         last_failure = self._network.failure_detector.last_failure_time()
