@@ -1,4 +1,4 @@
-"""The tests that ``docs/reliability.rst`` refers to."""
+"""The tests that ``docs/developing.rst`` refers to."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ ROOT = Path(__file__).parents[2]
 
 
 def test_all_referenced_tests_exist() -> None:
-    page = (ROOT / "docs" / "reliability.rst").read_text()
-    references = re.findall(r"``(tests/[\w/]+\.py): (test_\w+)``", page)
+    page = (ROOT / "docs" / "developing.rst").read_text()
+    references = re.findall(r"``(tests/[\w/]+\.py):\s+(test_\w+)``", page)
     assert len(references) > 5
 
     missing = []

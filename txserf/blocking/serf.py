@@ -87,7 +87,7 @@ class Serf:
     Creating it starts nothing. The first call of a process opens a connection, which all its
     threads share.
 
-    :param hosts: a host list, see :doc:`/hosts`; the default is ``$SERF_RPC_ADDR`` or
+    :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
         ``127.0.0.1:7373``.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
     :param timeout: seconds for each call, unless you pass ``timeout`` to the call.

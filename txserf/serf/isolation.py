@@ -1,7 +1,7 @@
 """
 `IsolationDetector` notices that an agent is cut off from its cluster, and looks for a better one.
 
-Such an agent reports that its peers fail, one by one. ``docs/reliability.rst`` has measurements.
+Such an agent reports that its peers fail, one by one. ``docs/developing.rst`` has measurements.
 """
 
 from __future__ import annotations
