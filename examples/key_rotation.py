@@ -1,5 +1,5 @@
 """
-Replace the key that encrypts the cluster's gossip.
+Replace the gossip key.
 
     python key_rotation.py              a new random key
     python key_rotation.py KEY          this key, in the form that ``serf keygen`` prints
@@ -33,7 +33,7 @@ async def check_no_failed_members(serf: txserf.Serf) -> None:
 async def rotate(serf: txserf.Serf, key: str) -> None:
     keyring = await serf.list_keys()
     old_keys = set(keyring.keys) - {key}
-    print(f"the new key is {key}")
+    print(f"the new gossip key is {key}")
     await serf.install_key(key)
 
     # A node that missed the first step could not read what the others encrypt with the new key.
@@ -57,7 +57,7 @@ async def main(reactor: IReactorCore, key: str) -> None:
             raise SystemExit(f"{error.command} failed: {error.message}") from None
 
         complete = reply.keys == {key: reply.nodes}
-        assert complete, "a node has joined meanwhile, or somebody else rotates too"
+        assert complete, "a node has joined in the meantime, or somebody else rotates too"
         print(f"{reply.nodes} nodes have it, and no other")
 
 

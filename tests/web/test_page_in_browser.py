@@ -371,7 +371,7 @@ async def test_the_answers_to_a_query_are_one_line(serve: Serve, cluster: Embedd
     await page.wait_for_text("#headline", "All 3 alive")
 
     await page.click("#send-query")
-    await page.wait_for_text("#action-description", "Recipients: 3 living members.")
+    await page.wait_for_text("#action-description", "Recipients: 3 live members.")
     await submit_dialog(page, name="load", token=TOKEN.decode())
     await page.wait_for_text("#feed", "load 3 asked, all answered")
     await page.wait_for_text("#feed", "0.2 · 1")

@@ -23,7 +23,7 @@ class Endpoint:
 
     :param create: receives the private reactor, and returns an `IStreamClientEndpoint`.
     :param name: the host in error messages and in the log.
-    :param auth_key: the agent's key; the default is ``$SERF_RPC_AUTH``.
+    :param auth_key: the RPC key; the default is ``$SERF_RPC_AUTH``.
     """
 
     def __init__(

@@ -20,7 +20,7 @@ def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_au
 
     :param specs: the scripts, in the form that `Router.add_script` accepts.
     :param rundir: the directory in which the scripts will run.
-    :param rpc_auth: whether the scripts receive the agents' key.
+    :param rpc_auth: whether the scripts receive the RPC key.
     :raises ConfigError: for an invalid script.
     """
     router = Router()

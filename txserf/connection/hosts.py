@@ -47,7 +47,7 @@ class Host:
 
     :ivar address: a host name, or an IP address without brackets.
     :ivar port: the TCP port, from 1 to 65535.
-    :ivar auth_key: the agent's key; None if it requires none. It is never shown.
+    :ivar auth_key: the RPC key; None if the agent requires none. It is never shown.
     :ivar endpoint: an ``IStreamClientEndpoint`` that replaces address and port.
     """
 
@@ -75,7 +75,7 @@ class Host:
 
     @property
     def label(self) -> str:
-        """The host as shown in errors and log lines, without its key."""
+        """The host as shown in errors and log lines, without its RPC key."""
         if self.endpoint is not None:
             return _endpoint_label(self.endpoint)
         return address_label(self.address, self.port)
@@ -218,7 +218,7 @@ def parse_hosts(
     :param environ: the environment; None for that of this process.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
     :returns: at least one host, in the order of the list.
-    :raises InvalidHostURL: if an entry is not valid. The message shows the entry without its key.
+    :raises InvalidHostURL: if an entry is not valid. The message shows it without its RPC key.
     """
     if environ is None:
         environ = os.environ

@@ -48,10 +48,10 @@ class EmbeddedCluster:
 
     :param reactor: the source of time. None: the global reactor.
     :param nodes: how many agents to start. Their names are ``n1``, ``n2`` and so on.
-    :param auth_key: the key of the agents' RPC. None: no key.
+    :param auth_key: the RPC key that the agents require. None: they require none.
     :param seed: makes runs under a `Clock` repeatable, because random values are then the same.
-    :param encrypt_key: the key that encrypts the gossip, from ``serf keygen``. None: no encryption.
-        All key commands then fail.
+    :param encrypt_key: the gossip key, from ``serf keygen``. None: no encryption, so the commands
+        for gossip keys fail.
     :param default_bind: whether the agents behave as if they were started without ``-bind``. Each
         then has a separate address (``192.0.2.1`` and so on), which it sends in 16 bytes.
         Otherwise, all use 127.0.0.1, and send 4 bytes.
@@ -102,7 +102,7 @@ class EmbeddedCluster:
 
         :param port: the port of the first agent. The others use the ports after it. 0: free ports.
         :param interface: the address to listen on. Every program that can reach it can control the
-            agents, unless they have a key.
+            agents, unless they require an RPC key.
         :returns: a Deferred of the ports, in the order of the agents. It fails if a port is not
             available.
         """

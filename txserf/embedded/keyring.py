@@ -14,7 +14,7 @@ class InvalidKey(ValueError):
 
 class Keyring:
     """
-    The keys that a node accepts. It encrypts its own gossip with the first one.
+    The gossip keys that a node accepts. It encrypts its own gossip with the first one.
 
     :param keys: keys of 16, 24 or 32 bytes, encoded in base64.
     """

@@ -167,7 +167,7 @@ class MemoryEndpoint:
     :param address: the address of the server.
     :param accept: returns the server's protocol, or None to refuse the connection.
     :param name: the name of the server, for error messages and the log.
-    :param auth_key: the key for the server. None: use ``$SERF_RPC_AUTH``.
+    :param auth_key: the RPC key for the server. None: use ``$SERF_RPC_AUTH``.
     """
 
     # Tests can list all embedded agents as hosts without passing `any_node`.

@@ -157,7 +157,7 @@ class ScriptHandler:
     A handler that is a script.
 
     :ivar command: a shell command.
-    :ivar rpc_auth: whether the script may see the key of the agents. See `Router.add_script`.
+    :ivar rpc_auth: whether the script may see the RPC key. See `Router.add_script`.
     """
 
     command: str

@@ -146,7 +146,7 @@ class Router(Generic[T]):
             function handles all.
         :param tags: handle only members with these tags, as for `ClusterView.select`. The event
             then contains only the members that match. If none match, the function is not called.
-        :param existing: whether the function receives all living members as one ``join`` at the
+        :param existing: whether the function receives all live members as one ``join`` at the
             start, as scripts do.
         :raises InvalidRequest: for an invalid kind or tag, for *existing* without ``join``,
             and otherwise as for `user_event`.
@@ -201,7 +201,7 @@ class Router(Generic[T]):
         :param spec: ``SCRIPT``, or ``FILTER=SCRIPT`` such as
             ``user:deploy,member-failed=./deploy.sh``. The script is a shell command. It runs once
             for each element of the filter that matches.
-        :param rpc_auth: whether the script receives the key of the agent in ``$SERF_RPC_AUTH``. The
+        :param rpc_auth: whether the script receives the RPC key in ``$SERF_RPC_AUTH``. The
             agent's address is always in ``$SERF_RPC_ADDR``.
         :raises InvalidRequest: if the filter contains an unknown event type, or the script is
             missing.

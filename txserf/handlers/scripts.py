@@ -34,7 +34,7 @@ def run_script(
     Run a script for an event.
 
     :param command: a shell command.
-    :param rpc_auth: whether the script may see the key of the agents. See `Router.add_script`.
+    :param rpc_auth: whether the script may see the RPC key. See `Router.add_script`.
     :returns: a Deferred of the last 8,192 bytes of the output. It fires when the script has exited
         and its output is closed. It fails with `ScriptFailed` if the exit code is not 0. Cancelling
         it kills the script and its process group.
@@ -54,7 +54,7 @@ def environment_variables(
     """
     Return the environment variables that describe an event and the agent.
 
-    :param rpc_auth: whether to include the key of the agent.
+    :param rpc_auth: whether to include the RPC key.
     :raises ScriptFailed: if a value contains a NUL character, which is impossible in an environment
         variable.
     """

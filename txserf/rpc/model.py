@@ -422,7 +422,7 @@ class QueryResult:
 
 class KeyReply(_Value, frozen=True):
     """
-    The answers of the nodes to a key command.
+    The answers of the nodes to a command for gossip keys.
 
     :ivar keys: for ``list_keys``, the number of nodes that have each key (base64). ``repr()`` shows
         only how many keys there are, because they are secret.

@@ -89,7 +89,7 @@ def inherited_environment(rpc_auth: bool) -> dict[bytes, bytes]:
     """
     Return the environment of this program for a script.
 
-    :param rpc_auth: whether to include the agent's key, in ``$SERF_RPC_AUTH`` and
+    :param rpc_auth: whether to include the RPC key, in ``$SERF_RPC_AUTH`` and
         ``$SERF_RPC_ADDR``.
     """
     environment = {os.fsencode(name): os.fsencode(value) for name, value in os.environ.items()}

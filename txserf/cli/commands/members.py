@@ -57,7 +57,7 @@ async def members(
     host: str | None,
 ) -> None:
     """
-    Show the members of the cluster. -o hosts, ansible and prometheus show living members by
+    Show the members of the cluster. -o hosts, ansible and prometheus show live members by
     default.
     """
     from txserf.cli.commands.members_watch import watch_members
@@ -219,7 +219,7 @@ async def nearest(
     count: int | None,
     within: float | None,
 ) -> None:
-    """Show the living members with the shortest round trip."""
+    """Show the live members with the shortest round trip."""
     from txserf.cluster.coordinates import CoordinateCache
     from txserf.formatting.members import member_row
 

@@ -132,7 +132,7 @@ function tagQueryAction(members, tags) {
   const alive = members.filter(({ status }) => status === "alive");
   const matching = alive.filter((member) => matchesTags(member, tags));
   const labels = Object.entries(tags).map(([tag, value]) => `${tag}=${value}`);
-  let recipients = format.count(matching.length, "living member");
+  let recipients = format.count(matching.length, "live member");
   if (labels.length > 0) {
     recipients += ` with ${labels.join(", ")}`;
   }
