@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import pickle
 from collections.abc import Callable
 from typing import Any
 
@@ -137,3 +139,59 @@ def test_a_subclass_sees_the_calls_of_twisted(
             ours = record((SerfClientFactory, SerfProtocol), way, retries, outcomes)
             theirs = record((ReconnectingClientFactory, Protocol), "connectTCP", retries, outcomes)
             assert ours == theirs
+
+
+def test_hooks_can_be_assigned_to_an_instance() -> None:
+    reactor = Reactor()
+    factory: Any = SerfClientFactory(reactor=reactor)
+    factory.startedConnecting = lambda connector: None
+    factory.buildProtocol = lambda addr: SerfProtocol()
+    factory.clientConnectionFailed = lambda connector, reason: factory.retry(connector)
+    factory.clientConnectionLost = factory.clientConnectionFailed
+
+    connector = reactor.connectTCP("127.0.0.1", 7400, factory)
+    for _ in range(2):
+        connector.refuse()
+        reactor.advance(4)
+        agent = connector.accept()
+        agent.answer_handshake()
+        agent.lose()
+        reactor.advance(4)
+    assert factory.connections == 2
+
+
+def test_every_connector_of_a_factory_is_retried_until_it_is_stopped() -> None:
+    reactor = Reactor()
+    factory = SerfClientFactory(reactor=reactor)
+    factory.maxDelay = 1
+    up = reactor.connectTCP("127.0.0.1", 7400, factory)
+    down = reactor.connectTCP("127.0.0.1", 7401, factory)
+    for _ in range(3):
+        agent = up.accept()
+        agent.answer_handshake()
+        assert factory.open_connection is not None
+        assert factory.open_connection.host == "127.0.0.1:7400"
+        agent.lose()
+        down.refuse()
+        reactor.advance(4)
+
+    up.refuse()
+    down.refuse()
+    factory.stopTrying()
+    reactor.advance(60)
+    assert (up.attempts, down.attempts) == (4, 4)
+
+
+@pytest.mark.parametrize("clone", [copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each))])
+def test_a_copy_has_the_settings_but_not_the_connection(clone: Callable[[Any], Any]) -> None:
+    reactor = Reactor()
+    original = SerfClientFactory()
+    original.clock = reactor
+    original.maxDelay = 2
+    reactor.connectTCP("127.0.0.1", 7400, original).accept().answer_handshake()
+
+    factory = clone(original)
+    assert (factory.maxDelay, factory.connections) == (2, 0)
+    factory.clock = reactor
+    reactor.connectTCP("127.0.0.1", 7400, factory).accept().answer_handshake()
+    assert (original.connections, factory.connections) == (1, 1)

@@ -23,8 +23,8 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from txserf.connection.hooks import call_after
-from txserf.connection.hosts import Host, peer_label
+from txserf.connection.hooks import followed_by
+from txserf.connection.hosts import Host
 from txserf.connection.protocol import SerfProtocol
 from txserf.errors import ConnectError
 from txserf.log import Logger
@@ -171,7 +171,7 @@ class FailoverConnector:
             raise
         self._cancel_timer()
         if self._protocol is not None:
-            call_after(self._protocol, "connectionLost", lost)
+            self._protocol.connectionLost = followed_by(lost, self._protocol.connectionLost)
         return self._protocol
 
     def _abort(self, reason: Failure) -> None:
@@ -207,10 +207,10 @@ class FailoverConnector:
 class Destination:
     """The address of a program's connector. Only that connector knows whether it needs TLS."""
 
-    _connector: IConnector
+    label: str
 
     def __repr__(self) -> str:
-        return peer_label(self._connector.getDestination())
+        return self.label
 
     def connect(self, factory: IProtocolFactory) -> Deferred[IProtocol]:
         return fail(ConnectError(f"cannot open a second connection to {self!r}; use start()"))

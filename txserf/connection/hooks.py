@@ -26,27 +26,25 @@ class OptionalInit:
         raise NotImplementedError
 
 
-def call_before(instance: object, name: str, observer: Callable[..., None]) -> None:
-    """Call *observer* before every call of a method of *instance*, with the same arguments."""
-    method = getattr(instance, name)
+def preceded_by(observer: Callable[..., None], hook: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that passes its arguments to *observer*, and then to *hook*."""
 
     def observed(*args: Any, **kwargs: Any) -> Any:
         observer(*args, **kwargs)
-        return method(*args, **kwargs)
+        return hook(*args, **kwargs)
 
-    setattr(instance, name, observed)
+    return observed
 
 
-def call_after(instance: object, name: str, observer: Callable[..., None]) -> None:
-    """Call *observer* after every call of a method of *instance*, with its result and arguments."""
-    method = getattr(instance, name)
+def followed_by(observer: Callable[..., None], hook: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that calls *hook*, and then *observer* with its result and arguments."""
 
     def observed(*args: Any, **kwargs: Any) -> Any:
         result = None
         try:
-            result = method(*args, **kwargs)
+            result = hook(*args, **kwargs)
         finally:
             observer(result, *args, **kwargs)
         return result
 
-    setattr(instance, name, observed)
+    return observed

@@ -17,7 +17,7 @@ from twisted.internet.protocol import ClientFactory
 from txserf import constant
 from txserf.connection.connector import connect_to, wait_until_open
 from txserf.connection.exchange import Exchange
-from txserf.connection.hooks import OptionalInit, call_after
+from txserf.connection.hooks import OptionalInit
 from txserf.connection.hosts import Host, Hosts, parse_hosts, peer_label
 from txserf.connection.protocol import SerfProtocol
 from txserf.errors import (
@@ -56,6 +56,7 @@ class ProtocolFactory(OptionalInit, ClientFactory):
     clock: Any = None
     connect_timeout: float = constant.CONNECT_TIMEOUT
     heartbeat: float | None = constant.HEARTBEAT
+    _auth_key: str | None = None
     _reactor: ReactorLike | None = None
     _listener: ConnectionListener | None = None
 
@@ -91,12 +92,9 @@ class ProtocolFactory(OptionalInit, ClientFactory):
         self.final_error: SerfError | None = None
         self.next_seq: Callable[[], int] = itertools.count().__next__
 
-        self._auth_key: str | None = None
         self._last_host: Host  # that of the latest connection
         self._protocols: set[SerfProtocol] = set()  # all connections that are not closed yet
         self._waiters: Waiters[SerfProtocol] = Waiters()
-
-        call_after(self, "buildProtocol", self._protocol_built)
 
     # A connection, from its protocol to its loss
 
