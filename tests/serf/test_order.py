@@ -7,7 +7,8 @@ from twisted.internet.defer import CancelledError
 from tests.fakes import Agent
 from tests.serf.serf_case import SerfCase
 from tests.serf.test_connections import KEYS
-from txserf.errors import ConnectionLost, RpcError
+from txserf import Serf
+from txserf.errors import Closed, ConnectionLost, RpcError
 from txserf.rpc.tags import TAGS_TOO_LARGE
 
 
@@ -79,6 +80,40 @@ class OrderTests(SerfCase):
         self.assertNoResult(call)
         agent.lose()
         self.failureResultOf(call, RpcError)
+
+    def start_another_serf(self) -> Serf:
+        other = Serf([self.endpoint], reactor=self.clock, heartbeat=None)
+        other.startService()
+        self.accept_only_attempt()
+        return other
+
+    def test_two_clients_of_an_agent_take_turns(self) -> None:
+        other = self.start_another_serf()
+        self.serf.set_tags({"a": "1"})
+        first = self.accept_only_attempt()
+        other.set_tags({"b": "2"})
+        second = self.accept_only_attempt()
+        self.assertEqual(second.read_requests(), [])
+
+        first.reply(first.expect_request("tags").seq)
+        second.reply(second.expect_request("tags").seq)
+        other.close()
+
+    def test_a_client_that_was_closed_during_its_wait_blocks_nobody(self) -> None:
+        other = self.start_another_serf()
+        self.serf.set_tags({"a": "1"})
+        first = self.accept_only_attempt()
+        closed = other.set_tags({"b": "2"})
+        second = self.accept_only_attempt()
+        other.close()
+        second.finish_closing()
+        self.clock.advance(0)
+        self.failureResultOf(closed, Closed)
+
+        first.reply(first.expect_request("tags").seq)
+        first.finish_closing()
+        self.serf.set_tags({"c": "3"})
+        self.assertEqual(self.answer_tags(), {"Tags": {"c": "3"}, "DeleteTags": []})
 
     def test_key_commands_are_sent_one_after_another(self) -> None:
         self.serf.install_key("new")

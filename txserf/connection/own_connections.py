@@ -152,7 +152,7 @@ class OwnConnections:
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
                 try:
-                    await change_tags(connection, list(job.exchanges))
+                    await change_tags(connection, list(job.exchanges), self._factory.time())
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # they would keep failed calls
                     connection.abort(error)

@@ -10,6 +10,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
+from weakref import WeakValueDictionary
+
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.interfaces import IReactorTime
 
 from txserf.connection.exchange import Exchange, RawCall, Reply
 from txserf.connection.protocol import SerfProtocol
@@ -20,9 +24,23 @@ from txserf.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
 
 _NO_CHANGE: Mapping[str, Any] = {"Tags": {}, "DeleteTags": ()}
 
+# Concurrent requests lose each other's tags at an agent with a -tags-file. So all clients of a
+# reactor take turns, such as the threads of a blocking Client.
+_locks: WeakValueDictionary[tuple[IReactorTime, str], DeferredLock] = WeakValueDictionary()
 
-async def change_tags(connection: SerfProtocol, changes: Sequence[Exchange]) -> None:
+
+def change_tags(
+    connection: SerfProtocol, changes: Sequence[Exchange], reactor: IReactorTime
+) -> Deferred[None]:
     """Give every change the effect and the answer that it would have if sent alone, in order."""
+    lock = _locks.setdefault((reactor, connection.host), DeferredLock())
+    return lock.run(_send_changes, connection, changes)
+
+
+async def _send_changes(connection: SerfProtocol, changes: Sequence[Exchange]) -> None:
+    if not connection.is_open:  # it has ended during the wait for the lock
+        return
+
     values = changes[0].values
     refused: set[Exchange] = set()
     is_plain = len(changes) == 1 and changes[0].compute_values is None
