@@ -1,0 +1,33 @@
+"""Every command, against a real agent whose RPC key is missing or wrong."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.agents import Agent
+from tests.connection.test_retries import ARGUMENTS, MORE_ARGUMENTS
+from tests.in_reactor import TEST_TIMEOUT, in_reactor
+from tests.real.helpers import fails
+from txserf.connection.hosts import parse_hosts
+from txserf.connection.session import Session
+from txserf.errors import AuthenticationError
+from txserf.rpc import commands
+from txserf.serf.call import Call
+
+
+@pytest.mark.parametrize("key", [None, "wrong"])
+@in_reactor
+async def test_every_command_fails_after_at_most_two_connections(
+    auth_agent: Agent, key: str | None
+) -> None:
+    for command in commands.TABLE:
+        if command.is_handshake:
+            continue
+        before = auth_agent.log.count("Accepted client")
+        session = Session(parse_hosts(auth_agent.rpc, auth_key=key), reconnect=True)
+        values = command.typed_arguments(ARGUMENTS | MORE_ARGUMENTS)
+        call = Call(session, command, values, TEST_TIMEOUT)
+        session.submit([call])
+        await fails(call.result, AuthenticationError)
+        await session.disconnect()
+        assert 1 <= auth_agent.log.count("Accepted client") - before <= 2, command.name
