@@ -138,7 +138,7 @@ def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
     else:  # scripts then receive an address that they can use
         ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
         serf = Serf([Host("127.0.0.1", port, "") for port in ports])
-    serf.factory.maxDelay = MAX_RECONNECT_DELAY
+    serf.set_backoff(MAX_RECONNECT_DELAY)
     return serf
 
 
