@@ -21,7 +21,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Endpoint
-from txserf import Client, InvalidRequest, Serf
+from txserf import Client, InvalidRequest, Serf, constant
 from txserf.connection.hosts import Host, Hosts, parse_hosts
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import InvalidHostURL
@@ -143,6 +143,10 @@ class HostListTests(SynchronousTestCase):
             self.assertEqual(list(parse_hosts(hosts, environ)), expected)
             self.patch(os, "environ", environ)
             self.assertEqual(list(parse_hosts(hosts)), expected)
+
+    def test_the_default_port_can_be_changed(self) -> None:
+        self.patch(constant, "DEFAULT_PORT", 7400)
+        self.assertEqual(parse_hosts(None, {}), (Host("127.0.0.1", 7400),))
 
     def test_an_error_names_the_environment_variable(self) -> None:
         error = self.assertRaises(InvalidHostURL, parse_hosts, None, {"SERF_RPC_ADDR": "a,x:y"})

@@ -229,7 +229,8 @@ def parse_hosts(
         parsed = list(_parse_items(hosts))
     else:
         try:
-            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host()))
+            default = Host(constant.DEFAULT_HOST, constant.DEFAULT_PORT)
+            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or default))
         except InvalidHostURL as error:
             raise InvalidHostURL(f"$SERF_RPC_ADDR: {error}") from None
     if not parsed:
