@@ -65,8 +65,9 @@ sys.meta_path.insert(0, Finder)
         "import asyncio, txserf.aio; asyncio.run(txserf.aio.Serf().members())",
         "import txserf.blocking; txserf.blocking.Serf().members()",
         "from txserf.cli.main import main; main(['members'])",
+        "import txserf.service; txserf.service.Options",
     ],
-    ids=["twisted", "aio", "blocking", "command"],
+    ids=["twisted", "aio", "blocking", "command", "twistd"],
 )
 def test_without_service_identity_a_call_says_what_to_install(program: str) -> None:
     argv = [sys.executable, "-c", _BREAK_ENDPOINTS + program]

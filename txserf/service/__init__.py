@@ -5,6 +5,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from txserf.errors import reason_text
+
 if TYPE_CHECKING:
     from txserf.service.options import Options as Options
     from txserf.service.tap import makeService as makeService
@@ -17,4 +19,7 @@ if not TYPE_CHECKING:  # otherwise mypy would accept any attribute
     def __getattr__(name: str) -> object:
         if name not in _LAZY:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(_LAZY[name]), name)
+        try:
+            return getattr(import_module(_LAZY[name]), name)
+        except ImportError as error:  # twistd shows it as it is, so say what to install
+            raise ImportError(reason_text(error)) from error
