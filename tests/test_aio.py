@@ -379,6 +379,7 @@ for unused in (view, serf):
     repr(unused)
     unittest.mock.create_autospec(unused)
     asyncio.run(unused.close())
+    unittest.mock.create_autospec(unused)
 print(serf.state.name, "twisted.internet.reactor" in sys.modules)
 """
     assert run_program(program) == ("CLOSED False\n", "")
