@@ -82,6 +82,13 @@ def test_no_callback_runs_after_stop_receive_data(client: serf.Client) -> None:
     assert len(seen) == 1
 
 
+def test_a_callback_that_disconnects_receives_no_more_records(client: serf.Client) -> None:
+    seen: list[Response] = []
+    client.stream(Type="user").add_callback(seen.append, lambda _: client.disconnect())
+    client.stats().event(Name="first").event(Name="second").request(30)
+    assert [record.body["Name"] for record in seen] == ["first"]
+
+
 def test_an_error_in_a_callback_is_raised_and_the_client_stays_usable(client: serf.Client) -> None:
     with pytest.raises(ZeroDivisionError):
         client.stream().add_callback(lambda _: 1 / 0).stats().event(Name="e").watch()
