@@ -66,25 +66,30 @@ def test_closing_printing_or_inspecting_an_unused_object_starts_nothing(
     run_program("""
         from unittest.mock import create_autospec
         client = blocking.Client()
-        for unused in (serf, view, client):
+        cluster = blocking.EmbeddedCluster()
+        for unused in (serf, view, client, cluster):
             repr(unused)
             create_autospec(unused)
         view.close()
         serf.close()
         client.disconnect()
+        cluster.close()
         assert serf.state is txserf.SerfState.CLOSED
         assert threading.active_count() == 1
     """)
 
 
-def test_a_normal_exit_lets_a_callback_finish(run_program: ProgramRunner) -> None:
-    output = run_program("""
+@pytest.mark.parametrize(
+    "add", ["serf.stream().add_callback", "view.changes().add_callback", "view.on_change"]
+)
+def test_a_normal_exit_lets_a_callback_finish(run_program: ProgramRunner, add: str) -> None:
+    output = run_program(f"""
         started = threading.Event()
-        def deploy(event):
+        def deploy(*_):
             started.set()
             threading.main_thread().join()
             print([serf.me().name for _ in range(20)][-1])
-        serf.stream("user").add_callback(deploy).when_active()
+        {add}(deploy)
         serf.event("deploy")
         started.wait()
     """)

@@ -100,8 +100,11 @@ def test_lazy_arguments_are_read_in_the_thread_of_the_caller(blocking_serf: Serf
         threads.append(threading.current_thread())
         yield "n1"
 
+    class LocalProxy:  # in Flask, it is callable whatever it stands for
+        __iter__ = __call__ = staticmethod(names)
+
     blocking_serf.query("load", nodes=names(), timeout=0.001)
-    blocking_serf.set_tags(delete=names())
+    blocking_serf.set_tags(delete=LocalProxy())
     assert threads == [threading.current_thread()] * 2
 
 
@@ -245,9 +248,36 @@ def test_a_view_follows_changes(blocking_serf: Serf, blocking_cluster: EmbeddedC
     assert list(changes) == []
 
 
-def test_a_blocking_call_in_a_predicate_raises(blocking_serf: Serf) -> None:
-    with pytest.raises(RuntimeError, match="predicate"):
-        ClusterView(blocking_serf).wait_for(lambda _: blocking_serf.ping())
+def test_predicates_run_in_the_thread_of_the_caller(
+    blocking_serf: Serf, blocking_cluster: EmbeddedCluster
+) -> None:
+    def is_web(role: str | None) -> bool:
+        threads.add(threading.current_thread())
+        return role == "web"
+
+    threads: set[threading.Thread] = set()
+    view = ClusterView(blocking_serf, resync=0.05).when_ready()
+    blocking_cluster.add("web1", {"role": "web"})
+    (member,) = view.wait_for(1, role=is_web, timeout=30)
+    assert view.wait_for(lambda _: is_web("web"), role="web") == [member]
+    assert view.select(role=is_web) == [member]
+    assert view.select(role=is_web, tags={"zone": "a"}) == []
+    assert view.ring(tags={"role": is_web}).owner("key") == member
+    assert "n1" not in [nearest.name for nearest, _ in view.nearest(role=is_web)]
+    assert threads == {threading.current_thread()}
+
+
+def test_waiting_for_a_predicate_times_out(blocking_serf: Serf) -> None:
+    with pytest.raises(txserf.RequestTimeout, match=r"within 0\.01 s"):
+        ClusterView(blocking_serf).wait_for(1, role=lambda _: False, timeout=0.01)
+
+
+def test_a_blocking_call_in_the_background_is_refused(
+    blocking_serf: Serf, caplog: pytest.LogCaptureFixture
+) -> None:
+    view = ClusterView(blocking_serf, tags={"role": lambda _: blocking_serf.ping()})
+    assert view.select() == []
+    assert holds_in_time(lambda: "cannot make blocking calls" in caplog.text)
 
 
 def test_coroutine_functions_are_refused(blocking_serf: Serf) -> None:

@@ -12,6 +12,7 @@ from txserf import embedded
 from txserf.blocking.endpoint import Endpoint
 from txserf.blocking.proxy import (
     ForwardedAttribute,
+    LazyMapping,
     Proxy,
     forward,
     forward_and_wait,
@@ -20,6 +21,7 @@ from txserf.blocking.proxy import (
 )
 from txserf.blocking.streams import QueryEvent, wrap_in_worker
 from txserf.blocking.workers import WorkerPool
+from txserf.embedded.failure_detector import DEFAULT_FAILURE_DETECTION
 from txserf.errors import hides_arguments
 
 if TYPE_CHECKING:
@@ -121,6 +123,11 @@ class EmbeddedCluster:
     @property
     def agents(self) -> Mapping[str, EmbeddedAgent]:
         """All agents by name, including those that have failed or left."""
+        if self.proxy.is_used:
+            return self._copy_agents()
+        return LazyMapping(self._copy_agents)
+
+    def _copy_agents(self) -> Mapping[str, EmbeddedAgent]:
         names = self.proxy.call(lambda target: list(target.agents))
         return {name: EmbeddedAgent(self.proxy, name) for name in names}
 
@@ -141,7 +148,7 @@ class EmbeddedCluster:
         self.proxy.call(lambda target: target.add(name, tags, join=join))
         return EmbeddedAgent(self.proxy, name)
 
-    failure_detection = ForwardedAttribute[float]()
+    failure_detection = ForwardedAttribute[float](unused=DEFAULT_FAILURE_DETECTION)
 
     fail = forward(embedded.EmbeddedCluster.fail)
     recover = forward(embedded.EmbeddedCluster.recover)

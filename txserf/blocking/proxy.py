@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache
 from types import EllipsisType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
@@ -92,7 +93,7 @@ def proxy_of(target: Target, finalize: Callable[[Target], object] | None = None)
 
 def read_now(argument: T) -> T:
     """Read a lazy collection, such as a QuerySet, in the caller's thread and transaction."""
-    if isinstance(argument, (str, bytes, bytearray, memoryview)) or callable(argument):
+    if isinstance(argument, (str, bytes, bytearray, memoryview)):
         return argument
     if isinstance(argument, Mapping):
         return cast(T, dict(argument))
@@ -141,3 +142,22 @@ class ForwardedAttribute(Generic[T]):
     def __set__(self, instance: Any, value: T) -> None:
         value = read_now(value)
         instance.proxy.call(lambda target: setattr(target, self._name, value))
+
+
+class LazyMapping(Mapping[str, T]):
+    """An attribute of an unused object. Inspecting the object does not start it; reading does."""
+
+    def __init__(self, read: Callable[[], Mapping[str, T]]) -> None:
+        self._read = cache(read)
+
+    def __repr__(self) -> str:
+        return repr(self._read())
+
+    def __getitem__(self, name: str) -> T:
+        return self._read()[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._read())
+
+    def __len__(self) -> int:
+        return len(self._read())

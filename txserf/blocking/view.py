@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
-from functools import cache, partial
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from txserf.adapters.callbacks import CallbackGroup, Starter, in_callback
-from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, read_now
+from txserf.blocking.proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
 from txserf.blocking.serf import Serf
 from txserf.blocking.streams import Feed, add_listener, close_after
-from txserf.blocking.thread import reactor_thread
+from txserf.blocking.thread import Inbox, reactor_thread
+from txserf.blocking.workers import check_plain_functions
 from txserf.cluster import view
 from txserf.cluster.changes import Change
-from txserf.cluster.matching import TagMatch
+from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.cluster.ring import Ring
 from txserf.cluster.tracker import DEFAULT_GRACE
 from txserf.connection.hosts import Host
 from txserf.errors import InvalidRequest, SerfError
+from txserf.rpc.arguments import check_positive_int, check_seconds
 from txserf.rpc.model import Member
 from txserf.serf.serf import Serf as TwistedSerf
 
@@ -46,23 +48,11 @@ class _Selection(NamedTuple):
         return self.source.revision == self.revision and not self.source.stale
 
 
-class _LazyMembers(Mapping[str, Member]):
-    """The members of an unused view. Only reading them starts it, so that it can be inspected."""
+class _EnoughMembers(Exception):
+    """Ends the wait of `ClusterView.wait_for`."""
 
-    def __init__(self, read: Callable[[], Mapping[str, Member]]) -> None:
-        self._read = cache(read)
-
-    def __repr__(self) -> str:
-        return repr(self._read())
-
-    def __getitem__(self, name: str) -> Member:
-        return self._read()[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._read())
-
-    def __len__(self) -> int:
-        return len(self._read())
+    def __init__(self, members: list[Member]) -> None:
+        self.members = members
 
 
 class ClusterView:
@@ -78,7 +68,8 @@ class ClusterView:
     every process. `members`, `select` and `ring` wait until the members are known, like
     `when_ready`. After that, they read from memory.
 
-    Predicates run in txserf's thread. They must be quick, and cannot call txserf.
+    The predicates of a call run in your thread. Those in the view's own *tags* run in the
+    background, so they must be quick, and cannot call txserf.
     """
 
     def __init__(
@@ -131,7 +122,7 @@ class ClusterView:
         """A copy of the current members by name, sorted by name."""
         if self.proxy.is_used:
             return self._copy_members()
-        return _LazyMembers(self._copy_members)
+        return LazyMapping(self._copy_members)
 
     def _copy_members(self) -> Mapping[str, Member]:
         return self._read_when_ready(lambda target: dict(target.members))
@@ -147,12 +138,14 @@ class ClusterView:
         if type(tags) is not dict:  # the cached case is so fast that even this call would count
             tags = read_now(tags)
 
+        if not _has_only_patterns(status, tags, more_tags):
+            matcher = MemberMatcher("select", status, tags, more_tags)
+            candidates = self.select(status=status, tags=_patterns(tags, more_tags))
+            return [member for member in candidates if matcher.matches(member)]
+
         def select(target: view.ClusterView) -> _Selection:
             members = target.select(status=status, tags=tags, **more_tags)
             return _Selection(target, target.revision, members)
-
-        if not _is_cacheable(status, tags, more_tags):
-            return self._read_when_ready(select).members
 
         # The cache saves two thread switches, and makes a call 30 times as fast at 20 members.
         key = (reactor_thread(), status, *tags.items(), *more_tags.items())
@@ -172,10 +165,74 @@ class ClusterView:
         **more_tags: TagMatch,
     ) -> Ring[Member]:
         """Return a `Ring` of the members that match; see `txserf.ClusterView.ring`."""
-        tags = read_now(tags)
-        return self._read_when_ready(
-            lambda target: target.ring(status=status, tags=tags, **more_tags)
+        return Ring(self.select(status=status, tags=tags, **more_tags))
+
+    def nearest(
+        self,
+        node: str | None = None,
+        *,
+        count: int | None = None,
+        within: float | None = None,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> list[tuple[Member, float]]:
+        """Return members and round trips, the nearest first; see `txserf.ClusterView.nearest`."""
+        matcher = MemberMatcher("nearest", status, tags, more_tags)
+        patterns = _patterns(tags, more_tags)
+        if count is not None:
+            count = check_positive_int(count, "nearest: count")
+
+        candidates = self.proxy.call(
+            lambda target: target.nearest(node, within=within, status=status, tags=patterns)
         )
+        return [(member, rtt) for member, rtt in candidates if matcher.matches(member)][:count]
+
+    def wait_for(
+        self,
+        count: int | Callable[[list[Member]], object],
+        *,
+        status: str | None = "alive",
+        timeout: float | None = None,
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> list[Member]:
+        """Wait until enough members match, and return them; see `txserf.ClusterView.wait_for`."""
+        tags = read_now(tags)
+        matcher = MemberMatcher("wait_for", status, tags, more_tags)
+        patterns = _patterns(tags, more_tags)
+        if timeout is not None:
+            timeout = check_seconds(timeout, "wait_for: timeout")
+        if callable(count):
+            check_plain_functions(count)
+        else:
+            check_positive_int(count, "wait_for: count")
+
+        def check(candidates: list[Member]) -> None:
+            members = [member for member in candidates if matcher.matches(member)]
+            is_enough = count(members) if callable(count) else len(members) >= count
+            if is_enough:
+                raise _EnoughMembers(members)
+
+        def pass_to_caller(candidates: list[Member]) -> bool:
+            inbox.put(partial(check, candidates))
+            return False  # `check` ends the wait
+
+        def wait(target: view.ClusterView) -> Deferred[list[Member]]:
+            wait_for = partial(target.wait_for, status=status, tags=patterns)
+            if not callable(count) and _has_only_patterns(status, tags, more_tags):
+                return wait_for(count, timeout=timeout)
+            if timeout is None:
+                return wait_for(pass_to_caller)
+            # The view's own error would also count the members that a predicate has rejected.
+            waiting = wait_for(pass_to_caller, timeout=math.inf)
+            return target.serf.add_timeout(waiting, timeout, "wait_for: too few members matched")
+
+        inbox = Inbox()
+        try:
+            return self.proxy.call(wait, inbox)
+        except _EnoughMembers as enough:
+            return enough.members
 
     def _read_when_ready(self, function: Callable[[view.ClusterView], T]) -> T:
         def read(target: view.ClusterView) -> Any:
@@ -189,10 +246,6 @@ class ClusterView:
     stale = ForwardedAttribute[bool](unused=True)
     isolated = ForwardedAttribute[bool](unused=False)
 
-    # These take tags as keyword arguments, and mypy objects that one might be called "self".
-    nearest = forward_and_wait(view.ClusterView.nearest)  # type: ignore[arg-type]
-    wait_for = forward_and_wait(view.ClusterView.wait_for)  # type: ignore[arg-type]
-
     def changes(self, *, buffer: int | None = None, timeout: float | None = None) -> Feed[Change]:
         """
         Iterate over the changes from now on; see `txserf.ClusterView.changes`.
@@ -201,7 +254,9 @@ class ClusterView:
         """
 
         def start(target: view.ClusterView) -> Feed[Change]:
-            return Feed(self, self._callbacks.target(), target.changes(buffer=buffer), timeout)
+            changes = target.changes(buffer=buffer)
+            self.serf._close_at_exit(target.serf)
+            return Feed(self, self._callbacks.target(), changes, timeout)
 
         return self.proxy.call(start)
 
@@ -215,13 +270,22 @@ class ClusterView:
         """
 
         def subscribe(callback: Starter) -> Callable[[], None]:
-            return _ensure_started(self.proxy.target()).on_change(callback)
+            target = _ensure_started(self.proxy.target())
+            unsubscribe = target.on_change(callback)
+            self.serf._close_at_exit(target.serf)
+            return unsubscribe
 
         return add_listener(self, self._callbacks, subscribe, function)
 
 
-def _is_cacheable(status: object, tags: object, more_tags: Mapping[str, object]) -> bool:
-    """Return whether a selection can be cached. A predicate may give another answer next time."""
+def _patterns(tags: Mapping[str, TagMatch] | None, more: Mapping[str, TagMatch]) -> dict[str, str]:
+    """Return the tags without the predicates, which may depend on the caller's thread."""
+    criteria = {**(tags or {}), **more}
+    return {tag: criterion for tag, criterion in criteria.items() if isinstance(criterion, str)}
+
+
+def _has_only_patterns(status: object, tags: object, more_tags: Mapping[str, object]) -> bool:
+    """Return whether a selection contains neither a predicate nor a value of the wrong type."""
     if not isinstance(tags, dict):
         return False
     for criterion in (status, *tags.values(), *more_tags.values()):

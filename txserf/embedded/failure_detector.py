@@ -14,6 +14,9 @@ from txserf.rpc.model import MemberStatus
 #: Seconds between two probes of a real agent.
 PROBE_INTERVAL = 1.0
 
+#: Seconds until an unreachable node counts as failed.
+DEFAULT_FAILURE_DETECTION = 1.0
+
 # The health scores that real agents had at their first failed peer (Serf 0.9.4, eight nodes).
 _SCORE_ISOLATED = 7
 _SCORE_MINORITY = 6
@@ -38,7 +41,7 @@ class FailureDetector:
     """
 
     def __init__(self, scheduler: Scheduler, topology: Topology) -> None:
-        self.timeout = 1.0
+        self.timeout = DEFAULT_FAILURE_DETECTION
         self._scheduler = scheduler
         self._topology = topology
         self._next_check: ScheduledCall | None = None
