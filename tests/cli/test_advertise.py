@@ -18,7 +18,7 @@ class AdvertiseTests(CliCase):
         self.agent = self.cluster.agents["n1"]
         self.patch(processes, "run_shell", self.run_shell)
 
-    def run_shell(self, *arguments: object) -> Deferred[bytes]:
+    def run_shell(self, *arguments: object, background: str) -> Deferred[bytes]:
         self.check: Deferred[bytes] = Deferred()
         return self.check
 
@@ -79,6 +79,22 @@ class AdvertiseTests(CliCase):
         self.agent.resume()
         self.advance(15)
         self.assertEqual(self.agent.tags, {})
+
+    def test_it_says_that_the_tags_stay_if_it_ends_while_the_agent_is_down(self) -> None:
+        command = self.start("advertise", "http=80")
+        self.advance(2)
+        self.cluster.fail("n1")
+        self.advance(1)
+        self.failureResultOf(command.cancel(), CancelledError)
+        self.assertIn("when it is back, run: txserf tags delete http\n", command.errors)
+
+    def test_it_ends_if_the_agent_no_longer_accepts_the_rpc_key(self) -> None:
+        command = self.start("advertise", "http=80")
+        self.advance(2)
+        self.agent.config.auth_key = "new"
+        self.agent.drop_connections()
+        self.assertEqual(command.exit_code(10), 1)
+        self.assertIn("RPC key", command.errors)
 
     def test_without_a_check_the_tags_stay_until_the_end(self) -> None:
         command = self.start("advertise", "http=80", "role=web")

@@ -38,7 +38,7 @@ class TemplateCase(ViewCase):
         self.patch(runner, "run_shell", self.fake_run_shell)
 
     def fake_run_shell(
-        self, reactor: object, command: str, stdin: bytes, env: object, *, allow_background: bool
+        self, reactor: object, command: str, stdin: bytes, env: object, *, background: str
     ) -> Deferred[bytes]:
         self.commands.append((self.clock.seconds(), command))
         return self.on_command(command)

@@ -10,7 +10,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Literal
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -29,6 +29,8 @@ _LOGGED_OUTPUT = 1000
 _UTF8_CONTINUATION = re.compile(rb"^[\x80-\xbf]{1,3}")
 
 _SHELL = "/bin/sh"
+
+_Background = Literal["wait", "allow", "kill"]
 
 # Seconds that txserf waits for the rest of the output after the shell has exited.
 _OUTPUT_TIMEOUT = 1.0
@@ -106,15 +108,15 @@ def run_shell(
     stdin: bytes,
     environment: Mapping[bytes, bytes],
     *,
-    allow_background: bool = False,
+    background: _Background = "wait",
 ) -> Deferred[bytes]:
     """
     Run a script.
 
     :param command: a command line for the shell.
     :param stdin: the standard input.
-    :param allow_background: whether to finish when the shell exits, even if a program that it
-        started is still running and keeps the output open.
+    :param background: what to do with programs that still run when the shell exits: ``wait`` until
+        they close the output, ``allow`` them to keep it open, or ``kill`` them.
     :returns: a Deferred of the last 8,192 bytes of output. It fires when the script has exited and
         its output is closed, and fails with `ScriptFailed` if the exit code is not 0. The script is
         killed with its process group if you cancel the Deferred or if the reactor stops.
@@ -122,7 +124,7 @@ def run_shell(
     """
     # The outer shell merges stderr into stdout, even for a syntax error in the command.
     argv = [*_process_group_prefix(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command]
-    protocol = _ScriptProtocol(reactor, stdin, allow_background)
+    protocol = _ScriptProtocol(reactor, stdin, background)
     try:
         reactor.spawnProcess(protocol, argv[0], argv, environment)
     except OSError as error:
@@ -170,10 +172,10 @@ class _ScriptProtocol(ProcessProtocol):
 
     transport: Any
 
-    def __init__(self, reactor: IReactor, stdin: bytes, allow_background: bool) -> None:
+    def __init__(self, reactor: IReactor, stdin: bytes, background: _Background) -> None:
         self._reactor = reactor
         self._stdin = stdin
-        self._allow_background = allow_background
+        self._background = background
         self._output_timer: IDelayedCall | None = None  # ends the wait for the remaining output
         self._reap_timer: IDelayedCall  # not a LoopingCall, which would install the global reactor
         self._output = b""
@@ -210,8 +212,10 @@ class _ScriptProtocol(ProcessProtocol):
 
     def _exited(self, reason: Failure) -> None:
         self._reap_timer.cancel()
-        if self._allow_background:
+        if self._background == "allow":
             self._output_timer = self._reactor.callLater(_OUTPUT_TIMEOUT, self._finish, reason)
+        elif self._background == "kill":
+            self._kill_group()
 
     def _ended(self, reason: Failure) -> None:
         if self._output_timer is not None and self._output_timer.active():
@@ -245,8 +249,7 @@ class _ScriptProtocol(ProcessProtocol):
     def kill(self) -> None:
         """Kill the script and its process group."""
         _running_scripts.discard(self)
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._pid, signal.SIGKILL)
+        self._kill_group()
 
         # Immediately after the start, there is no group yet. After the exit, the pid may already
         # belong to another process.
@@ -256,3 +259,7 @@ class _ScriptProtocol(ProcessProtocol):
 
         # A process outside the group may still keep the output open.
         self.transport.loseConnection()
+
+    def _kill_group(self) -> None:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._pid, signal.SIGKILL)

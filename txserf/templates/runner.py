@@ -274,7 +274,7 @@ class TemplateRunner:
             raise ScriptFailed(f"killed after {timeout:g} s")
 
         try:
-            finished = run_shell(reactor, command, b"", environment, allow_background=True)
+            finished = run_shell(reactor, command, b"", environment, background="allow")
             await finished.addTimeout(timeout, reactor, timed_out)
         except ScriptFailed as error:
             message = with_last_output(f"the {step} failed: {error}", error.output)

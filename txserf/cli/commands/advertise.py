@@ -37,7 +37,7 @@ async def advertise(
     Keep tags on the agent's node while a service works. The tags are set again after a restart of
     the agent, and withdrawn when this command ends.
     """
-    from txserf.cli.health_check import CheckedTags
+    from txserf.cli.health_check import advertise_while_healthy
     from txserf.system.processes import require_posix
 
     tags = parse_tags("advertise", items)
@@ -47,5 +47,4 @@ async def advertise(
         if not check.strip():
             raise click.UsageError("--check is empty; give a command, or leave the option out")
 
-    checked_tags = CheckedTags(context.serf, context.output, tags, check, interval)
-    await context.run_until_timeout(checked_tags.maintain())
+    await context.run_until_timeout(advertise_while_healthy(context, tags, check, interval))
