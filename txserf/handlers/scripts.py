@@ -13,6 +13,7 @@ import os
 import string
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from txserf.errors import InvalidRequest
 from txserf.handlers.local_node import LocalNode
@@ -20,7 +21,7 @@ from txserf.rpc.codec import as_bytes
 from txserf.rpc.filters import EventFilter, parse_filter
 from txserf.rpc.model import Event, Member, MemberEvent, QueryEvent, UserEvent
 from txserf.system import processes
-from txserf.system.processes import ScriptFailed
+from txserf.system.processes import ScriptCancelled, ScriptFailed
 from txserf.system.reactors import IReactor
 
 _VARIABLE_CHARACTERS = frozenset(string.ascii_uppercase + string.digits)
@@ -45,7 +46,19 @@ def run_script(
     if environment.get(b"SERF_RPC_ADDR"):
         # The command txserf would prefer this variable, and change the tags of another node.
         environment.pop(b"TXSERF_CLUSTER", None)
-    return processes.run_shell(reactor, command, standard_input(event), environment)
+
+    finished = processes.run_shell(reactor, command, standard_input(event), environment)
+    if rpc_key := environment.get(b"SERF_RPC_AUTH"):
+        finished.addErrback(_hide_rpc_key, rpc_key)
+    return finished
+
+
+def _hide_rpc_key(failure: Failure, rpc_key: bytes) -> Failure:
+    """The output of a failed script is logged, and ``set -x`` is enough to print the RPC key."""
+    error = failure.value
+    if isinstance(error, ScriptFailed | ScriptCancelled):
+        error.output = error.output.replace(rpc_key, b"***")
+    return failure
 
 
 def environment_variables(
