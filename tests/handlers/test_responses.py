@@ -6,6 +6,7 @@ from twisted.internet.defer import Deferred
 
 from tests.handlers.router_case import RouterCase
 from txserf import QueryEvent
+from txserf.handlers.handler import ScriptHandler
 
 
 def refuse(query: QueryEvent) -> None:
@@ -42,6 +43,12 @@ class ReportStatusTests(RouterCase):
         self.bind(report_status=True)
         self.assertEqual(self.query("dump").errors, {"n1": "the answer is too long"})
         self.assert_logged("exceeds limit")
+
+    def test_a_failure_that_a_script_prints_is_still_one_after_a_cut(self) -> None:
+        self.patch(ScriptHandler, "handle", lambda *_: b"txserf-error: " + b"x" * 5000)
+        self.router.add_script("query:deploy=true")
+        self.bind(report_status=True)
+        self.assertRegex(self.query("deploy").errors["n1"], r"^\[\.\.\.\] x+$")
 
     def test_a_handler_that_the_stop_cancels_is_reported(self) -> None:
         self.router.query("deploy")(lambda query: Deferred())

@@ -43,9 +43,12 @@ class Response:
             reason += ": "
         return cls(ERROR_PREFIX + as_bytes(reason), output)
 
-    @property
-    def is_error(self) -> bool:
-        return (self.fixed + self.output).startswith(ERROR_PREFIX)
+    @classmethod
+    def of_script(cls, output: bytes) -> Response:
+        """Return the answer of a script. If it reports a failure itself, a cut keeps that."""
+        if output.startswith(ERROR_PREFIX):
+            return cls(ERROR_PREFIX, output.removeprefix(ERROR_PREFIX))
+        return cls(output=output)
 
     async def send(self, query: QueryEvent) -> None:
         """Answer *query*, or raise `ResponseFailed`."""
@@ -74,7 +77,7 @@ async def send_status(query: QueryEvent, responses: Sequence[Response]) -> None:
 
     :raises ResponseFailed: if that answer was not sent.
     """
-    errors = [response for response in responses if response.is_error]
+    errors = [response for response in responses if response.fixed.startswith(ERROR_PREFIX)]
     answers = [response for response in responses if response is not OK]
     status = [*errors, *answers, OK][0]
     try:

@@ -197,7 +197,7 @@ def _as_response(handler: Handler, result: object) -> Response:
         type_name = type(result).__name__
         raise HandlerFailed(f"returned {type_name}; an answer must be bytes, str or None")
     if isinstance(handler, ScriptHandler):
-        return Response(output=as_bytes(result))
+        return Response.of_script(as_bytes(result))
     return Response(as_bytes(result))  # a part of it may be worse than nothing, as with JSON
 
 
