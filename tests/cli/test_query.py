@@ -104,6 +104,12 @@ class QueryTests(CliCase):
             self.assertEqual(command.exit_code(0.2), 3)
             self.assertEqual(command.errors, f"txserf: query load: no member matches {reason}\n")
 
+    def test_a_misspelled_name_is_not_skipped_silently(self) -> None:
+        self.add_handlers("n1")
+        command = self.start("query", "load", "n1", "m2")
+        self.assertEqual(command.exit_code(1), 0)
+        self.assertEqual(command.errors, "txserf: skipping m2, which is not a member\n")
+
     def test_the_timeout_option_limits_the_query(self) -> None:
         command = self.start("query", "load", "--timeout", "1")
         self.advance(0.8)

@@ -27,7 +27,6 @@ class Selector:
     :param words: names, statuses, ``TAG=PATTERN`` and ``TAG!=PATTERN``. Names are patterns too.
     :param default_status: the status to select if *words* contains none. None means any status.
     :raises click.UsageError: for an empty name, tag or pattern, and for an invalid pattern.
-    :ivar has_names: whether one of the words is a name.
     """
 
     def __init__(self, words: Sequence[str], default_status: str | None = None) -> None:
@@ -53,7 +52,7 @@ class Selector:
             statuses = [default_status]
             words = [default_status, *words]
 
-        self.has_names = bool(names)
+        self._names = names
         self._name = _compile("|".join(names) or ".*")
         self._status = "|".join(statuses) or None
         self._required = {tag: "|".join(patterns) for tag, patterns in required.items()}
@@ -80,7 +79,7 @@ class Selector:
         patterns = [_compile(pattern) for pattern in self._required.values()]
         patterns += self._excluded.values()
         matches_empty_tag = any(pattern.fullmatch("") for pattern in patterns)
-        if self.has_names or matches_empty_tag:
+        if self._names or matches_empty_tag:
             return names, self._required
 
         # Their patterns have no negation either, so list the values that are not excluded.
@@ -98,6 +97,14 @@ class Selector:
         matching = [member for member in members if self.matches(member)]
         return sorted(matching, key=name_order)
 
+    def unknown_names(self, members: Sequence[Member]) -> list[str]:
+        """Return the names among the words that match none of these members."""
+        return [
+            name
+            for name in self._names
+            if not any(_compile(name).fullmatch(member.name) for member in members)
+        ]
+
     def explain_no_match(self, members: Sequence[Member]) -> str:
         """Say that none of these members match, and which values exist."""
         hints = []
@@ -106,7 +113,7 @@ class Selector:
             hints.append(f"status is: {statuses}")
         for tag in self._required | self._excluded:
             hints.append(_describe_tag(tag, members))
-        if self.has_names:
+        if self._names:
             names = _list_values(member.name for member in members)
             hints.append(f"names are: {names}")
         return f"no member matches {printable(self._description)} ({'; '.join(hints)})"

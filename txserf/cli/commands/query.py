@@ -53,7 +53,8 @@ async def query(
     Send a query to all or some members, and show their answers. The exit code is 3 if a member
     fails or does not answer.
 
-    What the members do depends on their handlers for NAME, see txserf run --help.
+    What the members do depends on their handlers for NAME, see txserf run --help. Without
+    --timeout, they have only a few seconds to answer.
     """
     required = _parse_expect(expect)
     if batch is not None and required is not None:
@@ -93,15 +94,19 @@ async def _choose_recipients(
 
     Selector(select)  # reports a mistake before the agent is asked
     members = await context.serf.members()
-    living = [member for member in members if member.status == "alive"]
+    alive = [member for member in members if member.status == "alive"]
 
     words = escape_names(select, members)
     selector = Selector(words, default_status="alive")
-    if not selector.filter(living):
-        message = f"query {name}: {selector.explain_no_match(living)}"
-        if selector.has_names:
-            message += "; use --payload to send a text"
+    unknown_names = selector.unknown_names(members)
+    if not selector.filter(alive):
+        message = f"query {name}: {selector.explain_no_match(alive)}"
+        if unknown_names:
+            message += "; use --payload to send data"
         raise IncompleteResult(message)
+
+    for word in unknown_names:
+        context.log.write(f"skipping {word}, which is not a member")
 
     recipients = []
     for member in Selector(words).filter(members):
