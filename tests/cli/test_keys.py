@@ -38,6 +38,14 @@ class KeysTests(CliCase):
         reason = "2/2 nodes reported failure; all 2 nodes: Removing the primary key is not allowed"
         self.assertEqual(command.errors, f"txserf: remove-key: {reason}\n")
 
+    def test_a_live_member_that_does_not_answer_stops_a_rotation_with_advice(self) -> None:
+        self.run_command("keys", "install", self.new_key, after=5)
+        self.cluster.failure_detection = 1000
+        self.cluster.partition(["n1"], ["n2"])
+        command = self.start("keys", "use", self.new_key)
+        self.assertEqual(command.exit_code(10), 1)
+        self.assertIn("1/2 nodes reported success; run 'txserf reachability'", command.errors)
+
     def test_a_missing_or_unexpected_key_is_a_usage_error(self) -> None:
         self.assertEqual(self.start("keys", "install").exit_code(0.2), 2)
         self.assertEqual(self.start("keys", "list", self.old_key).exit_code(0.2), 2)

@@ -44,6 +44,8 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
         messages = [f"{error.command}: {error.message}"]
         if error.reply is not None:
             messages += _node_messages(error.reply)
+            if error.reply.responses < error.reply.nodes:
+                messages.append("run 'txserf reachability' to see who does not answer")
         raise SerfError("; ".join(messages)) from None
 
 
