@@ -142,7 +142,7 @@ function describeQuery(record) {
 function answerSections(namesByAnswer = {}, prefix = "") {
   const sections = [];
   for (const [answer, names] of Object.entries(namesByAnswer)) {
-    const text = answer || "(empty)";
+    const text = answer.replace(/\n$/, "") || "(empty)"; // scripts end with a newline
     sections.push({ label: `${prefix}${text} · ${format.number(names.length)}`, names });
   }
   return sections.sort((a, b) => b.names.length - a.names.length);
