@@ -99,7 +99,7 @@ async def force_leave(context: CommandContext, node: str, prune: bool, yes: bool
     if prune:
         outcome = "removed"
     elif is_alive:
-        outcome = "asked to leave"  # a living node stays in the cluster
+        outcome = "asked to leave"  # a live node stays in the cluster
     else:
         outcome = "marked as left"
     context.output.write_result({"node": node, "pruned": prune}, f"{outcome}: {printable(node)}")

@@ -56,7 +56,7 @@ export class Headline {
     byId("shared-tag").replaceChildren(`${before} `, button, after);
   }
 
-  // Notify screen readers, but not of changes in the number of living members, such as restarts.
+  // Notify screen readers, but not of changes in the number of live members, such as restarts.
   #announce({ health, failedCount, headline, subtitle }) {
     const key = `${health} ${failedCount}`;
     if (key === this.#announcedKey) return;
