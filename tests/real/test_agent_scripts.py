@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.agents import Agent, cluster, holds_in_time, new_encrypt_key
+from tests.apps.program import EXAMPLES, requires
 from tests.real.cli_process import PROGRAM, environment
 
 SHOW_LOG = """
@@ -29,6 +30,19 @@ async def main(reactor):
     async with txserf.Serf() as serf:
         serf.monitor()
         async for event in serf.stream():
+            pass
+
+react(main)
+"""
+
+TWO_SERFS = """
+import txserf
+from twisted.internet.task import react
+
+async def main(reactor):
+    async with txserf.Serf() as first, txserf.Serf() as second:
+        first.stream()
+        async for event in second.stream():
             pass
 
 react(main)
@@ -105,6 +119,7 @@ OVERLAPPING = {
     "page": (["-m", "txserf", "run", "--http=tcp:0:interface=127.0.0.1"], signal.SIGINT),
     "twistd": ([*TWISTD, "txserf", "--handler=user:deploy=true"], signal.SIGTERM),
     "react": (["-c", SHOW_LOG + REACT], signal.SIGINT),
+    "two-serfs": (["-c", SHOW_LOG + TWO_SERFS], signal.SIGINT),
     "aio": (["-c", SHOW_LOG + AIO], signal.SIGINT),
     "aio-break": (["-c", SHOW_LOG + AIO_BREAK], None),
     "blocking": (["-c", BLOCKING], signal.SIGINT),
@@ -190,15 +205,33 @@ def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, n
     node.release_script()
     program.wait(8)
     node.assert_handles_events()
-    assert node.output.count("-event-handler") == 1
+    assert node.output.count("-event-handler") == (2 if name == "two-serfs" else 1)
     assert "Unhandled" not in node.output
 
 
-@pytest.mark.parametrize("name", ["events", "page", "react", "aio", "blocking"])
+@pytest.mark.parametrize("name", ["events", "page", "two-serfs", "aio", "blocking"])
 def test_a_second_ctrl_c_ends_the_wait(node: Node, name: str) -> None:
     program = node.end_during_script(name)
     program.send_signal(signal.SIGINT)
     program.wait(6)
+
+
+@requires("flask", "gunicorn")
+def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) -> None:
+    folder = EXAMPLES / "flask"
+    options = [f"--chdir={folder}", f"--config={folder}/gunicorn.conf.py", "--bind=127.0.0.1:0"]
+    server = node.start(["-m", "gunicorn", *options, "app:app"])
+    try:
+        node.hold_script()
+        connections = node.agent.log.count("Accepted client")
+        server.send_signal(signal.SIGHUP)
+        # The new worker connects, and the old one does so again to read the agent's log.
+        assert holds_in_time(lambda: node.agent.log.count("Accepted client") == connections + 2)
+        node.release_script()
+        node.assert_handles_events()
+    finally:
+        server.terminate()  # a killed server would leave its worker behind
+        server.wait(20)
 
 
 def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:

@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBERS, Endpoint, ReceivedRequest
+from txserf.connection.protocol import CLOSE_TIMEOUT
 from txserf.serf.serf import Serf
 
 T = TypeVar("T")
@@ -33,6 +34,8 @@ class SerfCase(SynchronousTestCase):
     def tearDown(self) -> None:
         closed = self.serf.close()
         self.clock.advance(0)
+        if self.serf.connected_host is not None:  # the agent has not said what scripts it has
+            self.clock.advance(CLOSE_TIMEOUT)
         for agent in self.endpoint.agents:
             if agent.closed_by_client:
                 agent.finish_closing()

@@ -36,6 +36,14 @@ class WarningTests(SerfCase):
         self.assertEqual(self.expect_request("stop").body, {"Stop": seq})
         self.assertEqual(log.texts, [])
 
+    def test_a_stream_that_is_stopped_early_only_waits_for_the_list_of_scripts(self) -> None:
+        stream = self.serf.stream("user")
+        seq = self.expect_request("stream").seq
+        stopped = stream.stop()
+        self.agent.reply(self.expect_request("stats").seq, {})
+        self.assertEqual(self.expect_request("stop").body, {"Stop": seq})
+        self.successResultOf(stopped)
+
     def test_the_scripts_of_the_previous_agent_do_not_count(self) -> None:
         stream = self.serf.stream("user")
         self.accept_stream("*:")
@@ -51,12 +59,17 @@ class WaitTests(SerfCase):
         self.stream = self.serf.stream("user")
         self.seq = self.accept_stream("user:deploy", "member-join:")
 
+    def answer_stats(self) -> None:
+        scripts = dict.fromkeys(("user:deploy", "member-join:"), "run.sh")
+        self.agent.reply(self.expect_request("stats").seq, {"event_handlers": scripts})
+
     def stop(self, *past_lines: str) -> Deferred[None]:
         stopped = self.stream.stop()
         self.accept_monitor(*past_lines)
         return stopped
 
     def accept_monitor(self, *past_lines: str) -> None:
+        self.answer_stats()
         self.monitor = self.endpoint.accept_and_handshake()
         self.monitor_seq = self.monitor.expect_request("monitor").seq
         self.monitor.reply(self.monitor_seq)
@@ -126,7 +139,7 @@ class WaitTests(SerfCase):
         self.write_log(SLOW)
         self.assert_waits(3)
         self.write_log(ENDED)
-        self.assert_stops(within=1.3)
+        self.assert_stops(within=1.4)
 
     def test_a_second_script_with_the_same_filter_is_known_from_an_earlier_event(self) -> None:
         self.stop(DEPLOY, ENDED, ENDED, DEPLOY, ENDED)
@@ -155,6 +168,36 @@ class WaitTests(SerfCase):
         self.successResultOf(stopped)
 
     def test_a_silent_agent_is_given_up_after_a_second(self) -> None:
-        self.stream.stop()
+        stopped = self.stream.stop()
+        self.expect_request("stats")
         self.clock.advance(1)
         self.expect_request("stop")
+        self.successResultOf(stopped)
+
+    def test_a_stream_waits_even_if_its_agent_has_not_answered_yet(self) -> None:
+        self.reconnect()
+        self.expect_request("stream")
+        self.stop(DEPLOY)
+        self.assert_waits(9.9)
+        self.assert_stops()
+
+    def test_a_script_may_have_begun_before_the_first_line_of_a_busy_log(self) -> None:
+        self.stop(*[OTHER] * 512)
+        self.assert_waits(3)
+        self.write_log(ENDED)
+        self.assert_stops(within=1.4)
+
+    def test_a_full_log_without_any_script_for_ten_seconds_is_not_waited_for(self) -> None:
+        self.stop(*[OTHER] * 511)
+        self.write_log(OTHER, time="12:00:11")
+        self.assert_stops()
+
+    def test_a_cancelled_stop_does_not_hurry_the_stop_of_another_stream(self) -> None:
+        other = self.serf.stream("user")
+        self.accept_stream("user:deploy")
+        self.stop(DEPLOY).addErrback(lambda _: None).cancel()
+        other.stop()
+        self.assert_waits(9.9)
+        self.advance(0.2)
+        self.assertEqual(self.agent.read_commands(), ["stop", "stop"])
+        self.agent.lose()

@@ -125,7 +125,9 @@ class RestartTests(SerfCase):
 
     def test_streams_stay_closed(self) -> None:
         event = self.read_next(self.serf.stream())
+        self.accept_stream()
         stream = self.serf.stream().add_callback(print)
+        self.accept_stream()
         closed = self.serf.close()
         self.agent.finish_closing()
         self.clock.advance(0)

@@ -8,19 +8,20 @@ and dies with ``panic: send on closed channel``. This was seen with Serf 0.9.4 a
 
 from __future__ import annotations
 
+import math
 import re
 import signal
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from datetime import datetime, timedelta
+from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any
+from weakref import WeakSet
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredList, TimeoutError, succeed
-from twisted.internet.interfaces import IReactorCore
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
+from twisted.internet.interfaces import IReactorCore, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf.connection.exchange import Exchange, RawCall, Reply
+from txserf.connection.exchange import Exchange
 from txserf.connection.protocol import CLOSE_TIMEOUT
 from txserf.connection.session import Session
 from txserf.errors import Closed, SerfError, reason_text
@@ -28,7 +29,7 @@ from txserf.log import Logger
 from txserf.rpc import commands
 from txserf.rpc.filters import EventFilter, parse_filter
 from txserf.rpc.model import LogLine
-from txserf.waiters import Waiters
+from txserf.system.reactors import ShutdownTrigger
 
 _log = Logger(namespace="txserf.serf")
 
@@ -45,7 +46,10 @@ _MAX_WAIT = 10.0
 _POLL_INTERVAL = 0.03
 
 # Within this many seconds, an agent logs that a script has ended or is slow.
-_SLOW_SCRIPT_DELAY = 1.1
+_SLOW_SCRIPT_DELAY = 1.25
+
+# A system event of the reactor, which reaches the guard of every `Serf`.
+_SECOND_CTRL_C = "txserf-second-ctrl-c"
 
 # From agent.go and invoke.go in Serf's cmd/serf/command/agent.
 _EVENT_RECEIVED = re.compile(r"Received event: ([a-z-]+)(?:: (.*))?", re.DOTALL)
@@ -58,125 +62,93 @@ class ScriptGuard:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._scripts: list[EventFilter] = []  # of the current agent
+        self._suspects: WeakSet[Exchange] = WeakSet()  # they overlap, or that is not known yet
+        self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
+        self._caller_gave_up = False
         self._has_warned = False
-        self._overlapping: set[Exchange] = set()
-        self._stopping: set[Exchange] = set()  # those that wait for `_waiting`
-        self._waiting: Deferred[None] = succeed(None)
-        self._stopped: Waiters[None] = Waiters()
-        self._was_cancelled = False
-        self._shutdown_trigger: Any = None
-        self._stopped_by_shutdown: set[Exchange] = set()
+        self._shutdown_trigger = ShutdownTrigger(self._before_shutdown)
 
-    def check(self, stream: Exchange) -> None:
-        """Ask the agent that has just accepted a stream whether it has scripts for its events."""
-        assert stream.connection is not None
-        call = RawCall(commands.STATS, {})
-        call.result.addCallbacks(self._stats_received, _ignore_lost_agent, callbackArgs=(stream,))
-        stream.connection.send([call])
+    def add(self, stream: Exchange) -> None:
+        """Assume that a stream overlaps with a script, until `check` has asked its next agent."""
+        self._suspects.add(stream)
+        self._shutdown_trigger.add_to(self._session.clock)
 
-    def _stats_received(self, reply: Reply, stream: Exchange) -> None:
-        if stream.done or stream.connection is None or reply.body is None:
-            return
+    def check(self) -> None:
+        """Ask the agent which of the streams overlap with its scripts."""
+        Deferred.fromCoroutine(self._find_overlaps()).addErrback(_ignore_lost_agent)
+
+    async def _find_overlaps(self) -> list[EventFilter]:
+        """Warn about streams that overlap, forget the others, and return the scripts' filters."""
+        connection = self._session.open_connection
+        assert connection is not None
+        stats = (await connection.call("stats")).body or {}
 
         # The keys are TYPE:NAME. The values are command lines, which may contain secrets.
-        self._scripts = []
-        overlaps = []
-        for key in sorted(reply.body.get("event_handlers") or ()):
+        scripts = {}
+        for key in sorted(stats.get("event_handlers") or ()):
             event_type, _, name = key.partition(":")
-            script = EventFilter(event_type, name or None)
-            self._scripts.append(script)
-            if any(script.overlaps(wanted) for wanted in _filters([stream])):
-                overlaps.append(key.removesuffix(":"))
-        if not overlaps:
-            return
+            scripts[key.removesuffix(":")] = EventFilter(event_type, name or None)
 
-        self._overlapping.add(stream)
-        self._update_shutdown_trigger()
-        if not self._has_warned:
-            self._has_warned = True
-            _log.warn(OVERLAP_WARNING, host=stream.connection.host, events=", ".join(overlaps))
+        for stream in self._open_suspects():
+            wanted = _filters([stream])
+            overlaps = [key for key, script in scripts.items() if any(map(script.overlaps, wanted))]
+            if not overlaps:
+                self._suspects.remove(stream)
+            elif not self._has_warned:
+                self._has_warned = True
+                _log.warn(OVERLAP_WARNING, host=connection.host, events=", ".join(overlaps))
+        return list(scripts.values())
 
-    def forget(self, stream: Exchange) -> None:
-        """Note that the agent no longer has this stream."""
-        self._overlapping.discard(stream)
-        self._update_shutdown_trigger()
+    def _open_suspects(self) -> list[Exchange]:
+        return [each for each in self._suspects if each.connection and each.connection.is_open]
+
+    # Stopping
 
     def stop(self, stream: Exchange) -> Deferred[None]:
         """Stop a stream at the agent. If you cancel the Deferred, this still happens."""
-        if stream not in self._overlapping:
-            return self._send_stop(stream)
-        return self._stop_after_scripts([stream])
+        if stream in self._open_suspects():
+            return self._stop_when_safe([stream])
+        return self._send_stop(stream)
 
     def close(self) -> Deferred[None]:
         """End all overlapping streams, so that the connection can be closed."""
-        streams = [*self._overlapping, *self._stopped_by_shutdown]
-        stopped = self._stop_after_scripts(self._overlapping)
+        streams = [stream for stream in self._open_suspects() if not stream.done]
+        stopped = self._stop_when_safe(streams)
         self._session.fail(streams, Closed("this program closed the connection"))
-        return stopped
+        if self._caller_gave_up:
+            self._waiting.cancel()  # otherwise, every ``with`` block needs a Ctrl-C of its own
+        return stopped.addCallback(self._closed)
 
-    def when_safe(self) -> Deferred[None]:
-        """Wait until the connection can be dropped. The streams continue in the meantime."""
-        return self._wait_for_scripts(self._overlapping)
+    def _closed(self, _: None) -> None:
+        if not self._open_suspects():  # the `Serf` may have been started again
+            self._shutdown_trigger.remove()
 
     def caller_cancelled(self, failure: Failure) -> Failure:
-        """
-        An errback that lets the next `stop` or `close` end the current wait.
-
-        Otherwise, every enclosing ``with`` block would need a Ctrl-C of its own.
-        """
-        self._was_cancelled = True
+        """An errback that lets the next `close` end the current wait."""
+        self._caller_gave_up = True
         return failure
 
-    def _stop_after_scripts(self, streams: Iterable[Exchange]) -> Deferred[None]:
-        is_waiting = bool(self._stopping)
-        self._stopping.update(streams)
-        if not self._stopping:
-            return succeed(None)
+    def _before_shutdown(self) -> Deferred[None]:
+        streams = self._open_suspects()
+        if streams:
+            _cancel_at_second_ctrl_c(self._session.clock, self._wait_once())
 
-        stopped = self._stopped.wait().addErrback(self.caller_cancelled)
-        if not is_waiting:
-            self._was_cancelled = False
-            self._waiting = self._wait_for_scripts(self._stopping)
-            self._waiting.addErrback(Failure.trap, CancelledError)
-            self._waiting.addCallback(self._send_stops)
-        elif self._was_cancelled:
-            self._waiting.cancel()
-        return stopped
+            # As without scripts, their readers notice nothing until the connection is closed.
+            assert self._session.open_connection is not None
+            closed = self._session.open_connection.when_closed()
+            closed.addCallback(partial(self._session.fail, streams))
+        return self._stop_when_safe(streams)
 
-    def _wait_for_scripts(self, streams: set[Exchange]) -> Deferred[None]:
-        """Wait until no script runs for these streams. The set may change in the meantime."""
-        if not streams or self._session.open_connection is None:
-            return succeed(None)
-        waiting = Deferred.fromCoroutine(self._follow_log(streams))
-        return waiting.addTimeout(_MAX_WAIT, self._session.clock).addErrback(_log_failed_wait)
+    def _stop_when_safe(self, streams: list[Exchange]) -> Deferred[None]:
+        def send_stops(_: None) -> None:
+            for stream in streams:
+                self._send_stop(stream)  # not awaited: a frozen agent would cost another second
 
-    async def _follow_log(self, streams: set[Exchange]) -> None:
-        # A connection can have only one monitor, and the program may need that of the shared one.
-        clock = self._session.clock
-        connection = await self._session.factory.open_another().addTimeout(CLOSE_TIMEOUT, clock)
-        try:
-            log = _ScriptLog(self._scripts, clock.seconds)
-            await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
-            while True:
-                progress = log.progress
-                await deferLater(clock, _POLL_INTERVAL)
-                # The answer shows that the log is not just silent because one side was busy.
-                await connection.call("stop", {"Stop": self._session.next_seq()})
-                is_up_to_date = log.progress == progress > 0
-                if is_up_to_date and not log.may_run_script(_filters(streams)):
-                    return
-        finally:
-            connection.close()
-
-    def _send_stops(self, _: object) -> None:
-        streams, self._stopping = self._stopping, set()
-        stopped, self._stopped = self._stopped, Waiters()
-        answers = DeferredList([self._send_stop(stream) for stream in streams])
-        answers.addCallback(lambda _: stopped.fire(None))
+        self._wait_once().addCallback(send_stops)
+        return self.when_safe().addErrback(self.caller_cancelled)
 
     def _send_stop(self, stream: Exchange) -> Deferred[None]:
-        self.forget(stream)
+        self._suspects.discard(stream)
         if stream.connection is None or not stream.connection.is_open:
             return succeed(None)
 
@@ -185,31 +157,44 @@ class ScriptGuard:
         stopped.addTimeout(CLOSE_TIMEOUT, self._session.clock)
         return stopped.addCallbacks(lambda _: None, _ignore_lost_agent)
 
-    def _update_shutdown_trigger(self) -> None:
-        # Ctrl-C and SIGTERM stop the reactor without ending an `async with` block.
-        is_needed = self._overlapping or self._stopping
-        if not is_needed and self._shutdown_trigger is None:
-            return  # Python may be exiting, and then the reactor can no longer be imported
+    # Waiting
 
-        reactor = IReactorCore(self._session.clock, None)
-        if reactor is None:
+    def when_safe(self) -> Deferred[None]:
+        """Wait until the agent would survive the end of the streams. They continue until then."""
+        safe: Deferred[None] = Deferred()  # cancelling it does not end the wait
+        self._wait_once().addCallback(safe.callback)
+        return safe
+
+    def _wait_once(self) -> Deferred[None]:
+        """Return the wait that is under way, or begin one if there is a reason."""
+        if self._waiting.called and self._open_suspects():
+            self._caller_gave_up = False
+            self._waiting = Deferred.fromCoroutine(self._wait_for_scripts())
+            self._waiting.addTimeout(_MAX_WAIT, self._session.clock).addErrback(_log_failed_wait)
+        return self._waiting
+
+    async def _wait_for_scripts(self) -> None:
+        clock = self._session.clock
+        finding = Deferred.fromCoroutine(self._find_overlaps())
+        scripts = await finding.addTimeout(CLOSE_TIMEOUT, clock)
+        if not self._open_suspects():
             return
 
-        if is_needed and self._shutdown_trigger is None:
-            self._shutdown_trigger = reactor.addSystemEventTrigger(
-                "before", "shutdown", lambda: Deferred.fromCoroutine(self._before_shutdown())
-            )
-        elif not is_needed and self._shutdown_trigger is not None:
-            reactor.removeSystemEventTrigger(self._shutdown_trigger)
-            self._shutdown_trigger = None
-
-    async def _before_shutdown(self) -> None:
-        self._shutdown_trigger = None  # it can no longer be removed
-        self._was_cancelled = False
-        # As without scripts, the readers of these streams notice nothing until `close`.
-        self._stopped_by_shutdown |= self._overlapping
-        with _on_second_ctrl_c(self._session.clock, lambda: self._waiting.cancel()):
-            await self._stop_after_scripts(self._overlapping)
+        # A connection can have only one monitor, and the program may need that of the shared one.
+        connection = await self._session.factory.open_another()
+        try:
+            log = _ScriptLog(scripts, clock)
+            await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
+            while True:
+                progress = log.progress
+                await deferLater(clock, _POLL_INTERVAL)
+                # The answer shows that the log is not just silent because one side was busy.
+                await connection.call("stop", {"Stop": self._session.next_seq()})
+                is_up_to_date = log.progress == progress > 0
+                if is_up_to_date and not log.may_run_script(_filters(self._open_suspects())):
+                    return
+        finally:
+            connection.close()
 
 
 class _ScriptLog:
@@ -217,91 +202,85 @@ class _ScriptLog:
     What an agent's DEBUG log says about the scripts for its latest event.
 
     The log shows the start of an event and the end of each script, but not the end of the event.
+    Several scripts can share a filter, which ``stats`` does not show.
 
-    :param scripts: the filters of the agent's scripts. Several scripts can share a filter, which
-        ``stats`` does not show.
-    :ivar progress: grows with every line of the past, and with every line about scripts.
+    :param scripts: the filters of the agent's scripts.
+    :ivar progress: grows with every line of the past, and whenever a script ends.
     """
 
-    def __init__(self, scripts: list[EventFilter], now: Callable[[], float]) -> None:
+    def __init__(self, scripts: list[EventFilter], clock: IReactorTime) -> None:
         self.progress = 0
         self._scripts = scripts
-        self._now = now
+        self._clock = clock
         self._lines = 0
-
-        self._event: tuple[str, str | None] = ("", None)
-        self._matching: tuple[EventFilter, ...] = ()
-        self._expected = 0  # at least this many scripts run for the event
-        self._ended = 0
-        self._ended_at = 0.0  # by our clock
-        self._ended_at_agent: datetime | None = None
-        self._agent_time: datetime | None = None
-        # How many scripts have run for earlier events that matched the same filters.
-        self._script_counts: dict[tuple[EventFilter, ...], int] = {}
+        self._event: tuple[str, str | None] | None = None
+        self._ended = 0  # the scripts that have ended for this event
+        self._ended_earlier: dict[tuple[EventFilter, ...], int] = {}  # by `_matching_scripts`
+        self._busy_since = LogLine("")
+        self._busy_since_time = 0.0  # when that line arrived
+        self._busy_for = 0.0
 
     def record_received(self, record: Mapping[str, Any]) -> None:
         line = LogLine.parse(record["Log"])
-        self._agent_time = line.time
         self._lines += 1
         if self._lines <= commands.REPLAYED_LINES:
             self.progress += 1
 
         if received := _EVENT_RECEIVED.match(line.text):
-            self._event_received(received[1].removesuffix("-event"), received[2])
+            self._ended_earlier[self._matching_scripts()] = self._ended
+            self._event = (received[1].removesuffix("-event"), received[2])
+            self._ended = 0
+            self._assume_busy(math.inf if self._matching_scripts() else 0, line)
         elif _SCRIPT_IS_SLOW.match(line.text):
-            self._expected = max(self._expected, self._ended + 1)
+            self._assume_busy(math.inf, line)
         elif _SCRIPT_ENDED.match(line.text):
             self.progress += 1
             self._ended += 1
-            self._ended_at = self._now()
-            self._ended_at_agent = line.time
+            was_last = self._ended == self._ended_earlier.get(self._matching_scripts())
+            self._assume_busy(0 if was_last else _SLOW_SCRIPT_DELAY, line)
+        elif self._lines == 1:
+            self._assume_busy(_MAX_WAIT, line)  # a script may have begun just before the first line
+        elif _min_seconds_between(self._busy_since, line) >= self._busy_for:
+            self._busy_for = 0  # that line was an old one
 
-    def _event_received(self, event_type: str, name: str | None) -> None:
-        self._script_counts[self._matching] = self._ended
-        self._event = (event_type, name)
-        self._matching = tuple(script for script in self._scripts if script.matches(*self._event))
-        self._expected = max(len(self._matching), self._script_counts.get(self._matching, 0))
-        self._ended = 0
+    def _matching_scripts(self) -> tuple[EventFilter, ...]:
+        return tuple(each for each in self._scripts if self._event and each.matches(*self._event))
+
+    def _assume_busy(self, seconds: float, line: LogLine) -> None:
+        """Assume that a script runs for this many seconds after the line."""
+        self._busy_since = line
+        self._busy_since_time = self._clock.seconds()
+        self._busy_for = seconds
 
     def may_run_script(self, filters: Iterable[EventFilter]) -> bool:
         """Return whether a script may be running for an event that one of *filters* selects."""
-        if not self._matching or not any(wanted.matches(*self._event) for wanted in filters):
-            return False
-        if self._ended < self._expected:
-            return True
-        if self._matching in self._script_counts:
-            return False
-        return self._seconds_since_script() < _SLOW_SCRIPT_DELAY  # another one may have begun
-
-    def _seconds_since_script(self) -> float:
-        """Return how long ago the last script ended, at least."""
-        since_line = self._now() - self._ended_at
-        if self._agent_time is None or self._ended_at_agent is None:
-            return since_line
-        # The line may be an old one. The log contains only whole seconds.
-        by_log = self._agent_time - self._ended_at_agent - timedelta(seconds=1)
-        return max(since_line, by_log.total_seconds())
+        if self._event is None:
+            may_be_selected = self._lines >= commands.REPLAYED_LINES  # its line is gone
+        else:
+            may_be_selected = any(wanted.matches(*self._event) for wanted in filters)
+        return may_be_selected and self._clock.seconds() < self._busy_since_time + self._busy_for
 
 
-def _filters(streams: Iterable[Exchange]) -> Iterator[EventFilter]:
-    for stream in streams:
-        yield from parse_filter(stream.values["Type"])
+def _min_seconds_between(earlier: LogLine, later: LogLine) -> float:
+    if earlier.time is None or later.time is None:
+        return 0
+    return (later.time - earlier.time).total_seconds() - 1  # the log omits fractions
 
 
-@contextmanager
-def _on_second_ctrl_c(reactor: Any, function: Callable[[], None]) -> Iterator[None]:
-    """Call a function at Ctrl-C instead of the reactor's handler, which only works once."""
-    with ExitStack() as stack:
-        if signal.getsignal(signal.SIGINT) == getattr(reactor, "sigInt", object()):
-            previous = signal.signal(signal.SIGINT, lambda *_: reactor.callFromThread(function))
-            stack.callback(signal.signal, signal.SIGINT, previous)
-        yield
+def _filters(streams: Iterable[Exchange]) -> list[EventFilter]:
+    return [each for stream in streams for each in parse_filter(stream.values["Type"])]
+
+
+def _cancel_at_second_ctrl_c(reactor: Any, waiting: Deferred[None]) -> None:
+    """Replace the reactor's handler of Ctrl-C, which does nothing during a shutdown."""
+    IReactorCore(reactor).addSystemEventTrigger("during", _SECOND_CTRL_C, waiting.cancel)
+    if signal.getsignal(signal.SIGINT) == getattr(reactor, "sigInt", object()):
+        fire = partial(reactor.fireSystemEvent, _SECOND_CTRL_C)
+        signal.signal(signal.SIGINT, lambda *_: reactor.callFromThread(fire))
 
 
 def _log_failed_wait(failure: Failure) -> None:
-    if failure.check(CancelledError):
-        failure.raiseException()
-    if failure.check(TimeoutError):
+    if failure.check(TimeoutError, CancelledError):
         _log.warn("ending a stream, although a script of the agent may still be running")
     else:
         _log.warn("cannot wait for the agent's scripts: {why}", why=reason_text(failure))

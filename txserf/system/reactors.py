@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+from collections.abc import Callable
 from threading import Lock
 from types import ModuleType
-from typing import TypeAlias, Union, cast
+from typing import Any, TypeAlias, Union, cast
 
 from twisted.internet.base import ReactorBase
 from twisted.internet.interfaces import (
@@ -82,6 +83,35 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
 def time_source(reactor: object | None) -> IReactorTime:
     """Return *reactor* or the global one; TypeError if it has no clock."""
     return IReactorTime(reactor_or_global(reactor))
+
+
+class ShutdownTrigger:
+    """
+    A function for which the shutdown of a reactor waits.
+
+    Ctrl-C and SIGTERM stop the reactor without ending an ``async with`` block.
+    """
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self._function = function
+        self._added: tuple[IReactorCore, Any] | None = None
+
+    def add_to(self, clock: IReactorTime) -> None:
+        """Add the trigger, unless that was already done or this is only a `Clock`."""
+        reactor = IReactorCore(clock, None)
+        if reactor is not None and self._added is None:
+            self._added = reactor, reactor.addSystemEventTrigger("before", "shutdown", self._fire)
+
+    def remove(self) -> None:
+        """Remove the trigger if it was added."""
+        if self._added is not None:
+            reactor, trigger = self._added
+            reactor.removeSystemEventTrigger(trigger)
+            self._added = None
+
+    def _fire(self) -> object:
+        self._added = None  # it can no longer be removed
+        return self._function()
 
 
 def use_steady_clock(reactor: IReactorTime) -> None:
