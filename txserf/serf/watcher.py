@@ -23,6 +23,7 @@ from txserf.errors import Closed, ConnectionLost, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import Member
 from txserf.serf.isolation import IsolationDetector, SerfLike, Stats
+from txserf.system.reactors import Poll
 
 _log = Logger(namespace="txserf.serf")
 
@@ -210,7 +211,7 @@ class MemberWatcher:
     def _poll_later(self, delay: float) -> None:
         self._cancel_timer()
         if delay != math.inf:
-            self._timer = self._serf.clock.callLater(max(0.0, delay), self.poll)
+            self._timer = self._serf.clock.callLater(max(0.0, delay), Poll(self.poll))
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():
