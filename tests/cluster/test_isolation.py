@@ -9,9 +9,9 @@ from twisted.internet.defer import succeed
 
 from tests.cluster.view_case import ViewCase
 from txserf import Router
+from txserf.cluster.trust import Trust
 from txserf.rpc.model import Gap
 from txserf.serf.durable_stream import DurableStream
-from txserf.serf.watcher import Trust
 
 
 class DetectionTests(ViewCase):

@@ -13,6 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from txserf.callbacks import wait_at_exit
+from txserf.cluster.isolation import detect_isolation
 from txserf.cluster.tracker import MemberTracker, member_events
 from txserf.connection.protocol import SerfProtocol
 from txserf.connection.state import SerfState
@@ -114,6 +115,7 @@ class RouterService(Service):
             self.serf.startService()
         self.serf.close_hooks.append(self._delay_close)
 
+        detect_isolation(self.serf)  # which switches to a better agent
         self._tracker = MemberTracker()
         self._subscribe()
 

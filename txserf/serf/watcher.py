@@ -7,22 +7,22 @@ can crash an agent that has scripts of its own.
 
 from __future__ import annotations
 
-import enum
 import math
-from collections.abc import Callable
-from typing import Literal
+from collections.abc import Callable, Mapping
+from typing import Literal, Protocol
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
+from txserf.callbacks import Callback
+from txserf.connection.factory import SerfClientFactory
 from txserf.connection.protocol import SerfProtocol
 from txserf.connection.state import SerfState
 from txserf.errors import Closed, ConnectionLost, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import Member
-from txserf.serf.isolation import IsolationDetector, SerfLike, Stats
 from txserf.system.reactors import Poll
 
 _log = Logger(namespace="txserf.serf")
@@ -37,17 +37,21 @@ _MEMBERS_PER_SECOND = 1000
 _MIN_BACKOFF = 1.0
 _MAX_BACKOFF = 60.0
 
-# Seconds that an agent has to join its cluster, for example after a restart of the machine.
-_JOIN_TIMEOUT = 60.0
+Stats = Mapping[str, Mapping[str, str]]
 
 
-class Trust(enum.IntEnum):
-    """How far the last snapshot can be trusted, from the worst to the best."""
+class SerfLike(Protocol):
+    """The part of `Serf` that its watcher uses. Importing `Serf` here would be a cycle."""
 
-    STALE = enum.auto()  # the agent is unreachable, or the last poll has failed
-    ISOLATED = enum.auto()  # members may be listed as failed only because the agent was cut off
-    NOT_JOINED = enum.auto()  # the agent knows only itself, but may still join its cluster
-    FULL = enum.auto()
+    @property
+    def clock(self) -> IReactorTime: ...
+    @property
+    def factory(self) -> SerfClientFactory: ...
+    @property
+    def state(self) -> SerfState: ...
+    def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]: ...
+    def members(self) -> Deferred[list[Member]]: ...
+    def stats(self) -> Deferred[dict[str, dict[str, str]]]: ...
 
 
 @attrs.frozen
@@ -65,6 +69,12 @@ class Snapshot:
     stats: Stats
     connection: SerfProtocol
     uptime: float
+
+
+class Checker(Protocol):
+    """Sees every snapshot before the subscribers, and holds it back until `check` returns."""
+
+    async def check(self, snapshot: Snapshot) -> None: ...
 
 
 @attrs.frozen(eq=False)
@@ -87,11 +97,11 @@ class MemberWatcher:
     """
     Polls the members while it has subscribers. Its polls also reconnect a `Serf` that has given up.
 
-    :ivar isolation: checks every snapshot before the subscribers receive it.
+    :ivar checker: the `IsolationDetector`, as soon as a view or router has asked for one.
     """
 
     def __init__(self, serf: SerfLike) -> None:
-        self.isolation = IsolationDetector(serf)
+        self.checker: Checker | None = None
         self._serf = serf
         self._subscribers: list[Subscriber] = []
         self._stop_listening: Callable[[], None] = lambda: None
@@ -102,16 +112,11 @@ class MemberWatcher:
         self._timer: IDelayedCall | None = None
 
     @property
-    def trust(self) -> Trust:
-        """How far the last snapshot can be trusted now."""
-        snapshot = self._snapshot
-        if snapshot is None or not snapshot.connection.is_open or self._backoff:
-            return Trust.STALE
-        if self.isolation.has_unconfirmed_failures:
-            return Trust.ISOLATED
-        if len(snapshot.members) == 1 and snapshot.uptime < _JOIN_TIMEOUT:
-            return Trust.NOT_JOINED
-        return Trust.FULL
+    def current(self) -> Snapshot | None:
+        """The last snapshot, or None if its connection is lost or a later poll has failed."""
+        if self._snapshot is None or not self._snapshot.connection.is_open or self._backoff:
+            return None
+        return self._snapshot
 
     def subscribe(self, subscriber: Subscriber) -> None:
         """Add a subscriber if it is new, and poll now. Subscribers are called in this order."""
@@ -144,12 +149,14 @@ class MemberWatcher:
         stats = await self._serf.stats()
         if connection is None or not connection.is_open:
             raise ConnectionLost("the two answers may come from different agents")
-        await self.isolation.check(connection, members, stats)
 
         now = self._serf.clock.seconds()
         if self._snapshot is None or self._snapshot.connection is not connection:
             self._first_snapshot_at = now
-        return Snapshot(members, stats, connection, uptime=now - self._first_snapshot_at)
+        snapshot = Snapshot(members, stats, connection, uptime=now - self._first_snapshot_at)
+        if self.checker is not None:
+            await self.checker.check(snapshot)
+        return snapshot
 
     def _publish(self, snapshot: Snapshot, started_at: float) -> None:
         self._snapshot = snapshot
@@ -196,7 +203,7 @@ class MemberWatcher:
         if state is SerfState.CLOSED:
             self._stop_polling()
             self._notify(lambda subscriber: subscriber.on_error(Closed("the Serf is closed")))
-        elif self.trust is Trust.STALE and not waits_for_retry:
+        elif self.current is None and not waits_for_retry:
             self.poll()
 
     def _notify(self, call: Callable[[Subscriber], object]) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from twisted.application.service import Service
 
+from txserf.cluster.isolation import detect_isolation
 from txserf.cluster.tracker import MemberTracker, member_events
 from txserf.formatting.members import name_order
 from txserf.formatting.records import Format
@@ -39,6 +40,7 @@ class EventPrinter(Service):
         """Start to follow the cluster."""
         super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
         self._stream.follow("user,query")
+        detect_isolation(self._serf)  # which switches to a better agent
         self._serf.watcher.subscribe(self._subscriber)
 
     def stopService(self) -> None:

@@ -21,11 +21,11 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf import constant
+from txserf.cluster.trust import Trust
 from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import Member
-from txserf.serf.watcher import Trust
 from txserf.system.processes import ScriptFailed, inherited_environment, run_shell, with_last_output
 from txserf.system.reactors import IReactor
 from txserf.templates.output import OutputFile

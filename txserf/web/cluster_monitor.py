@@ -9,6 +9,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 
 from txserf.cluster.coordinates import CoordinateCache
+from txserf.cluster.isolation import detect_isolation
 from txserf.cluster.tracker import MemberTracker, member_events
 from txserf.cluster.view import ClusterView
 from txserf.rpc.model import EVENT_TYPES, Event, Gap
@@ -50,6 +51,7 @@ class ClusterMonitor(Service):
         self.version = 0
         self.event_counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
         self.gaps = 0
+        self._isolation = detect_isolation(serf)
         self._tracker = MemberTracker()
         self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
 
@@ -108,7 +110,7 @@ class ClusterMonitor(Service):
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""
         periods = []
-        for period in self.serf.watcher.isolation.periods:
+        for period in self._isolation.periods:
             # The start is rounded down, so that it is before the sample of the first failure.
             start = int(time_of_day(self.serf.clock, period.start)) * 1000
             end = None

@@ -8,26 +8,22 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Mapping
-from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredList
-from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf.callbacks import Callback
 from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import Host
 from txserf.connection.protocol import SerfProtocol
-from txserf.connection.state import SerfState
 from txserf.errors import ConnectionLost
 from txserf.log import Logger
 from txserf.rpc.model import Member, MemberStatus
-from txserf.serf.query import Query
+from txserf.serf.serf import Serf
+from txserf.serf.watcher import Snapshot, Stats
 
-_log = Logger(namespace="txserf.serf")
+_log = Logger(namespace="txserf.cluster")
 
 # An agent's health score grows from 0 to 7 while its probes get no answer (Lifeguard's local
 # health multiplier). Below this score, a failure is believed without a ping.
@@ -55,23 +51,12 @@ _SCORE_DELAY = 10.0
 # Seconds after which the last failure that an isolated agent has reported is believed.
 _CONFIRMATION_DELAY = 60.0
 
-Stats = Mapping[str, Mapping[str, str]]
 
-
-class SerfLike(Protocol):
-    """The part of `Serf` that its watcher uses. Importing `Serf` here would be a cycle."""
-
-    @property
-    def clock(self) -> IReactorTime: ...
-    @property
-    def factory(self) -> SerfClientFactory: ...
-    @property
-    def state(self) -> SerfState: ...
-    def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]: ...
-    def members(self) -> Deferred[list[Member]]: ...
-    def stats(self) -> Deferred[dict[str, dict[str, str]]]: ...
-    def query(self, name: str, *, timeout: float) -> Query: ...
-    def when_safe_to_switch(self) -> Deferred[None]: ...
+def detect_isolation(serf: Serf) -> IsolationDetector:
+    """Check all snapshots of this `Serf` from now on, and return its only detector."""
+    if not isinstance(serf.watcher.checker, IsolationDetector):
+        serf.watcher.checker = IsolationDetector(serf)
+    return serf.watcher.checker
 
 
 @attrs.define
@@ -90,7 +75,7 @@ class IsolationDetector:
     :ivar periods: the latest isolations. Each lasts as long as it has unconfirmed failures.
     """
 
-    def __init__(self, serf: SerfLike) -> None:
+    def __init__(self, serf: Serf) -> None:
         self.isolated = False
         self.periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._serf = serf
@@ -126,12 +111,13 @@ class IsolationDetector:
         self._healthy_at = self._serf.clock.seconds()
         self._update_periods()
 
-    async def check(self, connection: SerfProtocol, members: list[Member], stats: Stats) -> None:
+    async def check(self, snapshot: Snapshot) -> None:
         """
         Update the state from a snapshot of the members.
 
         :raises ConnectionLost: if the connection has ended, as after a switch to a better agent.
         """
+        connection, members, stats = snapshot.connection, snapshot.members, snapshot.stats
         if connection is not self._connection:
             self._reset(connection)
         score = _health_score(stats)
