@@ -60,3 +60,16 @@ class ReportStatusTests(RouterCase):
         self.advance(2)
         errors = self.successResultOf(query).errors
         self.assertEqual(errors, {"n1": "cancelled, because txserf is stopping"})
+
+    def test_the_stop_waits_up_to_a_second_for_the_agent_to_take_that_report(self) -> None:
+        self.router.query("deploy")(lambda query: Deferred())
+        service = self.bind(report_status=True, drain=1)
+        self.peer.query("deploy", nodes=["n1"], timeout=60).addErrback(lambda _: None)
+        self.advance(1)
+
+        self.cluster.agents["n1"].pause()
+        stopped = service.stopService()
+        self.advance(1.5)
+        self.assertNoResult(stopped)
+        self.advance(1)
+        self.successResultOf(stopped)

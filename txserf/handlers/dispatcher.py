@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 
+from txserf.connection.protocol import CLOSE_TIMEOUT
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.event_queue import EventQueue
 from txserf.handlers.handler import Audience, Context, Handler
@@ -171,8 +172,9 @@ class Dispatcher:
 
         if isinstance(event, QueryEvent) and self._report_status:
             sent = Deferred.fromCoroutine(_report_status(event, tasks))
-            if result is not Outcome.CANCELLED:  # otherwise, there is no time left to wait
-                await self._wait_unless_aborted(sent)
+            if result is Outcome.CANCELLED:  # `abort` has been called, and will not end this wait
+                sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
+            await self._wait_unless_aborted(sent)
         elif isinstance(event, UserEvent):
             if result is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
