@@ -225,6 +225,14 @@ async def calls_of_a_handler_work_as_tasks(serf: Serf, cluster: EmbeddedCluster)
 
 
 @scenario
+async def a_plain_handler_answers_with_its_result(serf: Serf, cluster: EmbeddedCluster) -> None:
+    router = txserf.Router()
+    router.query("load")(lambda _: "0.31")
+    async with serf.handling(router):
+        assert (await serf.query("load", expect=1, timeout=5)).responses == {"n1": b"0.31"}
+
+
+@scenario
 async def a_timeout_of_asyncio_cancels_a_query(serf: Serf, cluster: EmbeddedCluster) -> None:
     async def wait(query: txserf.aio.Query) -> None:
         await query

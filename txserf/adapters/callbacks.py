@@ -21,9 +21,6 @@ from txserf.waiters import Waiters
 
 _log = Logger(namespace="txserf.serf")
 
-#: Starts a function of the user. It returns None if the function has already finished.
-Starter = Callable[..., Deferred[Any] | None]
-
 #: Whether the caller is a callback or a handler.
 in_callback: ContextVar[bool] = ContextVar("in_callback", default=False)
 
@@ -50,20 +47,20 @@ class CallbackGroup:
         self._discarding = False
         self._running: set[Deferred[Any]] = set()
         self._finished: Waiters[None] = Waiters()
-        self._parent = parent  # so that it remains a child of its own parent
+        self._parent = parent  # keeps it alive, so that its own parent still finds this group
         self._children: WeakSet[CallbackGroup] = WeakSet()
         if parent is not None:
             parent._children.add(self)
 
-    def track(self, start: Starter) -> Starter:
-        """Return a callback for the Twisted object, which calls *start*."""
+    def track(self, start: Callable[..., object]) -> Callable[..., object]:
+        """Return a callback for the Twisted object. *start* returns a Deferred if it continues."""
         return wraps(start)(lambda *args: self._call(start, *args))
 
-    def _call(self, start: Starter, *args: object) -> Deferred[Any] | None:
+    def _call(self, start: Callable[..., object], *args: object) -> Deferred[Any] | None:
         if self._discarding:
             return None
         running = start(*args)
-        if running is None:
+        if not isinstance(running, Deferred):
             return None
 
         self._running.add(running)

@@ -9,7 +9,7 @@ from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from txserf.adapters.callbacks import CallbackGroup, Starter, callback_context, in_callback
+from txserf.adapters.callbacks import CallbackGroup, callback_context, in_callback
 from txserf.adapters.docstrings import copy_help
 from txserf.callbacks import as_deferred, check_callables, from_twisted
 from txserf.rpc import model
@@ -124,15 +124,18 @@ def for_asyncio(item: Any) -> Any:
     return query.bound(lambda _, payload: item.respond(payload))
 
 
-def wrap_callback(function: Callable[..., object]) -> Starter:
+def wrap_callback(function: Callable[..., object]) -> Callable[..., object]:
     """Return a callback for the reactor, which starts *function* in the caller's context."""
     check_callables((function,))
     context = callback_context()
 
+    def call(*args: object) -> object:
+        result = function(*map(for_asyncio, args))
+        return as_deferred(result) or result  # a task inherits the context
+
     @wraps(function, updated=())
-    def start(*args: object) -> Deferred[Any] | None:
-        # If `as_deferred` creates a task, that inherits the context.
-        return context.copy().run(lambda: as_deferred(function(*map(for_asyncio, args))))
+    def start(*args: object) -> object:
+        return context.copy().run(call, *args)
 
     return start
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from twisted.internet.defer import Deferred
 
-from txserf.adapters.callbacks import CallbackGroup, Starter, callback_context, in_callback
+from txserf.adapters.callbacks import CallbackGroup, callback_context, in_callback
 from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
 from txserf.blocking.thread import reactor_thread
 from txserf.blocking.workers import WorkerPool, check_plain_functions
@@ -68,7 +68,7 @@ def wrap_in_worker(
 def add_listener(
     owner: object,
     callbacks: Proxy[CallbackGroup],
-    subscribe: Callable[[Starter], Callable[[], None]],
+    subscribe: Callable[[Callable[..., object]], Callable[[], None]],
     function: Callable[..., object],
 ) -> Callable[[], None]:
     """

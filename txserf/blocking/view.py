@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from txserf.adapters.callbacks import CallbackGroup, Starter, in_callback
+from txserf.adapters.callbacks import CallbackGroup, in_callback
 from txserf.blocking.proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
 from txserf.blocking.serf import Serf
 from txserf.blocking.streams import Feed, add_listener, close_after
@@ -269,7 +269,7 @@ class ClusterView:
         :returns: a function that ends the calls.
         """
 
-        def subscribe(callback: Starter) -> Callable[[], None]:
+        def subscribe(callback: Callable[..., object]) -> Callable[[], None]:
             target = _ensure_started(self.proxy.target())
             unsubscribe = target.on_change(callback)
             self.serf._close_at_exit(target.serf)
