@@ -247,6 +247,14 @@ def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agen
         assert (printed.count("\n"), errors, process.returncode) == (20, "", 0)
 
 
+def test_a_command_that_has_left_out_lines_fails(agent: Agent) -> None:
+    no_room = "import txserf.cli.runner as runner; runner._OUTPUT_LIMIT = -1"
+    program = f"{no_room}; import runpy; runpy.run_module('txserf', run_name='__main__')"
+    command = [sys.executable, "-c", program, "members", "-a", agent.rpc]
+    result = subprocess.run(command, env=environment(), capture_output=True, timeout=20)
+    assert (result.stdout, result.returncode) == (b"", 1)
+
+
 def test_a_closed_pipe_ends_a_command_quietly(shared_cluster: list[Agent]) -> None:
     command = f'"{sys.executable}" -m txserf monitor -a {shared_cluster[0].rpc} -o jsonl | head -1'
     with subprocess.Popen(

@@ -102,6 +102,8 @@ class _Runner:
 
         if self._output_error is not None:
             raise self._output_error
+        if self._result == 0 and not self.stdout.is_complete:
+            return 1  # the writer has reported how many lines are missing
         if not isinstance(self._result, Failure):
             return self._result
         if self._signal_exit_code is not None and self._result.check(CancelledError):

@@ -36,6 +36,7 @@ class BackgroundWriter:
     :param limit: how many characters can wait for the reader. Further lines are left out.
     :param warn: called in the thread, with a message that says how many lines were left out.
     :param on_error: called in the thread as soon as a text cannot be written.
+    :ivar is_complete: whether no line was left out so far.
     """
 
     def __init__(
@@ -46,6 +47,7 @@ class BackgroundWriter:
         warn: Callable[[str], object] = _log.warn,
         on_error: Callable[[OSError], object] = lambda _: None,
     ) -> None:
+        self.is_complete = True
         self._stream = stream
         self._limit = limit
         self._warn = warn
@@ -72,6 +74,7 @@ class BackgroundWriter:
                 self._error = None
                 raise error
             if self._dropped_lines or self._unwritten > self._limit:
+                self.is_complete = False
                 self._dropped_lines += text.count("\n")
                 return
 
