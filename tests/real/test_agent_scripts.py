@@ -97,7 +97,6 @@ router.add_script("member-update=true")
 serf = txserf.blocking.Serf()
 with txserf.blocking.ClusterView(serf), serf.handling(router):
     serf.advertise({"job": "1"}).when_set()
-    print("ready")
     sys.stdin.read()
 """
 
@@ -124,6 +123,14 @@ OVERLAPPING = {
     "aio-break": (["-c", SHOW_LOG + AIO_BREAK], None),
     "blocking": (["-c", BLOCKING], signal.SIGINT),
     "blocking-without-close": (["-c", BLOCKING_WITHOUT_CLOSE], None),
+}
+
+#: Programs that follow the members, and therefore need no stream.
+WITHOUT_STREAM = {
+    "library": ["-c", MEMBERSHIP],
+    "wait": ["-m", "txserf", "wait", "2", "--timeout=60"],
+    "watch": ["-m", "txserf", "members", "--watch"],
+    "template": ["-m", "txserf", "run", "--template=hosts.j2:hosts"],
 }
 
 
@@ -269,9 +276,16 @@ def test_a_switch_to_a_better_agent_waits_for_the_script(node: Node) -> None:
     node.assert_handles_events()
 
 
-def test_a_program_that_only_follows_members_may_even_be_killed(node: Node) -> None:
-    program = node.start(["-c", MEMBERSHIP], until="ready")
+@pytest.mark.parametrize("name", WITHOUT_STREAM)
+def test_a_program_that_only_follows_members_may_even_be_killed(
+    node: Node, name: str, tmp_path: Path
+) -> None:
+    (tmp_path / "hosts.j2").write_text("{{ members | length }}")
+    connections = node.agent.log.count("Accepted client")
+    program = node.start(WITHOUT_STREAM[name], until="")
+    assert holds_in_time(lambda: node.agent.log.count("Accepted client") > connections)
     node.hold_script("tags -set version=2")
+    assert program.poll() is None, node.output
     program.kill()
     program.wait()
     node.release_script()

@@ -220,14 +220,15 @@ class IsolationDetector:
 
         host = await _first_healthy_host(factory)
         self._searched_at = self._serf.clock.seconds()
-        if host is not None:
-            await self._serf.when_safe_to_switch()
-        if host is not None and self._standalone and connection.is_open:
-            # If it has joined in the meantime, leaving would lose the events that it now replays.
+        if host is None:
+            return
+
+        await self._serf.when_safe_to_switch()
+        if self._standalone and connection.is_open:
             members = await self._serf.members()
             if len(_names_with(MemberStatus.ALIVE, members)) > 1:
-                host = None
-        if host is not None and connection.is_open:
+                return  # It has joined. Leaving would lose the events that it now replays.
+        if connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
             factory.switch_to(host, reason)

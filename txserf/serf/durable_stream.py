@@ -18,7 +18,7 @@ from txserf.serf.serf import Serf
 from txserf.serf.streams import EventStream
 
 # Seconds for which a replaced stream stays open, because the agent may still have events for it.
-# An agent with scripts of its own holds back an event until they have ended.
+# An agent holds back an event while its own script runs, and that script may be what reloads us.
 _OVERLAP = 1.0
 _OVERLAP_WITH_SCRIPTS = 60.0
 
