@@ -175,6 +175,8 @@ def print_figures(node: Node, history: History) -> None:
     distinct = len(set(by_agent))
     repeats = len(by_agent) - distinct
     print(f"{node}: txserf handled {handled} events, the agent {distinct} and {repeats} repeats")
+    missed = set(by_agent) - set(payloads(history.txserf_calls))
+    print(f"{node}: txserf missed {len(missed)} of the agent's events")
     longest = ", ".join(f"{part} {lag.seconds:.1f} s" for part, lag in lags(history).items())
     print(f"{node}: longest lag in {len(history.samples)} samples: {longest}")
 
