@@ -44,6 +44,15 @@ class WarningTests(SerfCase):
         self.assertEqual(self.expect_request("stop").body, {"Stop": seq})
         self.successResultOf(stopped)
 
+    def test_the_next_agent_may_be_the_first_with_an_overlap(self) -> None:
+        log = Log(self)
+        self.serf.stream("user")
+        self.accept_stream()
+        self.reconnect()
+        self.accept_stream("*:")
+        self.agent.lose()
+        self.assertIn("-event-handler", log.everything)
+
     def test_the_scripts_of_the_previous_agent_do_not_count(self) -> None:
         stream = self.serf.stream("user")
         self.accept_stream("*:")
