@@ -29,6 +29,7 @@ DIFFERENCES = {
     "These are for other packages of txserf.": [
         "*.Serf.session",
         "*.Serf.close_hooks",
+        "*.Serf.pinned_by",
         "*.Serf.watcher",
         "*.ClusterView.revision",
         "*.Changes.put",

@@ -10,12 +10,9 @@ import math
 from collections import deque
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf.connection.factory import SerfClientFactory
-from txserf.connection.hosts import Host
 from txserf.connection.protocol import SerfProtocol
 from txserf.errors import ConnectionLost
 from txserf.log import Logger
@@ -41,9 +38,6 @@ _PING_INTERVAL = 30.0
 
 # Seconds between two searches for a better agent.
 _SEARCH_INTERVAL = 5.0
-
-# Seconds that another agent of the host list has to answer.
-_STATS_TIMEOUT = 2.0
 
 # The score rises at most this many seconds after a cut: two probe intervals of the wan profile.
 _SCORE_DELAY = 10.0
@@ -205,22 +199,22 @@ class IsolationDetector:
 
     async def _fail_over(self, connection: SerfProtocol) -> None:
         """Leave an isolated or standalone agent if another one reaches its cluster."""
-        factory = self._serf.factory
         if not self.isolated and not self._standalone:
             connection.isolated_since = None
             return
-        if not factory.other_hosts:
+        if len(self._serf.hosts) == 1:
             return
 
         connection.isolated_since = self._healthy_at
-        if self.isolated and factory.pinned_by:
+        if self.isolated and self._serf.pinned_by:
             return  # A stream would lose the events that this agent catches up on later.
         if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
             return
 
-        host = await _first_healthy_host(factory)
+        others = await self._serf.stats_of_other_agents()
         self._searched_at = self._serf.clock.seconds()
-        if host is None:
+        better_hosts = [host for host, stats in others if _reaches_cluster(stats)]
+        if not better_hosts:
             return
 
         await self._serf.when_safe_to_switch()
@@ -231,41 +225,10 @@ class IsolationDetector:
         if connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
-            factory.switch_to(host, reason)
+            self._serf.switch_to(better_hosts[0], reason)
 
 
-async def _first_healthy_host(factory: SerfClientFactory) -> Host | None:
-    """Ask the other agents at the same time, and return the first that reaches a cluster."""
-    hosts = factory.other_hosts
-    checks = [Deferred.fromCoroutine(_is_healthy(factory, host)) for host in hosts]
-    for check in checks:
-        check.addTimeout(_STATS_TIMEOUT, factory.time())
-
-    # A cancelled DeferredList succeeds, so the caller would continue. This Deferred fails instead.
-    done: Deferred[list[tuple[bool, bool]]] = Deferred()
-    all_checks = DeferredList(checks, consumeErrors=True)
-    all_checks.chainDeferred(done)
-    try:
-        outcomes = await done
-    finally:
-        all_checks.cancel()
-
-    for host, (answered, healthy) in zip(hosts, outcomes, strict=True):
-        if answered and healthy:
-            return host
-    return None
-
-
-async def _is_healthy(factory: SerfClientFactory, host: Host) -> bool:
-    connection = await factory.open_to(host)
-    try:
-        response = await connection.call("stats")
-    finally:
-        connection.close()
-
-    stats = response.body
-    if stats is None:
-        return False
+def _reaches_cluster(stats: Stats) -> bool:
     counts = stats["serf"]
     alive_count = int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
     return alive_count > 1 and _health_score(stats) < _unhealthy_score(alive_count)

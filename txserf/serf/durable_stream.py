@@ -84,7 +84,7 @@ class DurableStream:
     def _open(self) -> None:
         stream = self.current = self._serf.stream(self._filter, gaps=True)
         if not self._pins_agent:
-            self._serf.factory.pinned_by.discard(stream)
+            self._serf.pinned_by.discard(stream)
 
         self._replacing.cancel()
         if self._streams:

@@ -1,0 +1,44 @@
+"""Asks the agents of the host list to which a `Serf` is not connected."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import Deferred, DeferredList
+
+from txserf.connection.exchange import Reply
+from txserf.connection.factory import SerfClientFactory
+from txserf.connection.hosts import Host
+from txserf.serf.watcher import Stats
+
+# Seconds that such an agent has to answer.
+_TIMEOUT = 2.0
+
+
+async def stats_of_other_agents(factory: SerfClientFactory) -> list[tuple[Host, Stats]]:
+    """Ask them at the same time, and return those that answer, in the order of a failover."""
+    hosts = factory.other_hosts
+    calls = [Deferred.fromCoroutine(_call_stats(factory, host)) for host in hosts]
+    for call in calls:
+        call.addTimeout(_TIMEOUT, factory.time())
+
+    # A cancelled DeferredList succeeds, so the caller would continue. This Deferred fails instead.
+    done: Deferred[list[tuple[bool, Reply]]] = Deferred()
+    all_calls = DeferredList(calls, consumeErrors=True)
+    all_calls.chainDeferred(done)
+    try:
+        outcomes = await done
+    finally:
+        all_calls.cancel()
+
+    answers = []
+    for host, (answered, reply) in zip(hosts, outcomes, strict=True):
+        if answered and reply.body is not None:
+            answers.append((host, reply.body))
+    return answers
+
+
+async def _call_stats(factory: SerfClientFactory, host: Host) -> Reply:
+    connection = await factory.open_to(host)
+    try:
+        return await connection.call("stats")
+    finally:
+        connection.close()
