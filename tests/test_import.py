@@ -35,6 +35,10 @@ class ImportTests(SynchronousTestCase):
         deferred_modules = {"twisted.internet.endpoints", "twisted.internet.reactor", "OpenSSL"}
         self.assertEqual(loaded & deferred_modules, set())
 
+    def test_closing_an_unused_client_or_serf_installs_no_reactor(self) -> None:
+        loaded = modules_after("import txserf; txserf.Client().disconnect(); txserf.Serf().close()")
+        self.assertNotIn("twisted.internet.reactor", loaded)
+
     def test_the_embedded_cluster_is_loaded_at_its_first_use(self) -> None:
         loaded = modules_after("import txserf; txserf.embedded.EmbeddedCluster()")
         self.assertIn("txserf.embedded", loaded)
