@@ -1,11 +1,11 @@
-"""What the callback of a waiter may do to the others."""
+"""What a waiter may do to the others, and to what it waits for."""
 
 from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.waiters import Waiters
+from txserf.waiters import Waiters, shield
 
 
 class WaitersTests(SynchronousTestCase):
@@ -24,3 +24,19 @@ class WaitersTests(SynchronousTestCase):
         self.waiters.fire(1)
         self.waiters.fire(2)
         self.assertEqual(self.successResultOf(again), 2)
+
+
+class ShieldTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.work: Deferred[int] = Deferred()
+        self.shielded = shield(self.work)
+
+    def test_a_failure_reaches_the_waiter(self) -> None:
+        self.work.errback(ValueError())
+        self.failureResultOf(self.shielded, ValueError)
+
+    def test_after_a_cancellation_the_work_continues_and_keeps_its_failure(self) -> None:
+        self.shielded.cancel()
+        self.failureResultOf(self.shielded, CancelledError)
+        self.work.errback(ValueError())
+        self.failureResultOf(self.work, ValueError)

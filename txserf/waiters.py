@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Generic, TypeVar
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 T = TypeVar("T")
 
@@ -45,3 +46,21 @@ class Waiters(Generic[T]):
             if waiter in self._waiting:
                 del self._waiting[waiter]
                 yield waiter
+
+
+def shield(deferred: Deferred[T]) -> Deferred[T]:
+    """
+    Return a Deferred that can be cancelled without cancelling *deferred*, like ``asyncio.shield``.
+
+    It takes over the result, so later callbacks of *deferred* receive None.
+    """
+    shielded: Deferred[T] = Deferred()
+
+    def failed(failure: Failure) -> Failure | None:
+        if shielded.called:
+            return failure  # nobody waits for it any more, so let Twisted log it
+        shielded.errback(failure)
+        return None
+
+    deferred.addCallbacks(shielded.callback, failed)
+    return shielded

@@ -29,7 +29,7 @@ from txserf.rpc.model import Event, Gap
 from txserf.serf.durable_stream import DurableStream
 from txserf.serf.serf import Serf
 from txserf.serf.watcher import Resync, Snapshot, Subscriber
-from txserf.waiters import Waiters
+from txserf.waiters import Waiters, shield
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -191,9 +191,7 @@ class RouterService(Service):
             self._interrupted(Closed("the service of the router was stopped"))
             self._dispatcher.process_queues()
 
-        stopped: Deferred[None] = Deferred()
-        self._stopped.addCallback(stopped.callback)
-        return stopped
+        return shield(self._stopped)
 
     async def _drain_and_close(self) -> None:
         timer = self.clock.callLater(self._drain_timeout, self._dispatcher.abort)
@@ -220,9 +218,7 @@ class RouterService(Service):
         if self.running and self.working:
             await deferLater(self.clock, 0)  # a MultiService stops all its services in one turn
         if self._is_draining:
-            drained: Deferred[None] = Deferred()
-            self._drained.addCallback(drained.callback)
-            await drained
+            await shield(self._drained)
 
     # -- `Serf.handling`
 

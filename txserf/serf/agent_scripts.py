@@ -30,6 +30,7 @@ from txserf.rpc import commands
 from txserf.rpc.filters import EventFilter, parse_filter
 from txserf.rpc.model import LogLine
 from txserf.system.reactors import ShutdownTrigger
+from txserf.waiters import shield
 
 _log = Logger(namespace="txserf.serf")
 
@@ -161,9 +162,7 @@ class ScriptGuard:
 
     def when_safe(self) -> Deferred[None]:
         """Wait until the agent would survive the end of the streams. They continue until then."""
-        safe: Deferred[None] = Deferred()  # cancelling it does not end the wait
-        self._wait_once().addCallback(safe.callback)
-        return safe
+        return shield(self._wait_once())
 
     def _wait_once(self) -> Deferred[None]:
         """Return the wait that is under way, or begin one if there is a reason."""

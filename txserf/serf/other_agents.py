@@ -8,6 +8,7 @@ from txserf.connection.exchange import Reply
 from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import Host
 from txserf.serf.watcher import Stats
+from txserf.waiters import shield
 
 # Seconds that such an agent has to answer.
 _TIMEOUT = 2.0
@@ -20,12 +21,9 @@ async def stats_of_other_agents(factory: SerfClientFactory) -> list[tuple[Host, 
     for call in calls:
         call.addTimeout(_TIMEOUT, factory.time())
 
-    # A cancelled DeferredList succeeds, so the caller would continue. This Deferred fails instead.
-    done: Deferred[list[tuple[bool, Reply]]] = Deferred()
     all_calls = DeferredList(calls, consumeErrors=True)
-    all_calls.chainDeferred(done)
     try:
-        outcomes = await done
+        outcomes = await shield(all_calls)  # a cancelled DeferredList would succeed
     finally:
         all_calls.cancel()
 

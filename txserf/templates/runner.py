@@ -30,6 +30,7 @@ from txserf.system.processes import ScriptFailed, inherited_environment, run_she
 from txserf.system.reactors import IReactor
 from txserf.templates.output import OutputFile
 from txserf.templates.renderer import RenderError, TemplateRenderer
+from txserf.waiters import shield
 
 _log = Logger(namespace="txserf.cluster")
 
@@ -131,9 +132,7 @@ class TemplateRunner:
 
     def when_updated(self) -> Deferred[None]:
         """Wait for the end of the current update, if there is one."""
-        updated: Deferred[None] = Deferred()
-        self._last_update.addBoth(lambda _: updated.callback(None))
-        return updated
+        return shield(self._last_update)
 
     def start_update(self) -> None:
         """Update the file now, instead of at the scheduled time."""
