@@ -59,11 +59,16 @@ _SCRIPT_IS_SLOW = re.compile(r"Script '.*' slow, execution exceeding", re.DOTALL
 
 
 class ScriptGuard:
-    """Stops the streams of a `Serf` at the agent, as soon as no script for their events runs."""
+    """
+    Stops the streams of a `Serf` at the agent, as soon as no script for their events runs.
+
+    A stream *overlaps* with a script if an event can match the filters of both. Every stream is a
+    *suspect* until its agent's ``stats`` show that it does not. Only the end of a suspect waits.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._suspects: WeakSet[Exchange] = WeakSet()  # they overlap, or that is not known yet
+        self._suspects: WeakSet[Exchange] = WeakSet()
         self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
         self._caller_gave_up = False
         self._has_warned = False
@@ -112,7 +117,7 @@ class ScriptGuard:
         return self._send_stop(stream)
 
     def close(self) -> Deferred[None]:
-        """End all overlapping streams, so that the connection can be closed."""
+        """End the suspects for their readers now, and at the agent as soon as that is safe."""
         streams = [stream for stream in self._open_suspects() if not stream.done]
         stopped = self._stop_when_safe(streams)
         self._session.fail(streams, Closed("this program closed the connection"))
@@ -125,14 +130,14 @@ class ScriptGuard:
             self._shutdown_trigger.remove()
 
     def caller_cancelled(self, failure: Failure) -> Failure:
-        """An errback that lets the next `close` end the current wait."""
+        """Record that a caller has cancelled its wait, so that the next `close` does not wait."""
         self._caller_gave_up = True
         return failure
 
     def _before_shutdown(self) -> Deferred[None]:
         streams = self._open_suspects()
         if streams:
-            _cancel_at_second_ctrl_c(self._session.clock, self._wait_once())
+            _cancel_at_second_ctrl_c(self._session.clock, self._shared_wait())
 
             # As without scripts, their readers notice nothing until the connection is closed.
             assert self._session.open_connection is not None
@@ -145,7 +150,7 @@ class ScriptGuard:
             for stream in streams:
                 self._send_stop(stream)  # not awaited: a frozen agent would cost another second
 
-        self._wait_once().addCallback(send_stops)
+        self._shared_wait().addCallback(send_stops)
         return self.when_safe().addErrback(self.caller_cancelled)
 
     def _send_stop(self, stream: Exchange) -> Deferred[None]:
@@ -162,9 +167,9 @@ class ScriptGuard:
 
     def when_safe(self) -> Deferred[None]:
         """Wait until the agent would survive the end of the streams. They continue until then."""
-        return shield(self._wait_once())
+        return shield(self._shared_wait())
 
-    def _wait_once(self) -> Deferred[None]:
+    def _shared_wait(self) -> Deferred[None]:
         """Return the wait that is under way, or begin one if there is a reason."""
         if self._waiting.called and self._open_suspects():
             self._caller_gave_up = False
@@ -185,12 +190,13 @@ class ScriptGuard:
             log = _ScriptLog(scripts, clock)
             await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
             while True:
-                progress = log.progress
+                earlier_progress = log.progress
                 await deferLater(clock, _POLL_INTERVAL)
-                # The answer shows that the log is not just silent because one side was busy.
+                # This is a ping. Its answer shows that the log is not just late.
                 await connection.call("stop", {"Stop": self._session.next_seq()})
-                is_up_to_date = log.progress == progress > 0
-                if is_up_to_date and not log.may_run_script(_filters(self._open_suspects())):
+                if log.progress == 0 or log.progress != earlier_progress:
+                    continue  # past lines are still arriving, or the next script may just begin
+                if not log.may_run_script(_filters(self._open_suspects())):
                     return
         finally:
             connection.close()
@@ -204,7 +210,8 @@ class _ScriptLog:
     Several scripts can share a filter, which ``stats`` does not show.
 
     :param scripts: the filters of the agent's scripts.
-    :ivar progress: grows with every line of the past, and whenever a script ends.
+    :ivar progress: grows with each of the first lines, which may be past ones, and whenever a
+        script ends.
     """
 
     def __init__(self, scripts: list[EventFilter], clock: IReactorTime) -> None:
@@ -212,9 +219,10 @@ class _ScriptLog:
         self._scripts = scripts
         self._clock = clock
         self._lines = 0
-        self._event: tuple[str, str | None] | None = None
+        self._event: tuple[str, str | None] | None = None  # its type and name
         self._ended = 0  # the scripts that have ended for this event
-        self._ended_earlier: dict[tuple[EventFilter, ...], int] = {}  # by `_matching_scripts`
+        # The same number for the last event with these `_matching_scripts`: how many to expect.
+        self._ended_earlier: dict[tuple[EventFilter, ...], int] = {}
         self._busy_since = LogLine("")
         self._busy_since_time = 0.0  # when that line arrived
         self._busy_for = 0.0
