@@ -124,7 +124,7 @@ class IsolationDetector:
         if alive_count <= 1:
             # One of two nodes cannot tell a cut from a death, and a death is more probable.
             isolated = len(failed) > 1
-        elif self.isolated and self._alive_count <= 1:
+        elif self.isolated and self._alive_count <= 1:  # in the previous snapshot
             isolated = False  # a peer has returned, but the score needs some time to fall
         elif (newly_failed or self.isolated) and score >= _unhealthy_score(alive_count):
             isolated = await self._peers_are_silent(stats["agent"]["name"])

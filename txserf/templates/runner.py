@@ -100,7 +100,7 @@ class TemplateRunner:
         self.running = False
         if self._unsubscribe is not None:
             self._unsubscribe()
-        self._view_ready.cancel()
+        self._view_ready.cancel()  # first, because this schedules an update
         self._next_update.cancel()
         if not self.reloading:
             self._last_update.cancel()
