@@ -1,1 +1,1 @@
-"""Reads and checks options, configuration files and keys."""
+"""Reads and checks options, configuration files and RPC keys."""

@@ -38,7 +38,7 @@ _BUILT_IN_ENDPOINTS = ("tcp", "ssl", "unix")
 @hides_arguments
 def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
     """
-    Return the agents that the options name, with their keys.
+    Return the agents that the options name, with their RPC keys.
 
     An entry of ``--agent`` is a host, or a string for Twisted's ``clientFromString`` such as
     ``unix:/run/serf.sock``. ``NAME:NUMBER`` and ``NAME://...`` are always hosts. A comma inside an
@@ -126,7 +126,7 @@ def _parse_endpoint(text: str) -> IStreamClientEndpoint:
 
 
 def _describe_error(name: str, error: BaseException) -> str:
-    """Say why an endpoint string is invalid, without values that may be keys."""
+    """Say why an endpoint string is invalid, without values that may be RPC keys."""
     if name.casefold() in ("tls", "ssl") and find_spec("OpenSSL") is None:
         return "it needs pyOpenSSL; run: pip install 'twisted[tls]'"
     if isinstance(error, OSError):
@@ -135,7 +135,7 @@ def _describe_error(name: str, error: BaseException) -> str:
 
 
 def _redact(text: str) -> str:
-    """Return an endpoint string without anything that may be a key."""
+    """Return an endpoint string without anything that may be an RPC key."""
     # Keep the type, and the host name unless an @ shows that it may be a password.
     match = re.match(r"\w+:(?:host=)?(?:[\w.-]+(?=:)(?!.*@))?", text, re.DOTALL)
     if match is None:
@@ -146,7 +146,7 @@ def _redact(text: str) -> str:
 @hides_arguments
 def read_key(path: Path, option: str = "auth-key-file") -> str:
     """
-    Return the key in a file, which contains a single line.
+    Return the RPC key or token in a file, which contains a single line.
 
     If other users can read the file, txserf only logs a warning, because containers often cannot
     change the mode of their secrets.

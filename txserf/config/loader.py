@@ -26,14 +26,14 @@ class Config:
 
     The names of files are absolute.
 
-    :ivar hosts: the agents with their keys. There are none with ``--embedded``.
+    :ivar hosts: the agents with their RPC keys. There are none with ``--embedded``.
     :ivar http_token: the token for actions over HTTP. None turns them off.
     :ivar app_router: the router that ``--app`` names.
     :ivar router: the handlers of ``--app``, followed by the scripts.
     :ivar warnings: what a reload could not change, for the log.
     """
 
-    agent: str | None = attrs.field(repr=False)  # it can contain keys
+    agent: str | None = attrs.field(repr=False)  # it can contain RPC keys
     auth_key_file: str | None
     any_node: bool
     handler: tuple[str, ...]
@@ -231,7 +231,7 @@ def _check_reloadable(config: Config, running: Config) -> None:
 
 
 def _reload_hosts(running: Config, warnings: list[str]) -> tuple[Host, ...]:
-    """Return the same agents, perhaps with new keys or certificates."""
+    """Return the same agents, perhaps with new RPC keys or certificates."""
     try:
         return _read_hosts(running)
     except AccessDenied as error:  # root has read the file before twistd changed the user

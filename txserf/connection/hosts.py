@@ -21,7 +21,7 @@ from twisted.python.reflect import safe_repr
 from txserf import constant
 from txserf.errors import InvalidHostURL, InvalidRequest, hides_arguments
 
-# An entry of a host list. Only a URL can contain a key, whose special characters must be
+# An entry of a host list. Only a URL can contain an RPC key, whose special characters must be
 # percent-encoded.
 _ENTRY = r"""(?xs)
     (?P<scheme> (?i:serf):// )?
@@ -30,7 +30,7 @@ _ENTRY = r"""(?xs)
     /?
     (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{2} )* ) )? )
 """
-# The beginning of an invalid entry that cannot belong to a key: its scheme, host and port.
+# The beginning of an invalid entry that cannot belong to an RPC key: its scheme, host and port.
 _SAFE_PREFIX = r"(?:\w+://)?(?:(?:\[[\w.:%-]+\]|[\w.-]+)(?=[:/?#;&\s]|$)(?::[0-9]{1,5}\b)?)?"
 
 
@@ -57,7 +57,7 @@ class Host:
     endpoint: IStreamClientEndpoint | None = attrs.field(default=None, kw_only=True, repr=safe_repr)
 
     def __attrs_post_init__(self) -> None:
-        # These messages hide everything that may be a key in the wrong place.
+        # These messages hide everything that may be an RPC key in the wrong place.
         if self.endpoint is not None and not IStreamClientEndpoint.providedBy(self.endpoint):
             raise InvalidHostURL(
                 f"{_redact(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
@@ -187,7 +187,7 @@ def _is_address(text: str) -> bool:
 
 
 def _redact(value: object) -> str:
-    """Return an invalid value for an error message, with ``***`` for a possible key."""
+    """Return an invalid value for an error message, with ``***`` for a possible RPC key."""
     if not isinstance(value, str):
         return type(value).__name__
 
@@ -252,7 +252,7 @@ def _parse_items(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
     elif isinstance(hosts, str):
         yield from _parse_text(hosts)
     elif IStreamClientEndpoint.providedBy(hosts):
-        # The endpoint of an embedded agent knows its key.
+        # The endpoint of an embedded agent knows its RPC key.
         yield Host(endpoint=hosts, auth_key=getattr(hosts, "auth_key", None))
     elif isinstance(hosts, Iterable):
         for item in hosts:
@@ -290,7 +290,7 @@ def _host_from_match(match: re.Match[str]) -> Host:
 
 def _invalid_entry_error(entry: str, last_entry_with_key: str) -> InvalidHostURL:
     if last_entry_with_key:
-        # The entry may be the rest of a key that contains a comma.
+        # The entry may be the rest of an RPC key that contains a comma.
         subject = f"what follows {_redact(last_entry_with_key)}"
     else:
         subject = _redact(entry)

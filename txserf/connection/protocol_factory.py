@@ -211,7 +211,7 @@ class ProtocolFactory(OptionalInit, ClientFactory):
     @hides_arguments
     def auth_key(self, key: str | None) -> None:
         if key is not None:
-            commands.AUTH.body(commands.AUTH.arguments({"AuthKey": key}))  # checks the key
+            commands.AUTH.body(commands.AUTH.arguments({"AuthKey": key}))  # checks the RPC key
         self._auth_key = key
 
     def time(self) -> IReactor:

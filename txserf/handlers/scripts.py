@@ -2,7 +2,7 @@
 Runs event handler scripts in the same way as ``serf agent -event-handler``.
 
 Scripts get the same environment and input as from Serf's agent, and their output has the same
-effect. Names and payloads of events are never part of a command line, because strangers write them.
+effect. Names and payloads of events are never part of a command line, because they are untrusted.
 
 The rules are from Serf's files ``cmd/serf/command/agent/invoke.go`` and ``event_handler.go``.
 """

@@ -116,7 +116,7 @@ def _without_nil(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
 def _unpack(packed: bytes, make_map: Callable[[list[tuple[Any, Any]]], Any] | None = None) -> Any:
     try:
         return msgpack.unpackb(packed, unicode_errors=_ERRORS, object_pairs_hook=make_map)
-    except Exception as error:  # bytes from a stranger may raise anything
+    except Exception as error:  # untrusted bytes may raise anything
         raise ProtocolError(f"not MessagePack: {type(error).__name__}") from None
 
 
@@ -182,7 +182,7 @@ class Framer:
                 start = end
         except msgpack.OutOfData:
             pass  # the last object is not complete yet
-        except Exception as error:  # bytes from a stranger may raise anything
+        except Exception as error:  # untrusted bytes may raise anything
             self.failure = ProtocolError(f"not MessagePack: {type(error).__name__}")
 
         if objects and self._incomplete:

@@ -68,7 +68,7 @@ _get_name = attrgetter("name")
 #: deadline, agents may send records with an empty ``node``.
 read_query_record: Callable[[bytes], Ack | Answer] = _union_reader(Ack, Answer)
 
-#: Decodes the reply to a key command.
+#: Decodes the reply to a command for gossip keys.
 read_keys = codec.reader(KeyReply)
 
 #: Decodes the reply to ``stats``: ``{section: {name: text}}``.

@@ -424,8 +424,8 @@ class KeyReply(_Value, frozen=True):
     """
     The answers of the nodes to a command for gossip keys.
 
-    :ivar keys: for ``list_keys``, the number of nodes that have each key (base64). ``repr()`` shows
-        only how many keys there are, because they are secret.
+    :ivar keys: for ``list_keys``, the number of nodes that have each gossip key (base64).
+        ``repr()`` shows only how many keys there are, because they are secret.
     :ivar messages: messages by node. Some of them are not errors.
     :ivar nodes: the number of nodes that were asked.
     :ivar errors: the number of nodes that failed.

@@ -101,7 +101,7 @@ class ClusterMonitor(Service):
 
     @property
     def agent(self) -> str | None:
-        """The connected agent without its key, or None while no agent is connected."""
+        """The connected agent without its RPC key, or None while no agent is connected."""
         host = self.serf.connected_host
         if host is None:
             return None

@@ -37,7 +37,7 @@ OUTPUT_LIMIT = 16 << 20
 OUTPUT_HIGH_WATER_MARK = 4 << 20
 _STALL_TIMEOUT = 2.0
 
-# Bytes that are read at once, that a client may pipeline, and that count as a full output buffer.
+# Bytes that are read in one call, that a client may pipeline, and that fill an output buffer.
 _BUFFER_SIZE = 8192
 
 # Headers with longer names are ignored, because Twisted caches 10,000 names of any length.

@@ -100,7 +100,7 @@ def _install_asyncio_reactor() -> None:
 
 
 def _apply_cluster_profile(values: dict[str, Any]) -> None:
-    """Set the agents and their key in *values* from ``--cluster`` or ``$TXSERF_CLUSTER``."""
+    """Set the agents and their RPC key in *values* from ``--cluster`` or ``$TXSERF_CLUSTER``."""
     from txserf.config.profiles import resolve_agent_options
     from txserf.config.settings import load
 
