@@ -140,7 +140,8 @@ class ProtocolFactory(OptionalInit, ClientFactory):
         protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
 
     def _connection_made(self, connection: SerfProtocol, host: Host) -> None:
-        if self.connections > 0 and host != self._last_host:
+        # Compare the labels, because a reload may have changed the RPC key or the certificates.
+        if self.connections > 0 and host.label != self._last_host.label:
             self.failovers += 1
         self.connections += 1
         self.connection = connection
