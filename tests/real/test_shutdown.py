@@ -66,6 +66,9 @@ WAITS = {
     "query": "await serf.query('nobody', timeout=30)",
     "client": "await txserf.Client().stream().watch()",
     "nothing": "await Deferred()",
+    "with-stream": "async with serf.stream('query') as queries: await anext(queries)",
+    "with-view": "async with txserf.ClusterView(serf) as other: await other.wait_for(9)",
+    "with-changes": "async with view.changes() as changes: [_ async for _ in changes]",
 }
 
 

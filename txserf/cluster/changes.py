@@ -9,7 +9,7 @@ import attrs
 from twisted.python.failure import Failure
 
 from txserf import constant
-from txserf.callbacks import CallbackChain
+from txserf.callbacks import CallbackChain, close_at_exit
 from txserf.errors import Closed, SerfError
 from txserf.log import Logger
 from txserf.rpc.model import Member
@@ -62,8 +62,8 @@ class Changes(Feed[Change]):
     async def __aenter__(self) -> Changes:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        self.stop()
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        await close_at_exit(self.stop, exc_type)
 
     def stop(self) -> None:
         """Stop following the changes, and discard those that wait for a reader."""

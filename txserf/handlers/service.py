@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from txserf.callbacks import wait_at_exit
+from txserf.callbacks import close_at_exit
 from txserf.cluster.isolation import detect_isolation
 from txserf.cluster.tracker import MemberTracker, member_events
 from txserf.connection.protocol import SerfProtocol
@@ -232,7 +232,7 @@ class RouterService(Service):
         return self
 
     async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
-        await wait_at_exit(self.stopService(), exc_type)
+        await close_at_exit(self.stopService, exc_type)
 
     # -- settings
 
