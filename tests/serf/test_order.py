@@ -99,16 +99,17 @@ class OrderTests(SerfCase):
         second.reply(second.expect_request("tags").seq)
         other.close()
 
-    def test_a_client_that_was_closed_during_its_wait_blocks_nobody(self) -> None:
-        other = self.start_another_serf()
+    def test_hundreds_of_clients_that_were_closed_during_their_wait_block_nobody(self) -> None:
         self.serf.set_tags({"a": "1"})
         first = self.accept_only_attempt()
-        closed = other.set_tags({"b": "2"})
-        second = self.accept_only_attempt()
-        other.close()
-        second.finish_closing()
-        self.clock.advance(0)
-        self.failureResultOf(closed, Closed)
+        for _ in range(300):
+            other = self.start_another_serf()
+            closed = other.set_tags({"b": "2"})
+            second = self.accept_only_attempt()
+            other.close()
+            second.finish_closing()
+            self.clock.advance(0)
+            self.failureResultOf(closed, Closed)
 
         first.reply(first.expect_request("tags").seq)
         first.finish_closing()

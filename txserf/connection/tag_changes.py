@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 from weakref import WeakValueDictionary
 
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from txserf.connection.exchange import Exchange, RawCall, Reply
@@ -25,20 +25,26 @@ from txserf.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
 _NO_CHANGE: Mapping[str, Any] = {"Tags": {}, "DeleteTags": ()}
 
 # Concurrent requests lose each other's tags at an agent with a -tags-file. So all clients of a
-# reactor take turns, such as the threads of a blocking Client.
-_locks: WeakValueDictionary[tuple[IReactorTime, str], DeferredLock] = WeakValueDictionary()
+# reactor take turns, such as the threads of a blocking Client. Every turn is a callback of one
+# Deferred, because a DeferredLock overflows the stack if a hundred waiters have given up.
+_turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValueDictionary()
 
 
 def change_tags(
     connection: SerfProtocol, changes: Sequence[Exchange], reactor: IReactorTime
 ) -> Deferred[None]:
     """Give every change the effect and the answer that it would have if sent alone, in order."""
-    lock = _locks.setdefault((reactor, connection.host), DeferredLock())
-    return lock.run(_send_changes, connection, changes)
+    sent: Deferred[None] = Deferred()
+
+    def take_turn(_: None) -> Deferred[None]:
+        return Deferred.fromCoroutine(_send_changes(connection, changes)).chainDeferred(sent)
+
+    _turns.setdefault((reactor, connection.host), succeed(None)).addCallback(take_turn)
+    return sent
 
 
 async def _send_changes(connection: SerfProtocol, changes: Sequence[Exchange]) -> None:
-    if not connection.is_open:  # it has ended during the wait for the lock
+    if not connection.is_open:  # it has ended during the wait for its turn
         return
 
     values = changes[0].values
