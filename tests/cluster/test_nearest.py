@@ -72,6 +72,13 @@ class NearestTests(ViewCase):
         self.nearest(view, role="web")
         self.assertEqual(len(self.requested_nodes), 8)
 
+    def test_hundreds_of_calls_can_wait_for_the_same_coordinates(self) -> None:
+        view = self.ready_view()
+        results = [view.nearest("n1") for _ in range(500)]
+        self.run_for(0.5)
+        for result in results:
+            self.successResultOf(result)
+
     def test_a_node_without_a_coordinate_is_an_error(self) -> None:
         failing = self.ready_view().nearest("nobody")
         self.run_for(0.5)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 import attrs
-from twisted.internet.defer import DeferredLock, FirstError, gatherResults
+from twisted.internet.defer import FirstError, gatherResults
 
 from txserf.errors import RpcError
 from txserf.rpc import commands
 from txserf.rpc.model import Coordinate, Member
 from txserf.serf.serf import Serf
+from txserf.waiters import Waiters
 
 # Seconds for which a coordinate is cached. Coordinates change with every probe, but only a little.
 _TTL = 30.0
@@ -42,7 +43,7 @@ class CoordinateCache:
     def __init__(self, serf: Serf) -> None:
         self._serf = serf
         self._cache: dict[str, _CacheEntry] = {}
-        self._lock = DeferredLock()
+        self._waiters: Waiters[None] | None = None  # None unless a fetch is under way
 
     async def nearest(
         self, node: str | None, members: Sequence[Member], within: float | None
@@ -80,8 +81,11 @@ class CoordinateCache:
         coordinates: dict[str, Coordinate | None] = dict.fromkeys(names)
         valid_names = [name for name in coordinates if name]
 
-        # With the lock, concurrent callers use each other's answers.
-        await self._lock.acquire()
+        # Concurrent callers take turns, to use each other's answers. With a DeferredLock, a hundred
+        # of them would overflow the stack.
+        while self._waiters is not None:
+            await self._waiters.wait()
+        waiters = self._waiters = Waiters()
         try:
             self._remove_expired()
             missing = [name for name in valid_names if name not in self._cache]
@@ -92,7 +96,8 @@ class CoordinateCache:
                 coordinates[name] = self._cache[name].coordinate
             return coordinates
         finally:
-            self._lock.release()
+            self._waiters = None
+            waiters.fire(None)
 
     def _remove_expired(self) -> None:
         now = self._serf.clock.seconds()
