@@ -163,8 +163,12 @@ class Node:
         self._stack.enter_context(program)
         self._stack.callback(program.kill)
         assert holds_in_time(lambda: until in self.output), self.output
-        assert holds_in_time(lambda: "script output" in self.agent.log)  # for its own join
+        self.wait_for_own_join()
         return program
+
+    def wait_for_own_join(self) -> None:
+        """Wait for the script of that late event, so that `hold_script` does not hold it."""
+        assert holds_in_time(lambda: "script output" in self.agent.log)
 
     def hold_script(self, command: str = "event -coalesce=false deploy") -> None:
         (self._folder / "hold").touch()
@@ -250,6 +254,7 @@ def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
         assert program.stderr is not None
         assert b"-event-handler" in program.stderr.readline()
         program.stdout.close()
+        node.wait_for_own_join()
 
         # It cannot write the first event, and notices this during the script for the second.
         program.send_signal(signal.SIGSTOP)
