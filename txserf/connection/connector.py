@@ -46,20 +46,6 @@ def connect_to(
         return fail()
 
 
-async def wait_until_open(protocol: SerfProtocol, attempt: Deferred[IProtocol]) -> SerfProtocol:
-    """Wait for a connection and its handshake. Closing the protocol cancels the attempt."""
-    protocol.when_closed().addCallback(lambda _: attempt.cancel())
-    try:
-        await attempt
-        reason = await protocol.opened
-    except Exception:
-        protocol.close()  # the endpoint may still connect it
-        raise
-    if reason is not None:
-        raise reason
-    return protocol
-
-
 @implementer(IConnector)
 class FailoverConnector:
     """

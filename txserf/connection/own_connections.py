@@ -15,6 +15,7 @@ from itertools import islice, takewhile
 import attrs
 from twisted.internet.defer import Deferred
 
+from txserf.connection.additional_connections import AdditionalConnections
 from txserf.connection.exchange import Exchange
 from txserf.connection.factory import SerfClientFactory
 from txserf.connection.protocol import SerfProtocol
@@ -56,9 +57,14 @@ class OwnConnections:
     """
 
     def __init__(
-        self, factory: SerfClientFactory, on_unanswered: FailureHandler, on_lost: FailureHandler
+        self,
+        factory: SerfClientFactory,
+        connections: AdditionalConnections,
+        on_unanswered: FailureHandler,
+        on_lost: FailureHandler,
     ) -> None:
         self._factory = factory
+        self._connections = connections
         self._on_unanswered = on_unanswered
         self._on_lost = on_lost
         self._queues: defaultdict[str, _Queue] = defaultdict(_Queue)
@@ -142,7 +148,7 @@ class OwnConnections:
     async def _send(self, job: _Job, shared: SerfProtocol) -> SerfError:
         """Open a connection, use it, and return why it has ended."""
         try:
-            connection = job.connection = await self._factory.open_another()
+            connection = job.connection = await self._connections.open()
         except SerfError as error:
             return error
         except Exception as failure:  # a custom endpoint may raise anything

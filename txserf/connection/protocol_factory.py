@@ -8,14 +8,11 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, Protocol
 
-import attrs
-from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import ClientFactory
 
 from txserf import constant
-from txserf.connection.connector import connect_to, wait_until_open
 from txserf.connection.exchange import Exchange
 from txserf.connection.hooks import OptionalInit
 from txserf.connection.hosts import Host, Hosts, parse_hosts, peer_label
@@ -160,7 +157,6 @@ class ProtocolFactory(OptionalInit, ClientFactory):
             self.connection = None
         _log.info("{reason}", reason=reason_text(reason))
         if self._listener is not None:
-            self._end_additional_connections(reason)
             self._listener.connection_lost(reason, connection.unanswered)
 
     def _give_up(self, reason: SerfError) -> None:
@@ -220,37 +216,6 @@ class ProtocolFactory(OptionalInit, ClientFactory):
         if self.clock is not None:
             return reactor_or_global(self.clock)
         return reactor_or_global(self._reactor)
-
-    # Additional connections, which a subclass does not see
-
-    def open_another(self) -> Deferred[SerfProtocol]:
-        """
-        Open another connection to the same agent.
-
-        It ends with the main connection, unless the caller closes it earlier.
-        """
-        host = self._last_host
-        may_be_host_name = host.endpoint is None and ":" not in host.address
-        if may_be_host_name and self.connection is not None:
-            # A name may resolve to several agents.
-            peer = self.connection.transport.getPeer()
-            if isinstance(peer, (IPv4Address, IPv6Address)):
-                host = attrs.evolve(host, address=peer.host)
-        return self.open_to(host)
-
-    def open_to(self, host: Host) -> Deferred[SerfProtocol]:
-        """Return a connection to any host, like `open_another`."""
-        protocol = SerfProtocol(heartbeat=None)
-        self._adopt(protocol, host)
-        attempt = connect_to(host, self._reactor, self.connect_timeout, lambda _: protocol)
-        attempt.addTimeout(self.connect_timeout, self.time())
-        return Deferred.fromCoroutine(wait_until_open(protocol, attempt))
-
-    def _end_additional_connections(self, reason: SerfError) -> None:
-        for additional in self._protocols:
-            if additional.close_reason is None:
-                # Wait for the reactor's next turn, because its answer may have arrived just now.
-                self.time().callLater(0, additional.abort, reason)
 
 
 def _log_refusal(error: SerfError | None) -> SerfError | None:

@@ -185,7 +185,7 @@ class ScriptGuard:
             return
 
         # A connection can have only one monitor, and the program may need that of the shared one.
-        connection = await self._session.factory.open_another()
+        connection = await self._session.additional_connections.open()
         try:
             log = _ScriptLog(scripts, clock)
             await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)

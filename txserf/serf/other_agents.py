@@ -5,8 +5,8 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred, DeferredList
 
 from txserf.connection.exchange import Reply
-from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import Host
+from txserf.connection.session import Session
 from txserf.serf.watcher import Stats
 from txserf.waiters import shield
 
@@ -14,12 +14,12 @@ from txserf.waiters import shield
 _TIMEOUT = 2.0
 
 
-async def stats_of_other_agents(factory: SerfClientFactory) -> list[tuple[Host, Stats]]:
+async def stats_of_other_agents(session: Session) -> list[tuple[Host, Stats]]:
     """Ask them at the same time, and return those that answer, in the order of a failover."""
-    hosts = factory.other_hosts
-    calls = [Deferred.fromCoroutine(_call_stats(factory, host)) for host in hosts]
+    hosts = session.factory.other_hosts
+    calls = [Deferred.fromCoroutine(_call_stats(session, host)) for host in hosts]
     for call in calls:
-        call.addTimeout(_TIMEOUT, factory.time())
+        call.addTimeout(_TIMEOUT, session.clock)
 
     all_calls = DeferredList(calls, consumeErrors=True)
     try:
@@ -34,8 +34,8 @@ async def stats_of_other_agents(factory: SerfClientFactory) -> list[tuple[Host, 
     return answers
 
 
-async def _call_stats(factory: SerfClientFactory, host: Host) -> Reply:
-    connection = await factory.open_to(host)
+async def _call_stats(session: Session, host: Host) -> Reply:
+    connection = await session.additional_connections.open_to(host)
     try:
         return await connection.call("stats")
     finally:
