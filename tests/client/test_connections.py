@@ -316,14 +316,9 @@ class HandshakeTests(ClientCase):
         waiting = client.auth(AuthKey="s3cret").event(Name="e").members().request()
         agent.reply(agent.expect_request("auth").seq, error="Invalid authentication token")
         error = self.error_of(waiting, AuthenticationError)
-        self.assertEqual(error.host, agent_label(agent))
+        self.assertEqual(error.host, client.factory.hosts[0].label)
         self.assertEqual(agent.read_requests(), [])
         self.assertIs(agent.closed_by_client, False)
-
-
-def agent_label(agent: Agent) -> str:
-    """Return the label of this agent's host, as errors show it."""
-    return str(getattr(agent.protocol, "host", None))
 
 
 class OrderTests(ClientCase):

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import copy
-import pickle
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 from twisted.internet.protocol import Protocol, ReconnectingClientFactory
+from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Reactor
-from txserf import SerfClientFactory, SerfProtocol
+from tests.fakes import Agent, Log, Reactor
+from txserf import ConnectionLost, SerfClientFactory, SerfProtocol
 
 # What ``clientConnectionLost`` and ``clientConnectionFailed`` may do.
 Reaction = Callable[[Any, Any, Callable[[], object]], object]
@@ -37,10 +36,6 @@ def make_factory(bases: tuple[Any, Any], react: Reaction, calls_super: bool) -> 
     seen: list[object] = []
 
     class RecordingProtocol(protocol_base):  # type: ignore[misc, valid-type]  # a variable
-        def __init__(self) -> None:
-            if calls_super:
-                super().__init__()
-
         def connectionMade(self) -> None:
             if calls_super:
                 super().connectionMade()
@@ -48,8 +43,7 @@ def make_factory(bases: tuple[Any, Any], react: Reaction, calls_super: bool) -> 
             seen.append("connectionMade")
 
         def connectionLost(self, reason: Any) -> None:
-            if calls_super:
-                super().connectionLost(reason)
+            super().connectionLost(reason)
             seen.append(("connectionLost", reason.type))
 
     class RecordingFactory(factory_base):  # type: ignore[misc, valid-type]  # a variable
@@ -57,8 +51,7 @@ def make_factory(bases: tuple[Any, Any], react: Reaction, calls_super: bool) -> 
         maxDelay = 2
 
         def __init__(self) -> None:
-            if calls_super:
-                super().__init__()
+            super().__init__()
             self.seen = seen
 
         def startFactory(self) -> None:
@@ -160,38 +153,62 @@ def test_hooks_can_be_assigned_to_an_instance() -> None:
     assert factory.connections == 2
 
 
-def test_every_connector_of_a_factory_is_retried_until_it_is_stopped() -> None:
+def test_a_factory_keeps_only_one_of_several_connectors() -> None:
     reactor = Reactor()
     factory = SerfClientFactory(reactor=reactor)
-    factory.maxDelay = 1
-    up = reactor.connectTCP("127.0.0.1", 7400, factory)
-    down = reactor.connectTCP("127.0.0.1", 7401, factory)
+    first = reactor.connectTCP("127.0.0.1", 7400, factory)
+    second = reactor.connectTCP("127.0.0.1", 7401, factory)
     for _ in range(3):
-        agent = up.accept()
-        agent.answer_handshake()
-        assert factory.open_connection is not None
-        assert factory.open_connection.host == "127.0.0.1:7400"
-        agent.lose()
-        down.refuse()
-        reactor.advance(4)
+        for connector in (first, second):
+            if connector.state == "connecting":
+                connector.refuse()
+        reactor.advance(5)
+    assert (first.attempts, second.attempts) == (1, 4)
 
-    up.refuse()
-    down.refuse()
     factory.stopTrying()
-    reactor.advance(60)
-    assert (up.attempts, down.attempts) == (4, 4)
+    assert reactor.getDelayedCalls() == []
 
 
-@pytest.mark.parametrize("clone", [copy.deepcopy, lambda each: pickle.loads(pickle.dumps(each))])
-def test_a_copy_has_the_settings_but_not_the_connection(clone: Callable[[Any], Any]) -> None:
-    reactor = Reactor()
-    original = SerfClientFactory()
-    original.clock = reactor
-    original.maxDelay = 2
-    reactor.connectTCP("127.0.0.1", 7400, original).accept().answer_handshake()
+def test_a_missing_call_of_init_is_an_error_before_anything_is_sent() -> None:
+    class Factory(SerfClientFactory):
+        def __init__(self) -> None:
+            pass
 
-    factory = clone(original)
-    assert (factory.maxDelay, factory.connections) == (2, 0)
-    factory.clock = reactor
-    reactor.connectTCP("127.0.0.1", 7400, factory).accept().answer_handshake()
-    assert (original.connections, factory.connections) == (1, 1)
+    class Client(SerfProtocol):
+        def __init__(self) -> None:
+            pass
+
+    for connect in (
+        lambda: Factory().start(),
+        lambda: Reactor().connectTCP("127.0.0.1", 7400, Factory()),
+        lambda: Agent(Client()),
+    ):
+        with pytest.raises(TypeError, match=r"__init__\(\) has to call its base class"):
+            connect()
+
+
+class MissingConnectionLostTests(SynchronousTestCase):
+    def test_the_mistake_is_logged_and_nothing_hangs(self) -> None:
+        class Forgetful(SerfProtocol):
+            def connectionLost(self, reason: Any = None) -> None:
+                pass
+
+        log = Log(self)
+        for way in ("start", "connectTCP"):
+            reactor = Reactor()
+            factory = SerfClientFactory("127.0.0.1", reactor=reactor)
+            factory.protocol = Forgetful
+            if way == "start":
+                factory.start()
+            else:
+                reactor.connectTCP("127.0.0.1", 7373, factory)
+
+            for _ in range(2):
+                agent = reactor.connectors[-1].accept()
+                agent.answer_handshake()
+                call = self.successResultOf(factory.when_connected()).call("members")
+                log.events.clear()
+                agent.lose()
+                self.failureResultOf(call, ConnectionLost)
+                self.assertIn("Forgetful.connectionLost() has to call its base class", log.texts)
+                reactor.advance(1)

@@ -19,11 +19,10 @@ from twisted.internet.interfaces import (
     IProtocolFactory,
     IStreamClientEndpoint,
 )
-from twisted.internet.protocol import Factory, connectionDone
+from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from txserf.connection.hooks import followed_by
 from txserf.connection.hosts import Host
 from txserf.connection.protocol import SerfProtocol
 from txserf.errors import ConnectError
@@ -37,13 +36,51 @@ def connect_to(
     host: Host, reactor: ReactorLike | None, timeout: float, build: Callable[[IAddress], object]
 ) -> Deferred[IProtocol]:
     """Connect the protocol that *build* returns. A custom endpoint may fail with any error."""
-    factory: Any = Factory()
-    factory.buildProtocol = build
-    factory.noisy = False
     try:
-        return host.make_endpoint(reactor_or_global(reactor), timeout).connect(factory)
+        return host.make_endpoint(reactor_or_global(reactor), timeout).connect(_Builder(build))
     except Exception:
         return fail()
+
+
+class _Builder(Factory):
+    """The factory that an endpoint sees."""
+
+    noisy = False
+
+    def __init__(self, build: Callable[[IAddress], object]) -> None:
+        self._build = build
+
+    def buildProtocol(self, addr: Any) -> Any:
+        return self._build(addr)
+
+
+class _Relay(Protocol):
+    """Passes everything on to a protocol, and then reports its loss, as in ``ClientService``."""
+
+    transport: Any
+
+    def __init__(self, protocol: IProtocol, on_lost: Callable[[Failure], None]) -> None:
+        self.wrappedProtocol = protocol
+        self._on_lost = on_lost
+
+    def connectionMade(self) -> None:
+        self.wrappedProtocol.makeConnection(self.transport)
+        if isinstance(self.wrappedProtocol, SerfProtocol):
+            self.wrappedProtocol.when_closed().addCallback(self._protocol_closed)
+
+    def _protocol_closed(self, _: object) -> None:
+        if self.connected:  # the transport of a process cannot abort, and may stay open
+            self._on_lost(connectionDone)
+
+    def dataReceived(self, data: bytes) -> None:
+        self.wrappedProtocol.dataReceived(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self.connected = 0
+        try:
+            self.wrappedProtocol.connectionLost(reason)
+        finally:
+            self._on_lost(reason)
 
 
 @implementer(IConnector)
@@ -144,20 +181,23 @@ class FailoverConnector:
             unwanted.close()
             return unwanted
 
-        def lost(_: object, reason: Failure = connectionDone) -> None:
+        def lost(reason: Failure) -> None:
             if attempt is self._attempt:
                 self._end(reason)
 
         self.state = "connected"
         try:
-            self._protocol = self.factory.buildProtocol(address)
+            protocol = self.factory.buildProtocol(address)
         except Exception:
             _log.failure("buildProtocol() failed for {host}", host=self.target.label)
             self.state = "connecting"  # Twisted reports this as a failed attempt
             raise
         self._cancel_timer()
-        if self._protocol is not None:
-            self._protocol.connectionLost = followed_by(lost, self._protocol.connectionLost)
+        if protocol is None:
+            return None
+        if isinstance(protocol, SerfProtocol):
+            protocol.factory = self.factory  # a subclass may not have set it
+        self._protocol = _Relay(protocol, lost)
         return self._protocol
 
     def _abort(self, reason: Failure) -> None:
@@ -176,6 +216,7 @@ class FailoverConnector:
         if was_connected:
             self.factory.clientConnectionLost(self, reason)
         else:
+            self.factory.attempt_failed(reason)  # a subclass may not pass it on
             self.factory.clientConnectionFailed(self, reason)
         if self.state == "disconnected":  # the factory has not called `connect`
             self.factory.doStop()
