@@ -6,11 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Protocol, ReconnectingClientFactory
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Agent, Log, Reactor
 from txserf import ConnectionLost, SerfClientFactory, SerfProtocol
+from txserf.connection.exchange import Reply
 
 # What ``clientConnectionLost`` and ``clientConnectionFailed`` may do.
 Reaction = Callable[[Any, Any, Callable[[], object]], object]
@@ -151,6 +153,25 @@ def test_hooks_can_be_assigned_to_an_instance() -> None:
         agent.lose()
         reactor.advance(4)
     assert factory.connections == 2
+
+
+def test_a_protocol_may_use_common_names_for_its_own_purposes() -> None:
+    class Announcer(SerfProtocol):
+        def connectionMade(self) -> None:
+            self.calls = [self.send("hello")]
+
+        def send(self, name: str) -> Deferred[Reply]:
+            return self.call("event", {"Name": name})
+
+        def stop(self) -> None:
+            self.close()
+
+    reactor = Reactor()
+    agent = Agent(Announcer(reactor=reactor))
+    agent.answer_handshake()
+    agent.reply(agent.expect_request("event").seq)
+    reactor.advance(30)
+    agent.expect_request("stop")  # the heartbeat
 
 
 def test_a_factory_keeps_only_one_of_several_connectors() -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from txserf.connection.exchange import Connection, Exchange
+from txserf.connection.exchange import Exchange
+from txserf.connection.multiplexer import Multiplexer
 from txserf.errors import ConnectionLost, SerfError
 
 # Seconds that an agent may take for a slow command of `SerfProtocol.call`. It answers nothing else
@@ -25,14 +27,21 @@ class Heartbeat:
     """
     The regular check of one connection.
 
+    :param abort: closes the connection with a reason.
     :param interval: seconds between two checks; None to check only after `wake_up`.
     :param timeout: seconds to wait for the answer to a ping.
     """
 
     def __init__(
-        self, connection: Connection, clock: IReactorTime, interval: float | None, timeout: float
+        self,
+        connection: Multiplexer,
+        abort: Callable[[SerfError], None],
+        clock: IReactorTime,
+        interval: float | None,
+        timeout: float,
     ) -> None:
         self._connection = connection
+        self._abort_connection = abort
         self._clock = clock
         self._interval = interval
         self._timeout = timeout
@@ -98,4 +107,4 @@ class Heartbeat:
                 return
 
     def _abort(self, reason: str) -> None:
-        self._connection.abort(connection_lost_error(self._connection.host, reason))
+        self._abort_connection(connection_lost_error(self._connection.host, reason))

@@ -155,16 +155,17 @@ class OwnConnections:
             message = f"cannot open another connection to {shared.host}: {reason_text(failure)}"
             return ConnectError(message, failures=((shared.host, failure),))
 
+        multiplexer = connection.multiplexer
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
                 try:
-                    await change_tags(connection, list(job.exchanges), self._factory.time())
+                    await change_tags(multiplexer, list(job.exchanges), self._factory.time())
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # they would keep failed calls
                     connection.abort(error)
             else:
-                connection.send(list(job.exchanges))
-        connection.close_when_answered()
+                multiplexer.send(list(job.exchanges))
+        multiplexer.when_answered().addCallback(lambda _: connection.close())
         return await connection.when_closed()
 
     def _put_back(self, job: _Job) -> list[Exchange]:
@@ -181,7 +182,9 @@ class OwnConnections:
         connection = job.connection
         if connection is None:
             return
-        if connection.calls and job.command.ordered_by:  # the next change must not overtake it
-            connection.close_after(_ABANDONED_TIMEOUT)
+        if connection.multiplexer.calls and job.command.ordered_by:
+            # The next change must not overtake it, so wait for its answer for a while.
+            closed = connection.when_closed().addTimeout(_ABANDONED_TIMEOUT, self._factory.time())
+            closed.addErrback(lambda _: connection.close())
         else:
             connection.close()

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from txserf.connection.exchange import Exchange, RawCall, Reply
-from txserf.connection.protocol import SerfProtocol
+from txserf.connection.multiplexer import Multiplexer
 from txserf.errors import SerfError
 from txserf.rpc import codec, commands
 from txserf.rpc.commands import Command
@@ -31,7 +31,7 @@ _turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValu
 
 
 def change_tags(
-    connection: SerfProtocol, changes: Sequence[Exchange], reactor: IReactorTime
+    connection: Multiplexer, changes: Sequence[Exchange], reactor: IReactorTime
 ) -> Deferred[None]:
     """Give every change the effect and the answer that it would have if sent alone, in order."""
     sent: Deferred[None] = Deferred()
@@ -43,7 +43,7 @@ def change_tags(
     return sent
 
 
-async def _send_changes(connection: SerfProtocol, changes: Sequence[Exchange]) -> None:
+async def _send_changes(connection: Multiplexer, changes: Sequence[Exchange]) -> None:
     if not connection.is_open:  # it has ended during the wait for its turn
         return
 
@@ -94,7 +94,7 @@ def _merge(
 
 
 async def _call(
-    connection: SerfProtocol, command: Command, values: Mapping[str, Any], seq: int | None = None
+    connection: Multiplexer, command: Command, values: Mapping[str, Any], seq: int | None = None
 ) -> Reply:
     call = RawCall(command, values)
     call.seq = seq
