@@ -63,6 +63,9 @@ class _Relay(Protocol):
         self.wrappedProtocol = protocol
         self._on_lost = on_lost
 
+    def logPrefix(self) -> str:
+        return type(self.wrappedProtocol).__name__
+
     def connectionMade(self) -> None:
         self.wrappedProtocol.makeConnection(self.transport)
         if isinstance(self.wrappedProtocol, SerfProtocol):
