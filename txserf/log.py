@@ -50,6 +50,6 @@ class _EscapedFailure(Failure):
 
     def printTraceback(self, file: IO[str] | None = None, *args: Any, **kwargs: Any) -> None:
         traceback = io.StringIO()
-        super().printTraceback(traceback, *args, **kwargs)  # type: ignore[no-untyped-call]
+        super().printTraceback(traceback, *args, **kwargs)
         for line in traceback.getvalue().removesuffix("\n").split("\n"):
             print(printable(line), file=file or sys.stderr)

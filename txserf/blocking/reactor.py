@@ -6,8 +6,6 @@ This is the only module of `txserf.blocking` that uses private names of Twisted:
 newest Twisted.
 """
 
-# mypy: allow-untyped-calls
-
 from __future__ import annotations
 
 import os

@@ -105,7 +105,7 @@ class RouterService(Service):
 
         if not self._is_draining:  # otherwise, the previous stop has not closed the file yet
             self._deduplicator.open()
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         if self._is_draining:
             # This ends the previous stop. Its events are still handled.
             self._drained.callback(None)
@@ -182,7 +182,7 @@ class RouterService(Service):
             the service.
         """
         if self.running:
-            super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+            super().stopService()
             self._drained = Deferred()
             self._stopped = Deferred.fromCoroutine(self._drain_and_close())
 

@@ -98,14 +98,14 @@ class Demo(Service):
 
     def startService(self) -> None:
         """Start the first deploy."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         if not self._is_quiet:
             self._simulation = Deferred.fromCoroutine(self._simulate())
             self._simulation.addErrback(Failure.trap, CancelledError, Disconnected)
 
     def stopService(self) -> Deferred[None]:
         """Close the cluster."""
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         self._simulation.cancel()
         return self._cluster.close()
 

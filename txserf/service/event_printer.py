@@ -38,14 +38,14 @@ class EventPrinter(Service):
 
     def startService(self) -> None:
         """Start to follow the cluster."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         self._stream.follow("user,query")
         detect_isolation(self._serf)  # which switches to a better agent
         self._serf.watcher.subscribe(self._subscriber)
 
     def stopService(self) -> None:
         """Stop writing."""
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         self._stream.stop()
         self._serf.watcher.unsubscribe(self._subscriber)
 

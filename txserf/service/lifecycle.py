@@ -25,7 +25,7 @@ class SequentialMultiService(MultiService):
     """Services that start in order or not at all, and stop one after the other in reverse order."""
 
     def __init__(self) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().__init__()
         self._has_opened_ports = False
         self._error: BaseException | None = None
 
@@ -100,7 +100,7 @@ class MainService(SequentialMultiService):
 
     def setServiceParent(self, parent: Any) -> None:
         """Add this service to an application, and set the application's log observer."""
-        super().setServiceParent(parent)  # type: ignore[no-untyped-call]  # Twisted's own
+        super().setServiceParent(parent)
         if self._make_observer is not None:
             parent.setComponent(ILogObserver, self._make_observer())
 

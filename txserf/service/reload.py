@@ -55,14 +55,14 @@ class Reloader(Service):
 
     def startService(self) -> None:
         """Install the signal handler."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         self._previous_handler = signal.signal(signal.SIGHUP, self._signal_received)
         uses_nohup = self._previous_handler is signal.SIG_IGN
         self._had_terminal = _has_terminal() and not uses_nohup
 
     def stopService(self) -> None:
         """Restore the previous signal handler."""
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         signal.signal(signal.SIGHUP, self._previous_handler or signal.SIG_DFL)
 
     def _signal_received(self, *_: object) -> None:

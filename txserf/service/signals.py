@@ -67,12 +67,12 @@ class ForcedExitService(Service):
 
     def startService(self) -> None:
         """Install the signal handlers as soon as the reactor runs."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         self._reactor.callWhenRunning(self._install)
 
     def stopService(self) -> None:
         """Restore the reactor's signal handlers."""
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         for signum, handler in self._previous_handlers.items():
             signal.signal(signum, handler)
         self._previous_handlers = {}

@@ -25,7 +25,7 @@ class SystemdNotifier(MultiService):
     """
 
     def __init__(self, serf: Serf, unready: Callable[[], str | None]) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().__init__()
         self._serf = serf
         self._unready = unready
         self._last_report = ""
@@ -54,7 +54,7 @@ class SystemdNotifier(MultiService):
     def stopService(self) -> object:
         """Report the stop, after which systemd's watchdog expects no messages."""
         self._send("STOPPING=1")
-        return super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        return super().stopService()
 
     @contextmanager
     def reloading(self) -> Iterator[None]:

@@ -50,7 +50,7 @@ class _CloseOnStop(Service):
         self._serf = serf
 
     def stopService(self) -> Deferred[None]:
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         return self._serf.close()
 
 
@@ -71,7 +71,7 @@ def makeService(options: Options) -> IService:
 
     uses_debugger = options.twistd.get("debug")  # Ctrl-C then opens the debugger
     if options.owns_process and not uses_debugger:
-        ForcedExitService().setServiceParent(service)  # type: ignore[no-untyped-call]
+        ForcedExitService().setServiceParent(service)
 
     write = partial(_write_line, stdout, service.fail)
     for child in _make_children(options, write, service.fail):

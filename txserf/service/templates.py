@@ -48,12 +48,12 @@ class TemplateService(Service):
 
     def startService(self) -> None:
         """Start the templates."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         self._restart().addErrback(self._restart_failed)
 
     def stopService(self) -> Deferred[None]:
         """Stop the templates. The Deferred fires when none of their commands is running."""
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         return self._restart()
 
     def replace(self, configs: Iterable[TemplateConfig]) -> None:

@@ -108,7 +108,7 @@ class Template(Service):
             return
         if not self.view.running:
             self.view.startService()
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         self._runner.start()
 
     def stopService(self) -> Deferred[None]:
@@ -117,7 +117,7 @@ class Template(Service):
 
         :returns: a Deferred that fires when no command is running.
         """
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         return self._runner.stop()
 
     def write_once(self) -> Deferred[None]:

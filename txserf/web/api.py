@@ -68,7 +68,7 @@ class APIResource(Resource):
         unready: Callable[[], str | None],
         metrics: Metrics | None,
     ) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().__init__()
         self._broadcaster = broadcaster
         self._monitor = monitor
         self._access = access

@@ -57,7 +57,7 @@ class ClusterMonitor(Service):
 
     def startService(self) -> None:
         """Start to follow the cluster."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         self.started_at = self.serf.clock.seconds()
         self._since = self.started_at
         self.stream.follow("user,query")
@@ -66,7 +66,7 @@ class ClusterMonitor(Service):
 
     def stopService(self) -> Deferred[None]:
         """Stop following the cluster."""
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         self.stream.stop()
         self.serf.watcher.unsubscribe(self._subscriber)
         return self.view.stopService()

@@ -78,7 +78,7 @@ class LimitedRequest(Request):
     def process(self) -> None:
         self.args = {}  # Twisted keeps any number of parameters
         self.channel.idle_since = None
-        super().process()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().process()
 
 
 class LimitedChannel(HTTPChannel):
@@ -96,7 +96,7 @@ class LimitedChannel(HTTPChannel):
     maxHeaders = 64
 
     def __init__(self, site: LimitedSite) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().__init__()
         self.site = site
         self.request: LimitedRequest | None = None
         self.idle_since: float | None = site.reactor.seconds()
@@ -117,13 +117,13 @@ class LimitedChannel(HTTPChannel):
             # would accept ever more connections before that.
             port.numberAccepts = 10
 
-        super().connectionMade()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().connectionMade()
         self.site.add_channel(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.site.remove_channel(self)
         self.request = None
-        super().connectionLost(reason)  # type: ignore[no-untyped-call]  # Twisted's own
+        super().connectionLost(reason)
 
     def abort(self) -> None:
         """Close the connection, and discard its output."""
@@ -136,21 +136,21 @@ class LimitedChannel(HTTPChannel):
     def lineReceived(self, line: bytes) -> None:
         # Folded headers are obsolete (RFC 9112, 5.2), and maxHeaders does not count their lines.
         if line.startswith((b" ", b"\t")):
-            self.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's own
+            self.loseConnection()
         else:
-            super().lineReceived(line)  # type: ignore[no-untyped-call]  # Twisted's own
+            super().lineReceived(line)
 
     def headerReceived(self, line: bytes) -> Any:
         if line.find(b":") > _HEADER_NAME_LIMIT:
             return True
         try:
-            return super().headerReceived(line)  # type: ignore[no-untyped-call]  # Twisted's own
+            return super().headerReceived(line)
         except ValueError:  # a Content-Length with thousands of digits
-            self.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's own
+            self.loseConnection()
             return False
 
     def allHeadersReceived(self) -> None:
-        super().allHeadersReceived()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().allHeadersReceived()
         request = self.requests[-1]
         if self.length == 0 or request.has_token:
             return
@@ -187,19 +187,19 @@ class LimitedChannel(HTTPChannel):
     def pauseProducing(self) -> None:
         if self.stalled_since is None:
             self.stalled_since = self.site.reactor.seconds()
-        super().pauseProducing()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().pauseProducing()
 
     def resumeProducing(self) -> None:
         self.stalled_since = None
         self.buffered = 0
-        super().resumeProducing()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().resumeProducing()
         self.site.schedule_dispatch()
 
     def requestDone(self, request: Request) -> None:
         self.request = None
         self._pipelined = 0  # Twisted passes the rest to rawDataReceived again
         self.idle_since = self.site.reactor.seconds()
-        super().requestDone(request)  # type: ignore[no-untyped-call]  # Twisted's own
+        super().requestDone(request)
 
 
 # For each waiting connection, the function that answers its request. The oldest comes first.
@@ -222,7 +222,7 @@ class LimitedSite(Site):
         reactor: IReactorTime,
         on_close: Callable[[], None],
     ) -> None:
-        super().__init__(resource, reactor=reactor)  # type: ignore[no-untyped-call]  # Twisted's
+        super().__init__(resource, reactor=reactor)
         self.access = access
         self._on_close = on_close
         self._channels: list[LimitedChannel] = []
@@ -250,7 +250,7 @@ class LimitedSite(Site):
         self._on_close()
         for channel in channels:
             if not channel.transport.disconnecting:
-                channel.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's own
+                channel.loseConnection()
 
     # -- connections
 
@@ -284,7 +284,7 @@ class LimitedSite(Site):
             elif is_idle and channel.transport.disconnecting:
                 channel.abort()
             elif is_idle:
-                channel.loseConnection()  # type: ignore[no-untyped-call]  # Twisted's own
+                channel.loseConnection()
 
     def output_buffered(self, size: int) -> None:
         """Disconnect the clients that are furthest behind if too much output waits."""

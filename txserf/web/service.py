@@ -58,19 +58,19 @@ class WebService(Service):
         self.address: str | None = None
 
     def privilegedStartService(self) -> None:
-        super().privilegedStartService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().privilegedStartService()
         self._listening = maybeDeferred(self._endpoint.listen, self._site)
         self._listening.addCallbacks(self._listen_succeeded, self._listen_failed)
 
     def startService(self) -> None:
         """Start to listen, unless `privilegedStartService` was called."""
-        super().startService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().startService()
         if self._listening is None:
             self.privilegedStartService()
 
     def stopService(self) -> Deferred[None]:
         """Stop listening, and close all connections."""
-        super().stopService()  # type: ignore[no-untyped-call]  # Twisted's own
+        super().stopService()
         listening = self._listening
         self._listening = None
         assert listening is not None
