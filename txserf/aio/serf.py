@@ -7,7 +7,9 @@ import copy
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import Any, Literal, overload
+
+from typing_extensions import Self
 
 from txserf import constant
 from txserf.adapters.callbacks import CallbackGroup
@@ -30,9 +32,6 @@ from txserf.handlers.routes import Routes
 from txserf.rpc.model import Gap, MemberEvent, UserEvent
 from txserf.serf import advertise, serf
 from txserf.system.reactors import reactor_for_loop
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class Advertisement(Wrapper[advertise.Advertisement]):

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic
 
+from typing_extensions import Self, TypeVar
+
 from txserf.adapters.callbacks import CallbackGroup
 from txserf.aio.forwarding import (
     ForwardedAttribute,
@@ -21,12 +23,10 @@ from txserf.aio.forwarding import (
 from txserf.callbacks import Callback, from_twisted
 from txserf.cluster.changes import Change
 from txserf.cluster.changes import Changes as TwistedChanges
-from txserf.generics import T
 from txserf.rpc.model import Ack, Answer, LogLine, QueryResult
 from txserf.serf import feed, query, streams
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
+T = TypeVar("T", default=Any)
 
 
 class _Feed(Wrapper[Any], Generic[T]):

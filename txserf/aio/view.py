@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
+
+from typing_extensions import Self
 
 from txserf.adapters.callbacks import CallbackGroup
 from txserf.aio.forwarding import (
@@ -22,9 +24,6 @@ from txserf.cluster.matching import TagMatch
 from txserf.cluster.tracker import DEFAULT_GRACE
 from txserf.errors import InvalidRequest
 from txserf.rpc.model import Member
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class ClusterView(Wrapper[view.ClusterView]):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from twisted.internet.interfaces import IAddress, IListeningPort
+from typing_extensions import Self
 
 from txserf import embedded
 from txserf.blocking.endpoint import Endpoint
@@ -23,9 +23,6 @@ from txserf.blocking.streams import QueryEvent, wrap_in_worker
 from txserf.blocking.workers import WorkerPool
 from txserf.embedded.failure_detector import DEFAULT_FAILURE_DETECTION
 from txserf.errors import hides_arguments
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class _EmbeddedEndpoint(Endpoint):

@@ -6,9 +6,10 @@ import copy
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import Any, Literal, overload
 
 from twisted.internet.defer import Deferred
+from typing_extensions import Self
 
 from txserf import constant
 from txserf.adapters.callbacks import CallbackGroup, in_callback
@@ -33,9 +34,6 @@ from txserf.handlers.router import Router
 from txserf.handlers.routes import Routes
 from txserf.rpc.model import Gap, MemberEvent, QueryResult, UserEvent
 from txserf.serf import advertise, serf
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class Advertisement:

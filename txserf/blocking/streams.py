@@ -10,6 +10,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from twisted.internet.defer import Deferred
+from typing_extensions import Self, TypeVar
 
 from txserf.adapters.callbacks import CallbackGroup, callback_context, in_callback
 from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
@@ -17,13 +18,11 @@ from txserf.blocking.thread import reactor_thread
 from txserf.blocking.workers import WorkerPool, check_plain_functions
 from txserf.callbacks import Callback
 from txserf.errors import RequestTimeout
-from txserf.generics import T
 from txserf.rpc import model
 from txserf.rpc.arguments import check_seconds
 from txserf.serf import feed, streams
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
+T = TypeVar("T", default=Any)
 
 
 class QueryEvent(model.QueryEvent, frozen=True):

@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
+from typing_extensions import Self
 
 from txserf.adapters.callbacks import CallbackGroup, in_callback
 from txserf.blocking.proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
@@ -26,9 +27,6 @@ from txserf.errors import InvalidRequest, SerfError
 from txserf.rpc.arguments import check_positive_int, check_seconds
 from txserf.rpc.model import Member
 from txserf.serf.serf import Serf as TwistedSerf
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 T = TypeVar("T")
 

@@ -6,14 +6,15 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Generic, Literal, Protocol, TypeVar, cast, overload
+from typing import Any, Generic, Literal, Protocol, cast, overload
+
+from typing_extensions import TypeVar
 
 from txserf import constant
 from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.connection.hosts import may_switch_nodes
 from txserf.connection.state import NotStarted
 from txserf.errors import InvalidRequest
-from txserf.generics import T
 from txserf.handlers.handler import Audience, FunctionHandler, ScriptHandler
 from txserf.handlers.observer import Observer
 from txserf.handlers.routes import Route, Routes
@@ -24,6 +25,8 @@ from txserf.rpc.filters import EventFilter
 from txserf.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
 from txserf.serf.serf import RestrictedSerf, Serf
 from txserf.system.processes import require_posix
+
+T = TypeVar("T", default=Any)
 
 # What handlers may return. Only a query has an answer, so the value of an awaitable does not matter
 # for other events.
