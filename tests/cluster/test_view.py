@@ -26,6 +26,17 @@ class SnapshotTests(ViewCase):
         self.assertEqual(view.members, self.read_members())
         self.assertEqual(repr(view), "<ClusterView: 3 members, live>")
 
+    def test_a_loop_over_the_members_survives_a_removal(self) -> None:
+        view = self.ready_view(status="alive")
+        names = []
+        for member in view.members.values():
+            names.append(member.name)
+            if member.name == "n1":
+                self.nodes.fail("n3")
+                self.run_for(10.0)
+        self.assertEqual(names, ["n1", "n2", "n3"])
+        self.assertEqual(list(view.members), ["n1", "n2"])
+
     def test_an_unstarted_view_explains_how_to_start_it(self) -> None:
         view = self.new_view()
         for call in (view.select, view.ring, lambda: view.members):

@@ -31,7 +31,6 @@ DIFFERENCES = {
         "*.Serf.close_hooks",
         "*.Serf.pinned_by",
         "*.Serf.watcher",
-        "*.ClusterView.revision",
         "*.Changes.put",
         "*.Changes.finish",
         "*.RouterService.serf",

@@ -66,7 +66,7 @@ class Proxy(Generic[Target]):
         return not self.is_used
 
     def target(self) -> Target:
-        """Return the Twisted object. Call this only on the reactor."""
+        """Return the Twisted object. Unless `is_used`, call this only on the reactor."""
         thread = reactor_thread()
         if thread not in self._targets:
             self._targets[thread] = self._create(cast(IReactor, thread.reactor))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Literal
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
@@ -15,7 +15,7 @@ from txserf.adapters.callbacks import CallbackGroup, in_callback
 from txserf.blocking.proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
 from txserf.blocking.serf import Serf
 from txserf.blocking.streams import Feed, add_listener, close_after
-from txserf.blocking.thread import Inbox, reactor_thread
+from txserf.blocking.thread import Inbox
 from txserf.blocking.workers import check_plain_functions
 from txserf.cluster import view
 from txserf.cluster.changes import Change
@@ -27,23 +27,6 @@ from txserf.errors import InvalidRequest, SerfError
 from txserf.rpc.arguments import check_positive_int, check_seconds
 from txserf.rpc.model import Member
 from txserf.serf.serf import Serf as TwistedSerf
-
-T = TypeVar("T")
-
-# How many results of `select` are cached.
-_CACHE_SIZE = 128
-
-
-class _Selection(NamedTuple):
-    """The result of ``select()`` at a revision of a view."""
-
-    source: view.ClusterView
-    revision: int
-    members: list[Member]
-
-    @property
-    def is_current(self) -> bool:
-        return self.source.revision == self.revision and not self.source.stale
 
 
 class _EnoughMembers(Exception):
@@ -85,7 +68,6 @@ class ClusterView:
         create = partial(view.ClusterView, status=status, tags=tags, resync=resync, grace=grace)
         create(TwistedSerf(Host()))  # this checks all arguments
         self.serf = serf
-        self._cache: dict[object, _Selection] = {}
         self._callbacks = Proxy(lambda _: CallbackGroup(serf._callbacks.target()))
         self.proxy = Proxy(lambda _: create(serf.proxy.target()), view.ClusterView.stopService)
 
@@ -123,7 +105,7 @@ class ClusterView:
         return LazyMapping(self._copy_members)
 
     def _copy_members(self) -> Mapping[str, Member]:
-        return self._read_when_ready(lambda target: dict(target.members))
+        return dict(self._ready_view().members)
 
     def select(
         self,
@@ -133,27 +115,7 @@ class ClusterView:
         **more_tags: TagMatch,
     ) -> list[Member]:
         """Return the members with this status and these tags; see `txserf.ClusterView.select`."""
-        if type(tags) is not dict:  # the cached case is so fast that even this call would count
-            tags = read_now(tags)
-
-        if not _has_only_patterns(status, tags, more_tags):
-            matcher = MemberMatcher("select", status, tags, more_tags)
-            candidates = self.select(status=status, tags=_patterns(tags, more_tags))
-            return [member for member in candidates if matcher.matches(member)]
-
-        def select(target: view.ClusterView) -> _Selection:
-            members = target.select(status=status, tags=tags, **more_tags)
-            return _Selection(target, target.revision, members)
-
-        # The cache saves two thread switches, and makes a call 30 times as fast at 20 members.
-        key = (reactor_thread(), status, *tags.items(), *more_tags.items())
-        selection = self._cache.get(key)
-        if selection is None or not selection.is_current:
-            if len(self._cache) >= _CACHE_SIZE:
-                self._cache.clear()
-            selection = self._read_when_ready(select)
-            self._cache[key] = selection
-        return list(selection.members)
+        return self._ready_view().select(status=status, tags=tags, **more_tags)
 
     def ring(
         self,
@@ -218,7 +180,7 @@ class ClusterView:
 
         def wait(target: view.ClusterView) -> Deferred[list[Member]]:
             wait_for = partial(target.wait_for, status=status, tags=patterns)
-            if not callable(count) and _has_only_patterns(status, tags, more_tags):
+            if not callable(count) and not matcher.predicates:
                 return wait_for(count, timeout=timeout)
             if timeout is None:
                 return wait_for(pass_to_caller)
@@ -232,14 +194,11 @@ class ClusterView:
         except _EnoughMembers as enough:
             return enough.members
 
-    def _read_when_ready(self, function: Callable[[view.ClusterView], T]) -> T:
-        def read(target: view.ClusterView) -> Any:
-            if target.stale:
-                return target.when_ready().addCallback(function)
-            return function(target)
-
-        result: T = self.proxy.call(read)
-        return result
+    def _ready_view(self) -> view.ClusterView:
+        """Return the Twisted view when it is ready. Any thread can read its members."""
+        if self.proxy.is_used and not self.proxy.target().stale:
+            return self.proxy.target()  # this saves two thread switches
+        return self.proxy.call(lambda target: target.when_ready())
 
     stale = ForwardedAttribute[bool](unused=True)
     isolated = ForwardedAttribute[bool](unused=False)
@@ -280,16 +239,6 @@ def _patterns(tags: Mapping[str, TagMatch] | None, more: Mapping[str, TagMatch])
     """Return the tags without the predicates, which may depend on the caller's thread."""
     criteria = {**(tags or {}), **more}
     return {tag: criterion for tag, criterion in criteria.items() if isinstance(criterion, str)}
-
-
-def _has_only_patterns(status: object, tags: object, more_tags: Mapping[str, object]) -> bool:
-    """Return whether a selection contains neither a predicate nor a value of the wrong type."""
-    if not isinstance(tags, dict):
-        return False
-    for criterion in (status, *tags.values(), *more_tags.values()):
-        if criterion is not None and not isinstance(criterion, str):
-            return False
-    return True
 
 
 def _ensure_started(target: view.ClusterView) -> view.ClusterView:

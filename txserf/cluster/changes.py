@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sized
+from collections.abc import Callable
 
 import attrs
 from twisted.python.failure import Failure
@@ -43,17 +43,20 @@ class Changes(Feed[Change]):
     The changes of a view, in order. See `ClusterView.changes`.
 
     :param buffer: how many changes may wait for a reader. None: `constant.STREAM_BUFFER`, or twice
-        the number of *members* if that is more. Otherwise, the first snapshot of a large cluster
+        the number of members if that is more. Otherwise, the first snapshot of a large cluster
         would not fit.
     :param unsubscribe: called with this object when it ends.
     """
 
     def __init__(
-        self, buffer: int | None, members: Sized, unsubscribe: Callable[[Changes], None]
+        self,
+        buffer: int | None,
+        count_members: Callable[[], int],
+        unsubscribe: Callable[[Changes], None],
     ) -> None:
         super().__init__(buffer or constant.STREAM_BUFFER)
         self._buffer_grows = buffer is None
-        self._members = members
+        self._count_members = count_members
         self._unsubscribe = unsubscribe
 
     def __repr__(self) -> str:
@@ -75,7 +78,7 @@ class Changes(Feed[Change]):
     def put(self, change: Change) -> None:
         """Deliver a change."""
         if self._buffer_grows:
-            self._resize_buffer(max(self._limit or 0, 2 * len(self._members)))
+            self._resize_buffer(max(self._limit or 0, 2 * self._count_members()))
         self._deliver(change)
 
     def finish(self, reason: SerfError) -> None:

@@ -13,9 +13,6 @@ from txserf.rpc.model import Member
 #: value, or None if the member does not have the tag.
 TagMatch = str | Callable[[str | None], object]
 
-# A text without any of these characters is a plain word, which indexes find.
-_REGEX_SYNTAX = re.compile(r"[\\.*+?(){}|\[\]^$]")
-
 
 class MemberMatcher:
     """
@@ -26,10 +23,9 @@ class MemberMatcher:
     :param tags: for each tag, a pattern or a predicate.
     :param more_tags: more tags, from the keyword arguments of the caller.
     :raises InvalidRequest: for an argument of another type, and for an invalid pattern.
-    :ivar criteria: the exact value or a predicate for each tag. The key None contains the status.
+    :ivar patterns: the pattern for each tag that has one. The key None contains the status.
+    :ivar predicates: the predicate for each of the other tags.
     """
-
-    __slots__ = ("criteria",)
 
     def __init__(
         self,
@@ -43,60 +39,45 @@ class MemberMatcher:
         if tags is not None and not isinstance(tags, Mapping):
             raise InvalidRequest(f"{caller}: tags must be a mapping, not {tags!r}")
 
-        self.criteria: dict[str | None, TagMatch] = {}
+        self.patterns: dict[str | None, re.Pattern[str]] = {}
+        self.predicates: dict[str, Callable[[str | None], object]] = {}
         if status is not None:
             # This turns an enum member into its value, whatever its own __str__ returns.
-            plain_status = str.__str__(status)
-            self.criteria[None] = _compile_pattern(f"{caller}: status", plain_status)
-        if tags:
-            self._add_tags(caller, tags)
-        if more_tags:
-            self._add_tags(caller, more_tags)
+            self.patterns[None] = _compile(f"{caller}: status", str.__str__(status))
+        for tag, criterion in {**(tags or {}), **(more_tags or {})}.items():
+            self._add_tag(caller, tag, criterion)
 
-    def _add_tags(self, caller: str, tags: Mapping[str, TagMatch]) -> None:
-        for tag, criterion in tags.items():
-            if not isinstance(tag, str):
-                raise InvalidRequest(f"{caller}: a tag must be str, not {tag!r}")
+    def _add_tag(self, caller: str, tag: str, criterion: TagMatch) -> None:
+        if not isinstance(tag, str):
+            raise InvalidRequest(f"{caller}: a tag must be str, not {tag!r}")
 
-            label = f"{caller}: tag {tag!r}"
-            if isinstance(criterion, str):
-                criterion = _compile_pattern(label, criterion)
-            elif not callable(criterion):
-                raise InvalidRequest(f"{label} must be str or a predicate, not {criterion!r}")
-            elif iscoroutinefunction(criterion):  # It returns a coroutine, which is always true.
-                raise InvalidRequest(f"{label} needs a normal function, not a coroutine function")
-            self.criteria[tag] = criterion
+        label = f"{caller}: tag {tag!r}"
+        if isinstance(criterion, str):
+            self.patterns[tag] = _compile(label, criterion)
+        elif not callable(criterion):
+            raise InvalidRequest(f"{label} must be str or a predicate, not {criterion!r}")
+        elif iscoroutinefunction(criterion):  # It returns a coroutine, which is always true.
+            raise InvalidRequest(f"{label} needs a normal function, not a coroutine function")
+        else:
+            self.predicates[tag] = criterion
 
     def matches(self, member: Member) -> bool:
         """Return whether a member has this status and these tags."""
-        for key, criterion in self.criteria.items():
-            value = value_of(member, key)
-            if isinstance(criterion, str):
-                if value != criterion:
-                    return False
-            elif not criterion(value):
+        return self.matches_patterns(member) and self.matches_predicates(member)
+
+    def matches_patterns(self, member: Member) -> bool:
+        for tag, pattern in self.patterns.items():
+            value = member.status if tag is None else member.get_tag(tag)
+            if value is None or not pattern.fullmatch(value):
                 return False
         return True
 
+    def matches_predicates(self, member: Member) -> bool:
+        return all(predicate(member.get_tag(tag)) for tag, predicate in self.predicates.items())
 
-def _compile_pattern(label: str, text: str) -> TagMatch:
-    """Return a plain word as it is, and a regular expression as a predicate."""
-    if _REGEX_SYNTAX.search(text) is None:
-        return text
 
+def _compile(label: str, text: str) -> re.Pattern[str]:
     try:
-        pattern = re.compile(text)
+        return re.compile(text)
     except (re.error, OverflowError, RecursionError) as error:
         raise InvalidRequest(f"{label}: {text!r} is not a regular expression: {error}") from None
-
-    def matches(value: str | None) -> bool:
-        return value is not None and pattern.fullmatch(value) is not None
-
-    return matches
-
-
-def value_of(member: Member, key: str | None) -> str | None:
-    """Return the value of a member's tag, or its status if *key* is None."""
-    if key is None:
-        return member.status
-    return member.get_tag(key)

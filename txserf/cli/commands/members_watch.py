@@ -82,31 +82,21 @@ def _print_change(output: CommandOutput, kind: str, member: Member) -> None:
 async def _redraw_table(context: CommandContext, view: ClusterView, selector: Selector) -> None:
     """Draw the table, and draw it again whenever it would look different."""
     console = context.output.console
-    change_count = 0
-
-    def member_changed(old: Member | None, new: Member | None) -> None:
-        nonlocal change_count
-        change_count += 1
-
     await view.when_ready(math.inf)
     context.log.level = LogLevel.error  # because warnings would appear in the middle of the table
-    unsubscribe = view.on_change(member_changed)
     context.output.write(CLEAR_SCREEN)
 
     drawn_state = None
-    try:
-        while True:
-            connection_error = context.serf.why_disconnected
-            state = (change_count, console.size, connection_error)
-            if state != drawn_state:
-                members = selector.filter(view.members.values())
-                context.output.write(_format_screen(console, members, connection_error))
-                drawn_state = state
+    while True:
+        connection_error = context.serf.why_disconnected
+        state = (view.members, console.size, connection_error)
+        if state != drawn_state:
+            members = selector.filter(view.members.values())
+            context.output.write(_format_screen(console, members, connection_error))
+            drawn_state = state
 
-            await deferLater(context.serf.clock, _REDRAW_INTERVAL)
-            await view.when_ready(math.inf)  # raises an error if the view has failed
-    finally:
-        unsubscribe()
+        await deferLater(context.serf.clock, _REDRAW_INTERVAL)
+        await view.when_ready(math.inf)  # raises an error if the view has failed
 
 
 def _format_screen(console: Console, members: list[Member], connection_error: str | None) -> str:
