@@ -12,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from txserf.connection.protocol import CLOSE_TIMEOUT
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.event_queue import EventQueue
-from txserf.handlers.handler import Audience, Context, Handler
+from txserf.handlers.handler import Context, Handler
 from txserf.handlers.observer import Observer, Outcome, notify
 from txserf.handlers.responses import ResponseFailed, send_status
 from txserf.handlers.routes import Routes
@@ -82,7 +82,7 @@ class Dispatcher:
     def dropped(self) -> int:
         return sum(queue.dropped for queue in self._queues)
 
-    def dispatch(self, event: Event, audience: Audience) -> None:
+    def dispatch(self, event: Event, is_existing: bool) -> None:
         """Queue an event, and start its handlers if the concurrency limit allows it."""
         candidates = self.routes.candidates(event)
         if not candidates:
@@ -93,7 +93,7 @@ class Dispatcher:
             queue = self._query_queues[keys]
         else:
             queue = self._event_queue
-        queue.put(event, audience)
+        queue.put(event, is_existing)
         self._process_queue(queue)
 
     def process_queues(self) -> None:
@@ -117,9 +117,9 @@ class Dispatcher:
         queue.is_starting = True
         try:
             while queue and queue.in_progress < self.concurrency:
-                event, audience = queue.get()
+                event, is_existing = queue.get()
                 # A reload may have replaced the routes while the event waited.
-                handlers = self.routes.handlers(event, audience)
+                handlers = self.routes.handlers(event, is_existing)
                 if handlers:
                     Deferred.fromCoroutine(self._handle(event, handlers, queue))
         finally:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 
-from txserf.handlers.handler import Audience
 from txserf.handlers.task import describe
 from txserf.log import Logger
 from txserf.rpc.model import Event
@@ -27,19 +26,19 @@ class EventQueue:
         self.in_progress = 0
         self.is_starting = False
         self._max_size = max_size
-        self._events: deque[tuple[Event, Audience]] = deque()
+        self._events: deque[tuple[Event, bool]] = deque()
         self._overflow_logged = False
 
     def __len__(self) -> int:
         return len(self._events)
 
-    def put(self, event: Event, audience: Audience) -> None:
-        """Add an event at the end of the queue."""
-        self._events.append((event, audience))
+    def put(self, event: Event, is_existing: bool) -> None:
+        """Add an event at the end of the queue. See `Routes.handlers` for *is_existing*."""
+        self._events.append((event, is_existing))
         if len(self._events) > self._max_size:
             self._drop_oldest()
 
-    def get(self) -> tuple[Event, Audience]:
+    def get(self) -> tuple[Event, bool]:
         """Remove and return the oldest event."""
         self._overflow_logged = False
         return self._events.popleft()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable, Hashable
 from functools import partial
 from inspect import isasyncgen, isawaitable, isgenerator, ismethod
@@ -27,18 +26,6 @@ _log = Logger(namespace="txserf.handlers")
 RESPONSE_TYPES = (bytes, str)
 
 
-class Audience(enum.Flag):
-    """
-    The handlers that receive an event.
-
-    This is `ALL`, except for the join of the members that exist at the start of the service.
-    """
-
-    EXISTING = enum.auto()  # scripts, and functions with `existing=True`
-    CHANGES_ONLY = enum.auto()
-    ALL = EXISTING | CHANGES_ONLY
-
-
 class Context(Protocol):
     """What a handler may need in addition to its event."""
 
@@ -50,31 +37,6 @@ class Context(Protocol):
         """Return the name and tags of the agent's node."""
 
 
-class Handler(Protocol):
-    """
-    Handles events.
-
-    :ivar label: the name of the handler in logs and metrics.
-    :ivar key: the same for all handlers that run the same function or command.
-    :ivar audience: whether it receives the existing members at the start.
-    """
-
-    @property
-    def label(self) -> str: ...
-
-    @property
-    def key(self) -> Hashable: ...
-
-    @property
-    def audience(self) -> Audience: ...
-
-    def accepts(self, event: Event) -> bool:
-        """Whether the handler is for this event, whose type and name match."""
-
-    def handle(self, event: Event, context: Context) -> object:
-        """Handle *event*. The caller waits for the result if it is awaitable."""
-
-
 @attrs.define(eq=False)
 class FunctionHandler:
     """
@@ -82,12 +44,14 @@ class FunctionHandler:
 
     :ivar may_respond: whether the function may return an answer, because it handles queries.
     :ivar matcher: which members of a member event the function receives. None: all.
+    :ivar wants_existing: whether it receives the members that exist at the start, as a join.
+    :ivar label: its name in logs and metrics.
     """
 
     function: Callable[..., object]
     may_respond: bool = True
     matcher: MemberMatcher | None = None
-    audience: Audience = Audience.CHANGES_ONLY
+    wants_existing: bool = False
 
     label: str = attrs.field(init=False)
     call: Callable[..., object] = attrs.field(init=False)  # the function, or a wrapper of it
@@ -108,6 +72,7 @@ class FunctionHandler:
 
     @property
     def key(self) -> Hashable:
+        """The same for all handlers that run the same function."""
         if ismethod(self.function):
             return self.function  # every access creates another object, but they are equal
         return id(self.function)
@@ -162,7 +127,7 @@ class ScriptHandler:
 
     command: str
     rpc_auth: bool = False
-    audience: Audience = attrs.field(default=Audience.EXISTING, init=False)
+    wants_existing = True
 
     @property
     def key(self) -> Hashable:
@@ -187,3 +152,6 @@ class ScriptHandler:
             return None
 
         return context.local_node().addCallback(spawn).addCallback(to_response)
+
+
+Handler = FunctionHandler | ScriptHandler

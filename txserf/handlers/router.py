@@ -15,7 +15,7 @@ from txserf.cluster.matching import MemberMatcher, TagMatch
 from txserf.connection.hosts import may_switch_nodes
 from txserf.connection.state import NotStarted
 from txserf.errors import InvalidRequest
-from txserf.handlers.handler import Audience, FunctionHandler, ScriptHandler
+from txserf.handlers.handler import FunctionHandler, ScriptHandler
 from txserf.handlers.observer import Observer
 from txserf.handlers.routes import Route, Routes
 from txserf.handlers.scripts import parse_spec
@@ -170,8 +170,7 @@ class Router(Generic[T]):
 
         def decorate(function: MemberHandler) -> MemberHandler:
             handler = _make_handler("member_event", function, may_respond=False, matcher=matcher)
-            if existing:
-                handler.audience = Audience.EXISTING
+            handler.wants_existing = existing
             for kind in dict.fromkeys(kinds):
                 self._routes.append(Route(EventFilter(f"member-{kind}"), handler))
             return function

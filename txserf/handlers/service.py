@@ -20,7 +20,6 @@ from txserf.connection.state import SerfState
 from txserf.errors import Closed, Disconnected, SerfError, reason_text
 from txserf.handlers.deduplication import Deduplicator
 from txserf.handlers.dispatcher import Dispatcher
-from txserf.handlers.handler import Audience
 from txserf.handlers.local_node import LocalNode, LocalNodeCache
 from txserf.handlers.observer import Observer, notify
 from txserf.handlers.routes import Routes
@@ -143,9 +142,9 @@ class RouterService(Service):
         is_first = not self._tracker.members
         for event in member_events(self._tracker.update(snapshot)):
             if not is_first:
-                self._dispatch(event, Audience.ALL)
+                self._dispatch(event)
             elif event.kind == "join":
-                self._dispatch(event, Audience.EXISTING)
+                self._dispatch(event, is_existing=True)
         self._next_snapshot.fire(None)
 
     def _event_received(self, event: Event | Gap) -> None:
@@ -156,11 +155,11 @@ class RouterService(Service):
                 seconds=event.resumed_at - event.lost_at,
             )
         else:
-            self._dispatch(event, Audience.ALL)
+            self._dispatch(event)
 
-    def _dispatch(self, event: Event, audience: Audience) -> None:
+    def _dispatch(self, event: Event, *, is_existing: bool = False) -> None:
         if self.running:
-            self._dispatcher.dispatch(event, audience)
+            self._dispatcher.dispatch(event, is_existing)
 
     def _interrupted(self, reason: SerfError) -> None:
         self._connection = None
