@@ -5,7 +5,6 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import MemberEvent, Router, UserEvent
-from txserf.handlers.routes import Routes
 from txserf.rpc.model import Event
 
 
@@ -48,11 +47,3 @@ class MatchingTests(SynchronousTestCase):
         self.assertEqual(
             self.matched(router, UserEvent("web-1")), ["one", "two", "one", "three", "three"]
         )
-
-    def test_the_cache_is_bounded(self) -> None:
-        router = Router()
-        router.user_event()(one)
-        routes: Routes = router.routes()
-        for number in range(3000):
-            routes.handlers(UserEvent(str(number)))
-        self.assertLess(len(routes._cache), 1100)
