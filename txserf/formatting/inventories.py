@@ -11,9 +11,9 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from txserf.connection.hosts import port_number
+from txserf.connection.hosts import address_label, port_number
 from txserf.errors import encodable
-from txserf.formatting.members import format_address, prometheus_target
+from txserf.formatting.members import format_address
 from txserf.rpc.model import Member
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,251}[A-Za-z0-9_])?")
@@ -27,7 +27,8 @@ _RESERVED_NAME = re.compile(
     r".*localhost.*|ip6-loopback|127\..*|all|ungrouped|(?:status|tag)_.*", re.IGNORECASE
 )
 
-_INVALID_IN_GROUP = re.compile(r"[^A-Za-z0-9_]")
+# In the names of Ansible's groups and of Prometheus's labels.
+_INVALID_IN_NAME = re.compile(r"[^A-Za-z0-9_]")
 
 
 def shell_safe_names(names: Iterable[str], skipped: list[str]) -> list[str]:
@@ -112,7 +113,7 @@ def _ansible_variables(member: Member, tags: Mapping[str, str]) -> dict[str, Any
 def _ansible_groups(member: Member, tags: Mapping[str, str]) -> set[str]:
     groups = [f"tag_{key}_{value}" for key, value in tags.items()]
     groups.append(f"status_{member.status}")
-    return {_INVALID_IN_GROUP.sub("_", group) for group in groups}
+    return {_INVALID_IN_NAME.sub("_", group) for group in groups}
 
 
 def _mark_unsafe(value: str) -> dict[str, str]:
@@ -131,10 +132,18 @@ def prometheus_targets(
     """
     targets = []
     for member in members:
-        target = prometheus_target(member, _scrape_port(member, port, port_tag))
-        if target is not None:
-            targets.append(target)
+        scrape_port = _scrape_port(member, port, port_tag)
+        if member.address is not None and scrape_port is not None:
+            address = address_label(str(member.address), scrape_port)
+            targets.append({"targets": [address], "labels": _prometheus_labels(member)})
     return targets
+
+
+def _prometheus_labels(member: Member) -> dict[str, str]:
+    labels = {"__meta_serf_name": member.name, "__meta_serf_status": str(member.status)}
+    for tag, value in sorted(member.tags.items()):
+        labels[f"__meta_serf_tag_{_INVALID_IN_NAME.sub('_', tag)}"] = value
+    return labels
 
 
 def _scrape_port(member: Member, port: int | None, port_tag: str | None) -> int | None:

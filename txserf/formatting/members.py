@@ -1,15 +1,13 @@
-"""Members as people see them, and as Prometheus reads them."""
+"""Members as people see them."""
 
 from __future__ import annotations
 
 import re
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from txserf.connection.hosts import address_label
 from txserf.formatting.console import Styled
 from txserf.rpc.model import Member
-
-_INVALID_IN_LABEL = re.compile("[^A-Za-z0-9_]")
 
 
 class MemberRow(NamedTuple):
@@ -50,20 +48,3 @@ def format_address(member: Member) -> str:
 def tag_pairs(member: Member) -> list[str]:
     """Return the sorted tags of a member, such as ``["role=web", "zone=a"]``."""
     return [f"{key}={value}" for key, value in sorted(member.tags.items())]
-
-
-def prometheus_target(member: Member, port: int | None) -> dict[str, Any] | None:
-    """
-    Return a member as a target for the ``file_sd`` or ``http_sd`` of Prometheus.
-
-    :param port: the port of the target, if there is one.
-    :returns: the target, or None for a member without a port or an address.
-    """
-    if member.address is None or port is None:
-        return None
-
-    labels = {"__meta_serf_name": member.name, "__meta_serf_status": str(member.status)}
-    for tag, value in sorted(member.tags.items()):
-        suffix = _INVALID_IN_LABEL.sub("_", tag)
-        labels[f"__meta_serf_tag_{suffix}"] = value
-    return {"targets": [address_label(str(member.address), port)], "labels": labels}

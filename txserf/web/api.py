@@ -18,7 +18,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 from txserf._version import __version__
 from txserf.connection.hosts import port_number
 from txserf.errors import InvalidRequest
-from txserf.formatting.members import prometheus_target
+from txserf.formatting.inventories import prometheus_targets
 from txserf.formatting.records import iso_date
 from txserf.rpc.filters import EventFilter, parse_filter
 from txserf.rpc.model import Coordinate
@@ -185,16 +185,10 @@ class APIResource(Resource):
             reason = "missing port of the targets; add either port=NUMBER or port_tag=TAG"
             raise HTTPError(http.BAD_REQUEST, reason)
 
-        targets = []
-        for member in select_members(self._monitor, {"status": ["alive"], **parameters}):
-            if ports:
-                port = ports[0]
-            else:
-                port = port_number(member.tags.get(port_tags[0], ""))
-            target = prometheus_target(member, port)
-            if target is not None:
-                targets.append(target)
-        return targets
+        members = select_members(self._monitor, {"status": ["alive"], **parameters})
+        if ports:
+            return prometheus_targets(members, ports[0], port_tag=None)
+        return prometheus_targets(members, port=None, port_tag=port_tags[0])
 
     async def _get_coordinates(self, request: Request) -> object:
         if self._coordinate_requests.tokens == 0:
