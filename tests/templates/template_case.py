@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred, succeed
 from tests.cluster.view_case import ViewCase
 from tests.fakes import Log, new_folder
 from txserf.cluster.view import ClusterView
+from txserf.system import processes
 from txserf.system.processes import ScriptFailed
-from txserf.templates import runner
 from txserf.templates.template import Template
 
 LIST_NAMES = "{% for member in select() %}\n{{ member.name }}\n  {% endfor %}\n"
@@ -35,7 +35,7 @@ class TemplateCase(ViewCase):
         self.commands: list[tuple[float, str]] = []
         self.on_command: Callable[[str], Deferred[bytes]] = self.pass_command
         self.pending_commands: list[Deferred[bytes]] = []
-        self.patch(runner, "run_shell", self.fake_run_shell)
+        self.patch(processes, "run_shell", self.fake_run_shell)
 
     def fake_run_shell(
         self, reactor: object, command: str, stdin: bytes, env: object, *, background: str

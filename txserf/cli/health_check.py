@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import cast
 
-from twisted.internet.defer import CancelledError, TimeoutError
+from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
 from twisted.logger import formatTime
 
 from txserf.cli.context import CommandContext
 from txserf.errors import ConnectionLost, RequestTimeout, printable
 from txserf.formatting.records import iso_date
-from txserf.system import processes
+from txserf.system.processes import run_command
 from txserf.system.reactors import IReactor, time_of_day
 
 # The tags are withdrawn after this many failed checks in a row.
@@ -41,7 +41,9 @@ async def advertise_while_healthy(
     try:
         while True:
             next_check = reactor.seconds() + interval
-            problem = await _run_check(reactor, check, interval)
+            problem = None
+            if check is not None:
+                problem = await run_command(reactor, check, interval, background="kill")
             failures = failures + 1 if problem else 0
 
             # The Serf logs why its agent is unreachable, and the next round tries again.
@@ -70,22 +72,6 @@ async def advertise_while_healthy(
                 f"when it is back, run: txserf tags delete {' '.join(tags)}"
             )
         raise
-
-
-async def _run_check(reactor: IReactor, check: str | None, timeout: float) -> str | None:
-    """Return why the check has failed, or None if it has passed."""
-    if check is None:
-        return None
-
-    environment = processes.inherited_environment(rpc_auth=False)
-    try:
-        finished = processes.run_shell(reactor, check, b"", environment, background="kill")
-        await finished.addTimeout(timeout, reactor)
-    except TimeoutError:
-        return f"killed after {timeout:g} s"
-    except processes.ScriptFailed as error:
-        return processes.with_last_output(str(error), error.output)
-    return None
 
 
 def _print_change(

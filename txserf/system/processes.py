@@ -12,7 +12,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Literal
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
@@ -130,6 +130,26 @@ def run_shell(
     except OSError as error:
         raise ScriptFailed(f"not started: {error}") from None
     return protocol.result
+
+
+async def run_command(
+    reactor: IReactor, command: str, timeout: float, *, background: _Background
+) -> str | None:
+    """
+    Run a check or a reload command, which gets neither input nor the RPC key.
+
+    :param background: see `run_shell`.
+    :returns: None if it has succeeded, and otherwise the reason with the end of the output.
+    """
+    environment = inherited_environment(rpc_auth=False)
+    try:
+        finished = run_shell(reactor, command, b"", environment, background=background)
+        await finished.addTimeout(timeout, reactor)
+    except TimeoutError:
+        return f"killed after {timeout:g} s"
+    except ScriptFailed as error:
+        return with_last_output(str(error), error.output)
+    return None
 
 
 # All running scripts of this process, whichever router started them.

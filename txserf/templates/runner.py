@@ -13,7 +13,7 @@ import os
 import shlex
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NoReturn, cast
+from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock, succeed
@@ -26,7 +26,7 @@ from txserf.cluster.view import ClusterView
 from txserf.errors import Disconnected, SerfError, reason_text
 from txserf.log import Logger
 from txserf.rpc.model import Member
-from txserf.system.processes import ScriptFailed, inherited_environment, run_shell, with_last_output
+from txserf.system.processes import run_command
 from txserf.system.reactors import IReactor
 from txserf.templates.output import OutputFile
 from txserf.templates.renderer import RenderError, TemplateRenderer
@@ -266,15 +266,6 @@ class TemplateRunner:
     async def _run_command(self, step: str, command: str) -> None:
         """Run a shell command. Raise `SerfError` if it fails or takes too long."""
         reactor = cast(IReactor, self.view.serf.clock)
-        timeout = constant.HANDLER_TIMEOUT
-        environment = inherited_environment(rpc_auth=False)
-
-        def timed_out(*_: object) -> NoReturn:
-            raise ScriptFailed(f"killed after {timeout:g} s")
-
-        try:
-            finished = run_shell(reactor, command, b"", environment, background="allow")
-            await finished.addTimeout(timeout, reactor, timed_out)
-        except ScriptFailed as error:
-            message = with_last_output(f"the {step} failed: {error}", error.output)
-            raise SerfError(message) from None
+        problem = await run_command(reactor, command, constant.HANDLER_TIMEOUT, background="allow")
+        if problem is not None:
+            raise SerfError(f"the {step} failed: {problem}")
