@@ -266,9 +266,8 @@ class LifecycleTests(RouterCase):
         service = self.bind(timeout=None)
 
         self.send("a", "b", "c")
-        service.concurrency = 2
         service.handler_timeout = 1.0
-        service.replace(self.router.routes())
+        service.concurrency = 2
         self.assertEqual(len(pending), 2)
 
         self.advance(1.1)

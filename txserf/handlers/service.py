@@ -251,7 +251,6 @@ class RouterService(Service):
         self._dispatcher.routes = routes
         if self.running:
             self._subscribe()
-        self._dispatcher.process_queues()  # in case `concurrency` has increased
 
     def _check_routes(self, routes: Routes) -> None:
         if not self._any_node:
@@ -265,6 +264,7 @@ class RouterService(Service):
     @concurrency.setter
     def concurrency(self, concurrency: int) -> None:
         self._dispatcher.concurrency = concurrency
+        self._dispatcher.process_queues()
 
     @property
     def handler_timeout(self) -> float | None:

@@ -90,9 +90,9 @@ class Reloader(Service):
             self._templates.serf.replace_hosts(config.hosts)  # views may have their own connection
 
         routes = config.router.routes()
-        self._router_service.concurrency = config.concurrency
         self._router_service.handler_timeout = config.handler_timeout or None
         self._router_service.replace(routes)
+        self._router_service.concurrency = config.concurrency  # last, because it starts handlers
 
         for warning in config.warnings:
             _log.warn("{warning}", warning=warning)
