@@ -32,6 +32,13 @@ class TemplateTests(CliCase):
         self.assertIn("web1", self.destination.read_text())
         self.failureResultOf(command.cancel(), CancelledError)
 
+    def test_watch_ends_if_the_rpc_key_is_refused(self) -> None:
+        for agent in self.cluster.agents.values():
+            agent.config.auth_key = "other"
+        command = self.start(*self.argv("--watch"))
+        self.assertEqual(command.exit_code(1), 1)
+        self.assertIn("RPC key", command.errors)
+
     def test_a_template_error_names_its_line(self) -> None:
         self.source.write_text("fine\n{{ nothing.there }}\n")
         command = self.start(*self.argv())

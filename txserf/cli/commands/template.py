@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from typing import TYPE_CHECKING
@@ -53,11 +54,14 @@ async def template(
         mode=permissions,
     )
 
+    async def follow() -> None:
+        service.startService()
+        await view.when_ready(math.inf)  # fails if the agent refuses the RPC key
+        await Deferred()
+
     try:
         if watch:
-            service.startService()
-            forever: Deferred[None] = Deferred()
-            await context.run_until_timeout(forever)
+            await context.run_until_timeout(follow())
         else:
             await view.when_ready()
             await service.write_once()
