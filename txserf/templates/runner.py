@@ -197,7 +197,7 @@ class TemplateRunner:
     def _log_hold_once(self) -> None:
         if not self._hold_logged and not self.view.stale:
             self._hold_logged = True
-            _log.info(
+            _log.warn(
                 "{file}: the old file stays, because the agent reaches no other member",
                 file=str(self.output.path),
             )
