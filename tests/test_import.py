@@ -25,10 +25,14 @@ def modules_after(statement: str) -> set[str]:
 
 
 class ImportTests(SynchronousTestCase):
-    def test_importing_txserf_loads_only_constants_and_errors(self) -> None:
+    def test_importing_txserf_loads_only_the_constants(self) -> None:
         loaded = modules_after("import txserf")
         ours = {name for name in loaded if name.partition(".")[0] == "txserf"}
-        self.assertEqual(ours, {"txserf", "txserf._version", "txserf.constant", "txserf.errors"})
+        self.assertEqual(ours, {"txserf", "txserf._version", "txserf.constant"})
+
+    def test_the_help_of_the_command_does_not_load_twisted(self) -> None:
+        loaded = modules_after("from txserf.cli.main import main; main(['--help'])")
+        self.assertNotIn("twisted", loaded)
 
     def test_creating_a_serf_does_not_import_endpoints_or_tls(self) -> None:
         loaded = modules_after("import txserf; txserf.Serf()")

@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from twisted.python.reflect import safe_repr, safe_str
 
 from twisted import logger
-from txserf.errors import printable
+from txserf.text import printable
 
 # If a thread sets this, its events go there instead of to Twisted's global observers.
 thread_observer: ContextVar[logger.ILogObserver | None] = ContextVar("observer", default=None)

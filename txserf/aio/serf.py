@@ -25,13 +25,13 @@ from txserf.aio.streams import EventStream, LogStream, Query
 from txserf.callbacks import Callback, from_twisted
 from txserf.connection.hosts import Host, Hosts
 from txserf.connection.state import SerfState
-from txserf.errors import hides_arguments
 from txserf.handlers import service as router_service
 from txserf.handlers.router import Router
 from txserf.handlers.routes import Routes
 from txserf.rpc.model import Gap, MemberEvent, UserEvent
 from txserf.serf import advertise, serf
 from txserf.system.reactors import reactor_for_loop
+from txserf.tracebacks import hides_arguments
 
 
 class Advertisement(Wrapper[advertise.Advertisement]):

@@ -22,7 +22,7 @@ from txserf.blocking.proxy import (
 from txserf.blocking.streams import QueryEvent, wrap_in_worker
 from txserf.blocking.workers import WorkerPool
 from txserf.embedded.failure_detector import DEFAULT_FAILURE_DETECTION
-from txserf.errors import hides_arguments
+from txserf.tracebacks import hides_arguments
 
 
 class _EmbeddedEndpoint(Endpoint):

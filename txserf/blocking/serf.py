@@ -28,12 +28,12 @@ from txserf.blocking.workers import WorkerPool
 from txserf.callbacks import Callback
 from txserf.connection.hosts import Host, Hosts
 from txserf.connection.state import SerfState
-from txserf.errors import hides_arguments
 from txserf.handlers import service as router_service
 from txserf.handlers.router import Router
 from txserf.handlers.routes import Routes
 from txserf.rpc.model import Gap, MemberEvent, QueryResult, UserEvent
 from txserf.serf import advertise, serf
+from txserf.tracebacks import hides_arguments
 
 
 class Advertisement:

@@ -13,10 +13,11 @@ from twisted.internet.task import deferLater
 from twisted.logger import formatTime
 
 from txserf.cli.context import CommandContext
-from txserf.errors import ConnectionLost, RequestTimeout, printable
+from txserf.errors import ConnectionLost, RequestTimeout
 from txserf.formatting.records import iso_date
 from txserf.system.processes import run_command
 from txserf.system.reactors import IReactor, time_of_day
+from txserf.text import printable
 
 # The tags are withdrawn after this many failed checks in a row.
 _MAX_FAILURES = 2

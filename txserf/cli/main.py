@@ -28,7 +28,8 @@ from txserf.cli.commands.service import demo, run
 from txserf.cli.commands.template import template
 from txserf.cli.completion import COMPLETION_VARIABLE, print_completion
 from txserf.cli.options import ALL_FORMATS, common_options
-from txserf.errors import hides_arguments, printable, reason_text
+from txserf.text import printable
+from txserf.tracebacks import hides_arguments
 
 
 class SectionedGroup(click.Group):
@@ -115,6 +116,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         _print_error(f"cannot write the output: {error.strerror}")
         return 1
     except ImportError as error:
+        from txserf.errors import reason_text
+
         _print_error(reason_text(error))
         return 1
     except KeyboardInterrupt:

@@ -10,13 +10,13 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from zope.interface import implementer
 
-from txserf.errors import printable
 from txserf.formatting import inventories, records
 from txserf.formatting.console import Cell, Console
 from txserf.formatting.members import MEMBER_HEADER, member_row
 from txserf.rpc.model import Member
 from txserf.serf.agent_scripts import OVERLAP_WARNING
 from txserf.system.reactors import time_of_day
+from txserf.text import printable
 
 # Seconds before a log event is written.
 _LOG_DELAY = 0.1

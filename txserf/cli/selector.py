@@ -8,10 +8,10 @@ from collections.abc import Iterable, Sequence
 import click
 
 from txserf.cluster.matching import MemberMatcher
-from txserf.errors import printable
 from txserf.formatting.members import name_order
 from txserf.rpc.arguments import did_you_mean
 from txserf.rpc.model import Member, MemberStatus
+from txserf.text import printable
 
 # A message lists at most this many values.
 _MAX_LISTED_VALUES = 10

@@ -18,10 +18,11 @@ from twisted.plugin import getPlugins
 
 from txserf.config.settings import AccessDenied, ConfigError
 from txserf.connection.hosts import Host, HostItem, parse_hosts
-from txserf.errors import InvalidHostURL, hides_arguments
+from txserf.errors import InvalidHostURL
 from txserf.log import Logger
 from txserf.rpc.codec import as_text
 from txserf.system.reactors import reactor_or_global
+from txserf.tracebacks import hides_arguments
 
 _log = Logger(namespace="txserf.service")
 

@@ -13,10 +13,11 @@ from txserf.config import handlers, settings, templates
 from txserf.config.agents import read_agents, read_key
 from txserf.config.settings import SETTINGS, AccessDenied, ConfigError
 from txserf.connection.hosts import Host
-from txserf.errors import InvalidRequest, hides_arguments
+from txserf.errors import InvalidRequest
 from txserf.handlers.router import Router
 from txserf.rpc.codec import as_bytes
 from txserf.system.files import special_file_type
+from txserf.tracebacks import hides_arguments
 
 
 @attrs.frozen(kw_only=True)

@@ -11,9 +11,10 @@ from msgspec.structs import asdict, replace
 
 from txserf.cluster.view import ClusterView
 from txserf.config.settings import ConfigError
-from txserf.errors import InvalidRequest, hides_arguments
+from txserf.errors import InvalidRequest
 from txserf.serf.serf import Serf
 from txserf.templates.template import Template
+from txserf.tracebacks import hides_arguments
 
 _Path = Annotated[str, Meta(min_length=1)]
 

@@ -19,7 +19,8 @@ from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.python.reflect import safe_repr
 
 from txserf import constant
-from txserf.errors import InvalidHostURL, InvalidRequest, hides_arguments
+from txserf.errors import InvalidHostURL, InvalidRequest
+from txserf.tracebacks import hides_arguments
 
 # An entry of a host list. Only a URL can contain an RPC key, whose special characters must be
 # percent-encoded.

@@ -9,9 +9,10 @@ from twisted.internet.defer import Deferred, DeferredList
 from txserf.cluster.view import ClusterView
 from txserf.connection.hosts import parse_hosts, port_number
 from txserf.discovery.endpoint import ServiceEndpoint
-from txserf.errors import InvalidRequest, hides_arguments
+from txserf.errors import InvalidRequest
 from txserf.serf.serf import Serf
 from txserf.system.reactors import IReactor, ReactorLike, reactor_or_global
+from txserf.tracebacks import hides_arguments
 
 # The attribute of a reactor that contains its shared views. A dict in this module would keep every
 # reactor alive, even with weak keys, because a view refers to its reactor.

@@ -22,12 +22,12 @@ from txserf.errors import (
     InvalidRequest,
     NoMember,
     SerfError,
-    encodable,
     failures_text,
     reason_text,
 )
 from txserf.log import Logger
 from txserf.rpc.model import Member
+from txserf.text import encodable
 
 T = TypeVar("T")
 
@@ -150,7 +150,7 @@ class ServiceEndpoint:
                 label += f" ({host.label})"
                 with self._recording_failure(member.name):
                     return await attempt(member.name, host)
-            except (error.ConnectError, ConnectError, OSError) as reason:
+            except (error.ConnectError, OSError) as reason:
                 failures.append((encodable(label), reason))
 
         if failures:

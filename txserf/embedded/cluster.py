@@ -19,9 +19,9 @@ from txserf.embedded.membership import MembershipState
 from txserf.embedded.network import Network
 from txserf.embedded.node import SimulatedHost
 from txserf.embedded.scheduler import Scheduler
-from txserf.errors import hides_arguments
 from txserf.rpc.tags import TAGS_LIMIT, tags_fit
 from txserf.system.reactors import Poll, ReactorLike
+from txserf.tracebacks import hides_arguments
 
 _FIRST_PORT = 7946
 

@@ -10,7 +10,7 @@ from typing import IO, Any, NamedTuple, TypeAlias
 
 import click
 
-from txserf.errors import printable
+from txserf.text import printable
 
 #: The arguments of `click.style` for every kind of text. These colors follow the terminal's theme.
 STYLES: Mapping[str, Mapping[str, Any]] = {

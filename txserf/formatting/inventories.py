@@ -12,9 +12,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from txserf.connection.hosts import address_label, port_number
-from txserf.errors import encodable
 from txserf.formatting.members import format_address
 from txserf.rpc.model import Member
+from txserf.text import encodable
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,251}[A-Za-z0-9_])?")
 

@@ -9,7 +9,6 @@ from typing import Any, TypeAlias
 
 from twisted.logger import formatTime
 
-from txserf.errors import printable
 from txserf.formatting.console import COLUMN_GAP, Cell, Console, Styled, cell_text, display_width
 from txserf.formatting.members import member_row
 from txserf.rpc import codec
@@ -24,6 +23,7 @@ from txserf.rpc.model import (
     QueryEvent,
     UserEvent,
 )
+from txserf.text import printable
 
 #: A record that can be shown.
 Record: TypeAlias = "Member | Event | Gap | LogLine | Answer"

@@ -13,12 +13,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from txserf.cluster.matching import MemberMatcher
-from txserf.errors import encodable
 from txserf.handlers.local_node import LocalNode
 from txserf.handlers.scripts import run_script
 from txserf.log import Logger
 from txserf.rpc.model import Event, MemberEvent, QueryEvent
 from txserf.system.reactors import IReactor
+from txserf.text import encodable
 
 _log = Logger(namespace="txserf.handlers")
 

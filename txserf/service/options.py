@@ -14,8 +14,8 @@ from twisted.python.usage import UsageError
 
 from txserf.config.loader import Config, ConfigLoader
 from txserf.config.settings import SETTINGS, ConfigError
-from txserf.errors import hides_arguments
 from txserf.system.reactors import reactor_or_global
+from txserf.tracebacks import hides_arguments
 
 _HELP = (
     "Run scripts and Python functions when events arrive. "

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from txserf.config.agents import MAX_RECONNECT_DELAY
 from txserf.config.loader import Config
 from txserf.connection.hosts import Host
-from txserf.errors import hides_arguments, reason_text
+from txserf.errors import reason_text
 from txserf.formatting.console import Console
 from txserf.formatting.records import line_format
 from txserf.handlers.service import RouterService
@@ -30,6 +30,7 @@ from txserf.service.systemd import SystemdNotifier
 from txserf.service.templates import TemplateService
 from txserf.system.output import BackgroundWriter
 from txserf.system.reactors import time_of_day
+from txserf.tracebacks import hides_arguments
 
 # These modules are imported late, because only --embedded and --http need them.
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 from twisted.web import http
 
-from txserf.errors import hides_arguments
+from txserf.tracebacks import hides_arguments
 from txserf.web.messages import HTTPError
 
 #: The headers of every response, which restrict what a browser does with it.

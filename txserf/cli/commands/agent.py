@@ -10,7 +10,7 @@ import click
 from txserf import constant
 from txserf.cli.commands.decorator import command
 from txserf.cli.completion import complete_member
-from txserf.errors import SerfError, printable
+from txserf.text import printable
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext
@@ -89,6 +89,8 @@ async def leave(context: CommandContext) -> None:
 @click.option("--yes", is_flag=True, help="Do this even if the member is alive.")
 async def force_leave(context: CommandContext, node: str, prune: bool, yes: bool) -> None:
     """Mark a failed member as left."""
+    from txserf.errors import SerfError
+
     member = await context.get_member(node)
     is_alive = member.status == "alive"
     if is_alive and not yes:

@@ -10,7 +10,7 @@ import click
 from txserf import constant
 from txserf.cli.commands.decorator import IncompleteResult, command
 from txserf.cli.options import POSITIVE_INT, read_payload
-from txserf.errors import printable
+from txserf.text import printable
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext

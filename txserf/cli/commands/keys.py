@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf.cli.commands.decorator import command
-from txserf.errors import KeyringError, SerfError, printable
+from txserf.text import printable
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext
@@ -28,6 +28,8 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
     are refused while a member is failed. Agents need -keyring-file, or they forget these changes
     when they restart.
     """
+    from txserf.errors import KeyringError, SerfError
+
     if action == "list" and key is not None:
         raise click.UsageError("keys list takes no KEY")
     if action != "list" and key is None:
@@ -59,6 +61,8 @@ async def _list_keys(context: CommandContext) -> None:
 
 
 async def _change_keyring(context: CommandContext, action: str, key: str, *, force: bool) -> None:
+    from txserf.errors import SerfError
+
     # Agents count only live members, so they report success although these miss the change.
     failed = sorted(member.name for member in await context.serf.members(status="failed"))
     if failed and action != "install" and not force:
@@ -93,6 +97,8 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
 
 async def _check_installed_everywhere(context: CommandContext, key: str) -> None:
     """Refuse a gossip key that a member lacks, because it was down when the key was installed."""
+    from txserf.errors import SerfError
+
     reply = await context.serf.list_keys()
     count = reply.keys.get(key, 0)
     if 0 < count < reply.nodes:  # if nobody has it, the agents refuse it themselves

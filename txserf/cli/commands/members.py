@@ -18,7 +18,7 @@ from txserf.cli.options import (
     SECONDS,
     select_argument,
 )
-from txserf.errors import RequestTimeout, RpcError, printable
+from txserf.text import printable
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext
@@ -112,6 +112,7 @@ async def _select_members(
 @click.argument("node", required=False, shell_complete=complete_member)
 async def show(context: CommandContext, node: str | None) -> None:
     """Show all details of a member. Without NODE, show the agent's own node."""
+    from txserf.errors import RpcError
     from txserf.formatting.members import member_row
 
     local_node = await context.serf.me()
@@ -158,6 +159,7 @@ async def wait(context: CommandContext, number: int, select: tuple[str, ...]) ->
     """
     from txserf.cli.selector import Selector
     from txserf.cluster.view import ClusterView
+    from txserf.errors import RequestTimeout
 
     context.enable_retries()  # because the agent may start later
     selector = Selector(select, default_status="alive")

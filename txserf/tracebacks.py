@@ -1,0 +1,52 @@
+"""Keeps keys out of tracebacks."""
+
+from __future__ import annotations
+
+import functools
+import sys
+import traceback
+from collections.abc import Callable
+from typing import ParamSpec, TypeVar
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+def hides_arguments(function: Callable[_P, _T]) -> Callable[_P, _T]:
+    """
+    Decorate a function so that no traceback shows its arguments, which may be keys.
+
+    Error trackers record the local variables of every frame in a traceback, and so does Twisted's
+    ``Failure`` on request. This clears those of *function* and of everything that it calls. The
+    frames themselves remain, because they show where the error was raised.
+    """
+
+    @functools.wraps(function)
+    def wrapper(*args: _P.args, **kwargs: _P.kwargs) -> _T:
+        # An error that the caller is handling becomes the context of a new one.
+        handled = sys.exc_info()[1]
+        try:
+            return function(*args, **kwargs)
+        except BaseException as error:
+            _clear_local_variables(error, handled)
+            raise
+        finally:
+            del args, kwargs, handled
+
+    return wrapper
+
+
+def _clear_local_variables(error: BaseException, handled: BaseException | None) -> None:
+    """Clear the frames of *error* and of its causes and contexts, as far as *handled*."""
+    pending: list[BaseException | None] = [error]
+    seen = {id(handled)}
+    while pending:
+        current = pending.pop()
+        if current is None or id(current) in seen:
+            continue
+        seen.add(id(current))
+
+        traceback.clear_frames(current.__traceback__)
+        pending += [current.__cause__, current.__context__]
+        if current.__suppress_context__:
+            current.__context__ = handled  # the errors in between may quote the arguments
