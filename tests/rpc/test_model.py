@@ -117,6 +117,7 @@ class MemberTests(ModelCase):
             self.assertEqual(status, text)
             self.assertEqual(str(status), text)
             self.assertEqual(hash(status), hash(text))
+            self.assertEqual(copy.copy(status), text)
             self.assertEqual(copy.deepcopy(status), text)
             self.assertEqual(pickle.loads(pickle.dumps(status)), text)
         self.assertIs(member_from_wire(MEMBER).status, MemberStatus.ALIVE)

@@ -50,6 +50,10 @@ class MemberStatus(str, enum.Enum):
         status._value_ = value
         return status
 
+    def __reduce_ex__(self, protocol: object) -> tuple[type[MemberStatus], tuple[str]]:
+        # Python 3.11.2 copies and pickles by name, and the class has no name for an unknown status.
+        return MemberStatus, (self.value,)
+
     def __str__(self) -> str:
         return self.value
 
