@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import math
-import re
-import sys
-import time
-from timeit import timeit
 from typing import Any
-from unittest import mock, skipIf
+from unittest import mock
 
 from twisted.internet.defer import succeed
 
 from tests.web.web_case import WebCase
-from txserf.rpc.model import Coordinate
+from txserf.rpc.model import Coordinate, Member
 from txserf.web.app import WebApp
 
 
@@ -67,25 +63,17 @@ class MembersTests(WebCase):
         error = self.get("/members?status=live").json["error"]
         self.assertIn("use alive", error.replace("none, ", ""))
 
-    @skipIf(sys.gettrace(), "measuring coverage slows down only one side of the comparison")
     def test_a_hostile_pattern_for_long_tags_does_not_backtrack(self) -> None:
-        values = [f"{number}{'b' * 470}" for number in range(10)]
-        pattern = "|".join([f".*{'b' * 240}c"] * 32)
-        for number, value in enumerate(values):
-            self.nodes.add(f"w{number}", {"x": value})
+        """Backtracking would compare 400 billion characters, so the test would hang."""
+        with mock.patch.object(Member, "get_tag", return_value="b" * 20_000_000):
+            self.assertEqual(self.member_names(f"/members?tag.x=.*{'b' * 7000}c"), [])
+
+    def test_a_wildcard_matches_up_to_the_text_at_the_end(self) -> None:
+        self.set_tags("n1", x="7bb")
+        self.set_tags("n2", x="7bbb")
+        self.set_tags("n3", x="abc")
         self.run_for(5.0)
-
-        def backtrack() -> None:
-            self.assertEqual([re.fullmatch(pattern, value) for value in values], [None] * 10)
-
-        def request() -> None:
-            self.assertEqual(self.member_names(f"/members?tag.x={pattern}"), [])
-
-        backtracking_time = timeit(backtrack, timer=time.thread_time, number=1)
-        request_time = timeit(request, timer=time.thread_time, number=1)
-        self.assertLess(request_time, backtracking_time / 2)
-
-        self.assertEqual(self.member_names("/members?tag.x=a.*b|7.%2Bbb"), ["w7"])
+        self.assertEqual(self.member_names("/members?tag.x=a.*b|7.%2Bbb"), ["n2"])
 
     def test_the_etag_is_valid_until_a_member_changes(self) -> None:
         first = self.get("/members")
