@@ -43,6 +43,9 @@ _READY_MESSAGE = "==> Serf agent running!"
 # From <linux/prctl.h>.
 _PR_SET_PDEATHSIG = 1
 
+# The agents of every `cluster` that is open now.
+_open_clusters: list[list[Agent]] = []
+
 
 class SerfMissing(SkipTest):
     """There is no ``serf``, and it could not be downloaded. This skips the test."""
@@ -310,6 +313,10 @@ class Agent:
         self.process = None
         if process is None:
             return
+        if process.poll():
+            # The log is about to be deleted. pytest shows this output if the test fails.
+            print(f"{self} died with code {process.returncode}. Its log ends:", file=sys.stderr)
+            print(*self.log.splitlines()[-100:], sep="\n", file=sys.stderr)
         process.send_signal(number)  # does nothing if the process has ended
         try:
             process.wait(_TIMEOUT)
@@ -363,9 +370,28 @@ def cluster(
             agent.start(join=agents)
             agents.append(agent)
 
-        for agent in agents:
-            agent.wait_for_members({other.name: "alive" for other in agents})
+        _wait_until_joined(agents)
+        _open_clusters.append(agents)
+        stack.callback(_open_clusters.remove, agents)
         yield agents
+
+
+def restart_dead_agents() -> list[Agent]:
+    """Restart the agents of every open `cluster` that do not run, and return them."""
+    restarted = []
+    for agents in _open_clusters:
+        dead = [agent for agent in agents if not agent.running]
+        for agent in dead:
+            agent.restart(join=[other for other in agents if other.running])
+        if dead:
+            _wait_until_joined(agents)
+        restarted += dead
+    return restarted
+
+
+def _wait_until_joined(agents: list[Agent]) -> None:
+    for agent in agents:
+        agent.wait_for_members({other.name: "alive" for other in agents})
 
 
 def new_encrypt_key() -> str:

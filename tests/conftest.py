@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.agents import Agent, cluster, find_serf, new_encrypt_key
+from tests.agents import Agent, cluster, find_serf, new_encrypt_key, restart_dead_agents
 
 if TYPE_CHECKING:
     from tests.web.browser import Browser
@@ -46,6 +46,15 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     # Download serf now, so that it does not count for the time limit of the first test.
     if any(item.get_closest_marker("real") for item in session.items):
         find_serf()
+
+
+@pytest.fixture(autouse=True)
+def check_shared_agents() -> Iterator[None]:
+    """Fail the test during which a shared agent died, and restart that agent for later tests."""
+    yield
+    # The test's own clusters are closed by now, so only the shared ones are left.
+    restarted = restart_dead_agents()
+    assert not restarted, "a shared agent died; see the captured stderr for its log"
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -46,6 +47,35 @@ def test_the_command_finds_serf_and_the_cluster(
     assert program.returncode == 7
     assert "name = n1" in output
     assert "members = 1" in output
+
+
+TESTS_WITH_A_CRASH = """
+def crash(agent):
+    agent.process.kill()
+    agent.process.wait()
+
+def test_own_agent(agent):
+    crash(agent)
+    agent.members()
+
+def test_shared_agent(shared_cluster):
+    crash(shared_cluster[1])
+
+def test_later(shared_cluster):
+    assert shared_cluster[1].members() == {"n1": "alive", "n2": "alive"}
+"""
+
+
+def test_a_dead_agent_shows_its_log_and_later_tests_get_a_new_one(tmp_path: Path) -> None:
+    serf_binary()  # skips the test if there is no serf
+    (tmp_path / "test_crash.py").write_text(TESTS_WITH_A_CRASH)
+    argv = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-rA", str(tmp_path)]
+    output = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True).stdout
+
+    for name in ("n1", "n2"):
+        assert re.search(rf"<Agent {name}: .* died with code -9. Its log ends:\n==> Start", output)
+    assert re.search("ERROR .*::test_shared_agent", output)
+    assert re.search("PASSED .*::test_later", output)
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
