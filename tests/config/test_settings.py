@@ -107,6 +107,7 @@ class LoadTests(FileCase):
             self.assertNotIn("s3cret", self.error_message(text).replace("'s3cret'", "NAME"))
 
     def test_a_syntax_error_names_its_line(self) -> None:
+        """This needs msgspec 0.21."""
         self.assertIn("FILE is not TOML: ", self.error_message("agent = = 1"))
         self.assertIn("line 1", self.error_message("agent = = 1"))
 

@@ -45,6 +45,13 @@ class RenderTests(TemplateCase):
         self.start_template()
         self.assertEqual(self.file.read_text(), "x none\n[('get', 'y'), ('items', 'x')] []\n")
 
+    def test_a_tag_that_is_not_a_finite_number_does_not_break_the_int_filter(self) -> None:
+        """This needs Jinja2 3.1.5."""
+        self.nodes.add("odd", {"a": "inf", "b": "-inf", "c": "1e999", "d": "nan"})
+        self.source.write_text("{{ members.odd.tags.values() | map('int') | list }}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "[0, 0, 0, 0]")
+
     def test_a_template_includes_files_of_its_folder_only(self) -> None:
         (self.folder / "part").write_text("a part")
         self.source.write_text("{% include 'part' %}")
