@@ -110,6 +110,11 @@ class AdvertiseTests(CliCase):
         self.assertEqual(command.exit_code(3), 1)
         self.assertIn("exceeds limit", command.errors)
 
+    def test_a_timeout_is_not_mistaken_for_the_limit_of_a_check(self) -> None:
+        command = self.start("advertise", "http=80", "--check", "x", "--timeout", "3")
+        self.assertEqual(command.exit_code(0.2), 2)
+        self.assertIn("use --interval", command.errors)
+
     def test_mistakes_are_usage_errors(self) -> None:
         for interval in ("0", "-1", "nan", "inf", "2s"):
             self.assertEqual(main(["advertise", "a=b", "--interval", interval]), 2)

@@ -46,5 +46,10 @@ async def advertise(
         require_posix()
         if not check.strip():
             raise click.UsageError("--check is empty; give a command, or leave the option out")
+        if context.timeout is not None:
+            raise click.UsageError(
+                "--timeout would end this command and withdraw the tags; "
+                "to limit the time of a check, use --interval"
+            )
 
     await context.run_until_timeout(advertise_while_healthy(context, tags, check, interval))
