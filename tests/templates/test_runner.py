@@ -292,7 +292,7 @@ class ReloadGroupTests(TemplateCase):
         reloads = []
 
         def record_reload(command: str) -> Deferred[bytes]:
-            if command != "check":
+            if not command.startswith("check"):
                 contents = {(self.folder / name).read_text() for name in "abc"}
                 reloads.append((command, contents))
             return deferLater(self.clock, 1.0, lambda: b"")
@@ -300,7 +300,7 @@ class ReloadGroupTests(TemplateCase):
         self.on_command = record_reload
         self.start_templates(
             a={"reload": "proxy"},
-            b={"reload": "proxy", "check": "check", "settle": 5.0},
+            b={"reload": "proxy", "check": "check %s", "settle": 5.0},
             c={"reload": "dns"},
         )
         self.assertEqual(len(reloads), 2)

@@ -52,7 +52,7 @@ class WriteOnceTests(TemplateCase):
 
     def test_a_failure_is_returned_and_not_logged(self) -> None:
         self.on_command = self.fail_command
-        template = self.new_template(check="check")
+        template = self.new_template(check="check %s")
         error = self.failureResultOf(self.write_once(template), SerfError).value
         self.assertIn("the check failed: exit code 1: line 3: no such thing", str(error))
         self.assertFalse(self.file.exists())
@@ -98,7 +98,7 @@ class WriteOnceTests(TemplateCase):
 
     def test_cancelling_kills_the_check(self) -> None:
         self.on_command = self.hold_command
-        written = self.write_once(self.new_template(check="check"))
+        written = self.write_once(self.new_template(check="check %s"))
         written.cancel()
         self.failureResultOf(written, CancelledError)
         self.assertFalse(self.file.exists())
@@ -139,6 +139,7 @@ class ArgumentTests(TemplateCase):
     def test_the_error_names_the_invalid_argument(self) -> None:
         for options, expected in (
             ({"check": " "}, "check"),
+            ({"check": "nginx -t"}, "--reload 'nginx -t && ...'"),
             ({"reload": ["x"]}, "reload"),
             ({"reload": "a\0"}, "reload"),
             ({"settle": -1}, "settle"),
@@ -215,7 +216,7 @@ async def test_a_hanging_check_is_killed_with_its_children(
     monkeypatch.setattr(constant, "HANDLER_TIMEOUT", 1.0)
     pids = tmp_path / "pids"
     with pytest.raises(SerfError, match="a b: the check failed: killed after 1 s"):
-        await write_with_commands(tmp_path, check=f"sleep 1000 & echo $! $$ > {pids}; wait")
+        await write_with_commands(tmp_path, check=f"sleep 1000 & echo $! $$ > {pids}; wait # %s")
     assert not (tmp_path / "a b").exists()
 
     child, shell = map(int, pids.read_text().split())

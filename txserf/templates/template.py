@@ -50,9 +50,10 @@ class Template(Service):
     :param destination: the name of the file to write. If this is a link, the link stays, and its
         target is replaced. The link must already exist, and belong to root or to the user of the
         process.
-    :param check: a shell command that tests the new file, whose name replaces ``%s``. If the
-        command fails, or takes longer than ``constant.HANDLER_TIMEOUT`` seconds, the old file
-        stays, and the check runs again after a minute.
+    :param check: a shell command that tests the new file. It must contain ``%s``, which is replaced
+        with that file's name. If the command fails, or takes longer than
+        ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a
+        minute.
     :param reload: a shell command that runs at the start and whenever the file was written. It has
         the same time limit. If it fails, it runs again after a minute.
     :param settle: wait for this many seconds without a change, and then render the file.
@@ -80,6 +81,11 @@ class Template(Service):
         source = _absolute_path(source, "source")
         destination = _absolute_path(destination, "destination")
         _check_commands(check=check, reload=reload)
+        if check is not None and "%s" not in check:  # it would test the old file
+            raise InvalidRequest(
+                "Template: check needs %s for the new file's name; "
+                "or test it after it is written: --reload 'nginx -t && ...'"
+            )
         settle, at_most = _check_delays(settle, at_most)
         _check_mode(mode)
 
