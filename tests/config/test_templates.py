@@ -84,7 +84,7 @@ class OptionTests(OptionsCase):
             required + "mode = 640": "template: Expected `str | null`, got `int` - at `$[0].mode`",
             required + 'mode = "9"': "template: Expected `str` matching regex",
             required + 'check = "nginx -t"': "check needs %s",
-            required + "at-most = 0.5": "must not be greater than at_most",
+            required + "settle = 1\nat-most = 0.5": "must not be greater than at_most",
             required + "[[template]]\n" + required: "two templates have the destination",
         }
         for table, message in cases.items():

@@ -17,6 +17,20 @@ from txserf.templates.template import Template
 
 
 class SchedulingTests(TemplateCase):
+    def test_the_changes_of_one_poll_are_rendered_immediately_and_once(self) -> None:
+        view = self.ready_view(resync=10.0)
+        self.start_template(view=view)
+        self.commands.clear()
+
+        change_times: list[float] = []
+        view.on_change(lambda old, new: change_times.append(self.clock.seconds()))
+        for name in ("w1", "w2"):
+            self.nodes.add(name)
+        self.run_for(12.0)
+        ((reloaded_at, _),) = self.commands
+        self.assertLess(reloaded_at - change_times[0], 0.2)
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\nw1\nw2\n")
+
     def test_a_burst_is_rendered_once_after_it_is_quiet(self) -> None:
         for number in range(20):
             self.nodes.add(f"w{number:02}")
@@ -70,7 +84,7 @@ class SchedulingTests(TemplateCase):
 
     def test_while_the_view_is_stale_nothing_is_written(self) -> None:
         view = self.ready_view()
-        self.start_template(view=view)
+        self.start_template(view=view, settle=1.0)
         self.pop_commands()
 
         self.nodes.fail("n3")

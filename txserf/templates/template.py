@@ -56,7 +56,8 @@ class Template(Service):
         minute.
     :param reload: a shell command that runs at the start and whenever the file was written. It has
         the same time limit. If it fails, it runs again after a minute.
-    :param settle: wait for this many seconds without a change, and then render the file.
+    :param settle: wait for this many seconds without a change, and then render the file. Raise it
+        if a reload is expensive. With 0, the changes of one poll are still rendered together.
     :param at_most: render the file after this many seconds, even if there are further changes.
     :param mode: the permissions of the file, such as 0o640. None: those of the old file, or 0o644
         for a new file. The owner and the group are those of the old file.
@@ -72,7 +73,7 @@ class Template(Service):
         *,
         check: str | None = None,
         reload: str | None = None,
-        settle: float = 1.0,
+        settle: float = 0.0,
         at_most: float = 10.0,
         mode: int | None = None,
     ) -> None:
