@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -42,6 +43,10 @@ class EndpointCase(ViewCase):
         """The factory of the latest connection attempt."""
         _host, _port, factory, *_ = self.attempts[-1]
         return factory
+
+    def begin_with_first_member(self) -> None:
+        """Let round-robin begin with the first name, instead of a random one."""
+        self.patch(random, "choice", lambda members: members[0])
 
     def accept(self, connecting: Deferred[IProtocol]) -> IProtocol:
         """Complete the latest connection attempt, and return its protocol."""

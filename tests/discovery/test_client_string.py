@@ -43,6 +43,7 @@ class ClientStringTests(EndpointCase):
             self.successResultOf(stopped)
 
     def test_a_description_can_set_policy_agent_and_port_tag(self) -> None:
+        self.begin_with_first_member()
         self.use_embedded_agent()
         for number in (1, 2):
             self.nodes.add(f"w{number}", {"role": "web", "http": f"800{number}"})

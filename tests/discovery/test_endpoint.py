@@ -35,6 +35,7 @@ class ConnectTests(ConnectCase):
 
     def round_robin(self, view: Any = None, **options: Any) -> ServiceEndpoint:
         """Return an endpoint that connects to w1, w2, w3 and so on."""
+        self.begin_with_first_member()
         options = {"port_tag": "http", "role": "web", **options}
         if view is None:
             view = self.ready_view()
@@ -103,6 +104,13 @@ class ConnectTests(ConnectCase):
         self.assertEqual(self.addresses[1:], [("127.0.0.1", 8004)])
         self.accept(connecting)
 
+    def test_new_round_robin_endpoints_begin_with_different_members(self) -> None:
+        view = self.ready_view()
+        for _ in range(60):
+            endpoint = ServiceEndpoint(view, port_tag="http", policy="round-robin", role="web")
+            self.accept(self.start_connecting(endpoint))
+        self.assertEqual(set(self.ports), {8001, 8002, 8003})
+
     def test_round_robin_continues_after_the_last_member(self) -> None:
         endpoint = self.round_robin()
         for _ in range(4):
@@ -161,6 +169,7 @@ class ConnectTests(ConnectCase):
         view = self.ready_view()
         members = [Member.new("nowhere"), Member.new("v6", "fd00::1", port=0)]
         self.patch(view, "select", lambda **_: members)
+        self.begin_with_first_member()
         connecting = self.start_connecting(ServiceEndpoint(view, port=80, policy="round-robin"))
         self.assertEqual(self.addresses, [("fd00::1", 80)])
 

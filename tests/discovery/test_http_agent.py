@@ -25,6 +25,7 @@ from txserf.errors import InvalidRequest, NoMember
 class RequestTests(EndpointCase):
     def setUp(self) -> None:
         super().setUp()
+        self.begin_with_first_member()
         self.add_node("w1", role="web", http="8001")
         self.add_node("w2", role="web", http="8002")
 

@@ -64,9 +64,10 @@ class ServiceEndpoint:
     :param port: the port to connect to. Give either *port* or *port_tag*.
     :param port_tag: the tag that contains a member's port.
     :param policy: how a member is chosen. ``random``: at random. ``round-robin``: the next one in
-        the order of names. ``nearest``: the one with the shortest estimated round trip from the
-        agent (`ClusterView.nearest`). Members with an unknown distance come last, in random order.
-        While the agent is unreachable, all distances are unknown.
+        the order of names, beginning at a random one. ``nearest``: the one with the shortest
+        estimated round trip from the agent (`ClusterView.nearest`). Members with an unknown
+        distance come last, in random order. While the agent is unreachable, all distances are
+        unknown.
     :param tags: as for `ClusterView.select`, like *more_tags*.
     :raises InvalidRequest: for an invalid argument.
     """
@@ -97,7 +98,7 @@ class ServiceEndpoint:
         self._port_tag = port_tag
         self._policy = policy
         self._tags = {**tags, **more_tags}
-        self._last_chosen = ""  # a member's name, for round-robin
+        self._last_chosen: str | None = None  # a member's name, for round-robin
         avoided_by_port = _avoided_members.setdefault(view, {})
         self._avoid_until = avoided_by_port.setdefault(port or port_tag, {})
 
@@ -219,8 +220,11 @@ class ServiceEndpoint:
         :param by_distance: the names of those with a known distance, the nearest first.
         """
         if self._policy == "round-robin":
-            following = (member for member in members if member.name > self._last_chosen)
-            chosen = next(following, members[0])
+            if self._last_chosen is None:  # a program may create an endpoint for every connection
+                chosen = random.choice(members)
+            else:
+                following = (member for member in members if member.name > self._last_chosen)
+                chosen = next(following, members[0])
             self._last_chosen = chosen.name
             return chosen
 
