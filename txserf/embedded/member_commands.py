@@ -14,7 +14,7 @@ from txserf.embedded.agent_process import AgentProcess
 from txserf.embedded.errors import CommandError
 from txserf.embedded.network import GOSSIP_INTERVAL
 from txserf.embedded.node import NodeState
-from txserf.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
+from txserf.rpc.tags import BROADCAST_TIMED_OUT, TAGS_TOO_LARGE, changed_tags, tags_fit
 
 # Seconds for which a join waits if an address does not answer.
 _TCP_TIMEOUT = 1.0
@@ -144,7 +144,7 @@ async def set_tags(process: AgentProcess, added: Mapping[str, str], deleted: Ite
     if process.state is not NodeState.ALIVE:
         # The other nodes ignore a node that is leaving.
         await process.scheduler.sleep(_BROADCAST_TIMEOUT)
-        raise CommandError("timeout waiting for update broadcast")
+        raise CommandError(BROADCAST_TIMED_OUT)
 
     process.broadcast_alive()
     await _wait_for_broadcast(process)

@@ -11,6 +11,9 @@ TAGS_LIMIT = 512
 
 TAGS_TOO_LARGE = f"Encoded length of tags exceeds limit of {TAGS_LIMIT} bytes"
 
+#: The agent has set the tags, but has not finished gossiping them after five seconds.
+BROADCAST_TIMED_OUT = "timeout waiting for update broadcast"
+
 
 def changed_tags(
     tags: Mapping[str, str], added: Mapping[str, str], deleted: Iterable[str]
