@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from twisted.application.service import MultiService
+from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
 from tests.cluster.view_case import EVENT_DELAY, ViewCase, names_of
 from txserf import Router
 from txserf.cluster.view import ClusterView
-from txserf.errors import Disconnected, InvalidRequest
+from txserf.errors import Disconnected, InvalidRequest, RequestTimeout
 from txserf.rpc.model import Member, UserEvent
 
 
@@ -112,6 +113,24 @@ class SnapshotTests(ViewCase):
         self.run_for(EVENT_DELAY)
         self.assertEqual(recorder.pop_changes(), [("n5", "alive", None)])
         self.assertEqual(dict(view.members), {})
+
+    def test_changes_time_out_if_the_view_was_never_read(self) -> None:
+        for name in ("n1", "n2"):
+            self.nodes.fail(name)
+        change = Deferred.fromCoroutine(self.new_view().changes().__anext__())
+        self.run_for(10.5)
+        self.assertIn("cannot connect", str(self.failureResultOf(change, RequestTimeout).value))
+
+    def test_changes_of_a_view_that_was_read_wait_without_a_limit(self) -> None:
+        changes = self.new_view(tags={"role": "nobody"}).changes()
+        change = Deferred.fromCoroutine(changes.__anext__())
+        self.run_for(1.0)
+        for name in ("n1", "n2"):
+            self.nodes.fail(name)
+        self.run_for(30.0)
+        self.assertNoResult(change)
+        changes.stop()
+        self.failureResultOf(change, StopAsyncIteration)
 
     def test_an_error_in_a_predicate_excludes_only_that_member(self) -> None:
         self.nodes.add("n4", {"version": "2"})

@@ -10,10 +10,11 @@ from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf.callbacks import CallbackChain, close_at_exit
-from txserf.errors import Closed, SerfError
+from txserf.errors import Closed, RequestTimeout, SerfError
 from txserf.log import Logger
 from txserf.rpc.model import Member
 from txserf.serf.feed import Feed
+from txserf.serf.serf import Serf
 
 _log = Logger(namespace="txserf.cluster")
 
@@ -45,18 +46,23 @@ class Changes(Feed[Change]):
     :param buffer: how many changes may wait for a reader. None: `constant.STREAM_BUFFER`, or twice
         the number of members if that is more. Otherwise, the first snapshot of a large cluster
         would not fit.
+    :param was_read: returns whether the view has ever read the members.
     :param unsubscribe: called with this object when it ends.
     """
 
     def __init__(
         self,
+        serf: Serf,
         buffer: int | None,
         count_members: Callable[[], int],
+        was_read: Callable[[], bool],
         unsubscribe: Callable[[Changes], None],
     ) -> None:
         super().__init__(buffer or constant.STREAM_BUFFER)
+        self._serf = serf
         self._buffer_grows = buffer is None
         self._count_members = count_members
+        self._was_read = was_read
         self._unsubscribe = unsubscribe
 
     def __repr__(self) -> str:
@@ -67,6 +73,16 @@ class Changes(Feed[Change]):
 
     async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
         await close_at_exit(self.stop, exc_type)
+
+    async def _wait_for_item(self) -> None:
+        if not self._was_read() and not self._ended:
+            what = "ClusterView: the members were not read"
+            try:
+                await self._serf.add_timeout(self._readers.wait(), None, what)
+            except RequestTimeout:
+                if not self._was_read():  # otherwise, the view's filter has matched no member
+                    raise
+        await super()._wait_for_item()
 
     def stop(self) -> None:
         """Stop following the changes, and discard those that wait for a reader."""
