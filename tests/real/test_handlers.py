@@ -189,7 +189,6 @@ QUERY_SCRIPTS = {
     "ignores-input": "exec <&-; echo closed",
     "missing": "/no/such/script",
     "not-executable": "/etc/passwd",
-    "background": "(sleep 0.3; echo later) & echo first",
     "arguments": "set -- a 'b c'; echo $#",
     "name": "/bin/echo $0",
 }
@@ -210,24 +209,8 @@ async def test_a_script_gives_the_same_answers(new_harness: NewHarness, tmp_path
 
     for name, result in results.items():
         assert result.responses.get("n1") == result.responses.get("n2"), name
-    assert sum("n2" in result.responses for result in results.values()) == 10
+    assert sum("n2" in result.responses for result in results.values()) == 9
     assert (tmp_path / "n1").read_text() == (tmp_path / "n2").read_text() == "x\nx\n"
-
-
-@in_reactor
-async def test_a_timeout_caused_by_a_background_process_gives_advice(
-    new_harness: NewHarness, agent: Agent, log: list[str]
-) -> None:
-    harness = new_harness(agent, timeout=0.5)
-    await harness.start("user:daemon=sleep 1000 &")
-    await harness.serf.event("daemon", coalesce=False)
-    assert await harness.outcomes.wait_for(1) == [Outcome.TIMEOUT]
-
-    await harness.service.stopService()
-    (message,) = [line for line in log if "took too long" in line]
-    assert message.endswith(
-        "its output is still open; start background processes with '>/dev/null 2>&1 &'"
-    )
 
 
 # -- scripts: long output and failures

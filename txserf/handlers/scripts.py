@@ -3,6 +3,7 @@ Runs event handler scripts in the same way as ``serf agent -event-handler``.
 
 Scripts get the same environment and input as from Serf's agent, and their output has the same
 effect. Names and payloads of events are never part of a command line, because they are untrusted.
+Unlike the agent, txserf does not wait for programs that a script has started in the background.
 
 The rules are from Serf's files ``cmd/serf/command/agent/invoke.go`` and ``event_handler.go``.
 """
@@ -36,9 +37,9 @@ def run_script(
 
     :param command: a shell command.
     :param rpc_auth: whether the script may see the RPC key. See `Router.add_script`.
-    :returns: a Deferred of the last 8,192 bytes of the output. It fires when the script has exited
-        and its output is closed. It fails with `ScriptFailed` if the exit code is not 0. Cancelling
-        it kills the script and its process group.
+    :returns: a Deferred of the last 8,192 bytes of the output. It fires when the shell has exited,
+        and fails with `ScriptFailed` if the exit code is not 0. Cancelling it before that kills the
+        script and its process group.
     :raises ScriptFailed: at the call, if the script cannot be started.
     """
     environment = processes.inherited_environment(rpc_auth)

@@ -30,10 +30,14 @@ _UTF8_CONTINUATION = re.compile(rb"^[\x80-\xbf]{1,3}")
 
 _SHELL = "/bin/sh"
 
-_Background = Literal["wait", "allow", "kill"]
+_Background = Literal["allow", "kill"]
 
-# Seconds that txserf waits for the rest of the output after the shell has exited.
-_OUTPUT_TIMEOUT = 1.0
+# Seconds that txserf waits for the output to be closed after the shell has exited. A filter such as
+# tee may still have to pass on the last lines.
+_OUTPUT_TIMEOUT = 0.25
+
+# The most bytes that a pipe can hold on Linux.
+_PIPE_SIZE = 1 << 20
 
 # Seconds between two checks whether a script has exited. A reactor on an event loop or in a thread
 # receives no SIGCHLD.
@@ -62,8 +66,8 @@ class ScriptCancelled(CancelledError):
     :ivar output: the last bytes of the output.
     """
 
-    def __init__(self, message: str = "", output: bytes = b"") -> None:
-        super().__init__(message)
+    def __init__(self, output: bytes = b"") -> None:
+        super().__init__()
         self.output = output
 
 
@@ -108,18 +112,18 @@ def run_shell(
     stdin: bytes,
     environment: Mapping[bytes, bytes],
     *,
-    background: _Background = "wait",
+    background: _Background = "allow",
 ) -> Deferred[bytes]:
     """
     Run a script.
 
     :param command: a command line for the shell.
     :param stdin: the standard input.
-    :param background: what to do with programs that still run when the shell exits: ``wait`` until
-        they close the output, ``allow`` them to keep it open, or ``kill`` them.
-    :returns: a Deferred of the last 8,192 bytes of output. It fires when the script has exited and
-        its output is closed, and fails with `ScriptFailed` if the exit code is not 0. The script is
-        killed with its process group if you cancel the Deferred or if the reactor stops.
+    :param background: what to do with programs that still run when the shell exits: ``allow`` them
+        to continue, or ``kill`` them. Their later output is read and discarded.
+    :returns: a Deferred of the last 8,192 bytes of output. It fires when the shell has exited, and
+        fails with `ScriptFailed` if the exit code is not 0. Until then, the script is killed with
+        its process group if you cancel the Deferred or if the reactor stops.
     :raises ScriptFailed: immediately, if the script cannot be started.
     """
     # The outer shell merges stderr into stdout, even for a syntax error in the command.
@@ -232,10 +236,16 @@ class _ScriptProtocol(ProcessProtocol):
 
     def _exited(self, reason: Failure) -> None:
         self._reap_timer.cancel()
-        if self._background == "allow":
-            self._output_timer = self._reactor.callLater(_OUTPUT_TIMEOUT, self._finish, reason)
-        elif self._background == "kill":
+        if self._background == "kill":
             self._kill_group()
+        self._output_timer = self._reactor.callLater(_OUTPUT_TIMEOUT, self._output_is_open, reason)
+
+    def _output_is_open(self, reason: Failure) -> None:
+        # A busy reactor may not have read everything that the script has written.
+        if (pipe := self.transport.pipes.get(1)) is not None:
+            with contextlib.suppress(BlockingIOError):
+                self.childDataReceived(1, os.read(pipe.fileno(), _PIPE_SIZE))
+        self._finish(reason)
 
     def _ended(self, reason: Failure) -> None:
         if self._output_timer is not None and self._output_timer.active():
@@ -257,25 +267,19 @@ class _ScriptProtocol(ProcessProtocol):
             self.result.errback(ScriptFailed(message, output=self._output))
 
     def _cancel(self, result: Deferred[bytes]) -> None:
-        has_exited = self.transport.pid is None
         self.kill()
-        message = ""
-        if has_exited:
-            message = (
-                "its output is still open; start background processes with '>/dev/null 2>&1 &'"
-            )
-        result.errback(ScriptCancelled(message, self._output))
+        result.errback(ScriptCancelled(self._output))
 
     def kill(self) -> None:
-        """Kill the script and its process group."""
+        """Kill the script and its process group, unless the shell has exited."""
         _running_scripts.discard(self)
-        self._kill_group()
+        if self.transport.pid is None:
+            return
 
-        # Immediately after the start, there is no group yet. After the exit, the pid may already
-        # belong to another process.
-        if self.transport.pid is not None:
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.kill(self._pid, signal.SIGKILL)
+        self._kill_group()
+        # Immediately after the start, there is no group yet.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(self._pid, signal.SIGKILL)
 
         # A process outside the group may still keep the output open.
         self.transport.loseConnection()
