@@ -49,16 +49,24 @@ def run_script(
         environment.pop(b"TXSERF_CLUSTER", None)
 
     finished = processes.run_shell(reactor, command, standard_input(event), environment)
-    if rpc_key := environment.get(b"SERF_RPC_AUTH"):
-        finished.addErrback(_hide_rpc_key, rpc_key)
+    rpc_key = environment.get(b"SERF_RPC_AUTH")
+    if node.agent is not None and node.agent.auth_key:
+        rpc_key = as_bytes(node.agent.auth_key)  # a script can also read it from its file
+    if rpc_key:
+        finished.addCallback(_hide_rpc_key, rpc_key)
+        finished.addErrback(_hide_rpc_key_in_failure, rpc_key)
     return finished
 
 
-def _hide_rpc_key(failure: Failure, rpc_key: bytes) -> Failure:
-    """The output of a failed script is logged, and ``set -x`` is enough to print the RPC key."""
+def _hide_rpc_key(output: bytes, rpc_key: bytes) -> bytes:
+    """The output is sent and logged, and ``set -x`` is enough to print the RPC key."""
+    return output.replace(rpc_key, b"***")
+
+
+def _hide_rpc_key_in_failure(failure: Failure, rpc_key: bytes) -> Failure:
     error = failure.value
     if isinstance(error, ScriptFailed | ScriptCancelled):
-        error.output = error.output.replace(rpc_key, b"***")
+        error.output = _hide_rpc_key(error.output, rpc_key)
     return failure
 
 
