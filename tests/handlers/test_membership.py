@@ -98,6 +98,21 @@ class MembershipTests(RouterCase):
         self.advance(10)
         self.assertEqual(changes, ["failed n1"])
 
+    def test_a_member_first_seen_as_failed_or_left_causes_no_event(self) -> None:
+        changes = self.record()
+        self.bind()
+
+        self.serf.close()
+        self.cluster.add("n3")
+        self.cluster.add("n4")
+        self.advance(5)
+        self.cluster.fail("n3")
+        self.cluster.leave("n4")
+        self.advance(10)
+        self.serf.startService()
+        self.advance(5)
+        self.assertEqual(changes, [])
+
     def test_a_silent_return_with_new_tags_is_an_update(self) -> None:
         changes = self.record()
         self.bind()

@@ -79,6 +79,8 @@ def _events_of(old: Member | None, new: Member | None) -> Iterator[tuple[str, Me
     kind = _KIND_BY_STATUS.get(new.status)
     if kind is None:
         return
+    if old is None and kind != "join":
+        return  # after a failover, the new agent may list members that went down long ago
     if old is None or _KIND_BY_STATUS.get(old.status) != kind:
         yield kind, new
     # Not `old != new`, because agents send the same address in 4 or in 16 bytes.
