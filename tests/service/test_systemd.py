@@ -74,6 +74,22 @@ class NotifierTests(SynchronousTestCase):
             pass
         self.assertEqual(self.read_messages(), [])
 
+    def test_the_status_shows_a_failed_reload_until_another_one_succeeds(self) -> None:
+        notifier = self.start_notifier(NOTIFY_SOCKET=self.path)
+        self.read_messages()
+        with self.assertRaises(ValueError), notifier.reloading():
+            raise ValueError
+        note = "the last reload failed and changed nothing, see the log"
+        self.assertEqual(self.read_messages(), [f"STATUS=not connected; {note}"])
+
+        self.reason = "not subscribed"
+        self.clock.advance(1)
+        self.assertEqual(self.read_messages(), [f"STATUS=not subscribed; {note}"])
+
+        with notifier.reloading():
+            pass
+        self.assertEqual(self.read_messages(), ["STATUS=not subscribed"])
+
     def test_the_watchdog_is_notified_twice_per_timeout(self) -> None:
         self.start_notifier(NOTIFY_SOCKET=self.path, WATCHDOG_USEC="20000000")
         self.read_messages()

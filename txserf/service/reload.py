@@ -33,7 +33,8 @@ class Reloader(Service):
     :param options: the options. Their command line stays as it is.
     :param service: receives the new handlers and limits.
     :param templates: receives the new templates.
-    :param reporting: returns a context manager in which a reload runs.
+    :param reporting: returns a context manager in which a reload runs. It sees the exception of a
+        reload that fails.
     :param reactor: the reactor, or None for the global one.
     """
 
@@ -73,14 +74,13 @@ class Reloader(Service):
 
     def reload(self) -> None:
         """Use the new options. If they contain a mistake, log it and keep the old ones."""
-        with self._reporting():
-            try:
+        try:
+            with self._reporting():
                 config = self._options.loader.reload(self._options.config)
                 self._templates.replace(config.template)  # fails if a source has just changed
-            except (ConfigError, InvalidRequest) as error:
-                _log.error("the reload failed and changed nothing: {reason}", reason=str(error))
-            else:
                 self._apply(config)
+        except (ConfigError, InvalidRequest) as error:
+            _log.error("the reload failed and changed nothing: {reason}", reason=str(error))
 
     def _apply(self, config: Config) -> None:
         """Apply a configuration. Nothing here can fail, because the loader checked it."""

@@ -30,6 +30,7 @@ class SystemdNotifier(MultiService):
         self._unready = unready
         self._last_report = ""
         self._was_ready = False
+        self._reload_failed = False
 
         # Remove these variables, so that scripts cannot send reports for this process.
         address = os.environ.pop("NOTIFY_SOCKET", "")
@@ -58,11 +59,23 @@ class SystemdNotifier(MultiService):
 
     @contextmanager
     def reloading(self) -> Iterator[None]:
-        """Report the start and the end of a reload, unless the service has never been ready."""
+        """
+        Report the start and the end of a reload, unless the service has never been ready.
+
+        After an exception, the status says that the reload has failed, until another one succeeds.
+        """
         if self._was_ready:
             self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
         try:
             yield
+        except Exception:
+            self._reload_failed = True
+            self._report()
+            raise
+        else:
+            if self._reload_failed:
+                self._reload_failed = False
+                self._report()
         finally:
             if self._was_ready:
                 self._send("READY=1")
@@ -75,6 +88,9 @@ class SystemdNotifier(MultiService):
             self._was_ready = True
         else:
             report = f"STATUS={reason}"
+        if self._reload_failed:
+            # Without the reason, because every user of the machine can read the status.
+            report += "; the last reload failed and changed nothing, see the log"
 
         if report == self._last_report:
             return
