@@ -50,6 +50,13 @@ class ReportStatusTests(RouterCase):
         self.bind(report_status=True)
         self.assertRegex(self.query("deploy").errors["n1"], r"^\[\.\.\.\] x+$")
 
+    def test_a_script_that_still_runs_has_a_line_in_the_log(self) -> None:
+        self.patch(ScriptHandler, "handle", lambda *_: Deferred())
+        self.router.add_script("query:deploy=./deploy.sh")
+        self.bind()
+        self.query("deploy")
+        self.assert_logged("query 'deploy' (LTime 1): starting ./deploy.sh")
+
     def test_a_handler_that_the_stop_cancels_is_reported(self) -> None:
         self.router.query("deploy")(lambda query: Deferred())
         service = self.bind(report_status=True, drain=1)

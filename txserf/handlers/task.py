@@ -70,6 +70,13 @@ class HandlerTask:
         :param timeout: cancel the handler after this many seconds. None: no limit.
         :returns: the result, and the duration in seconds.
         """
+        if isinstance(self.handler, ScriptHandler):
+            _log.info(
+                "{event}: starting {handler}",
+                event=describe(self.event),
+                handler=self.handler.label,
+            )
+
         clock = self._context.clock
         started_at = clock.seconds()
         self._call = Deferred.fromCoroutine(self._call_handler())
