@@ -216,6 +216,23 @@ async def test_a_script_gives_the_same_answers(new_harness: NewHarness, tmp_path
 # -- scripts: long output and failures
 
 
+@in_reactor
+async def test_answers_that_are_too_long_for_a_relay_still_arrive(
+    new_harness: NewHarness, log: list[str]
+) -> None:
+    with cluster(3) as (agent, *_):
+        harness = new_harness(agent, report_status=True)
+        harness.router.query("function")(lambda query: "x" * 970)
+        await harness.start("query:script=seq 5000")
+        ask = partial(harness.serf.query, nodes=["n1"], expect="all", relay_factor=2, timeout=30)
+
+        assert (await ask("function")).responses == {"n1": b"x" * 970}
+        assert (await ask("script")).responses["n1"].endswith(b"4999\n5000\n")
+        assert await harness.outcomes.wait_for(2) == [Outcome.OK] * 2
+        await harness.service.stopService()
+    assert not [line for line in log if "not answered" in line]
+
+
 @pytest.mark.parametrize("limit", [300, 1024])
 @in_reactor
 async def test_a_long_answer_is_cut_to_the_limit_of_the_agent(

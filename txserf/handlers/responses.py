@@ -15,6 +15,10 @@ from txserf.system.processes import tail
 # The limit is a setting of the agent, which only this refusal reveals.
 _TOO_LONG = re.compile(r"response exceeds limit of (\d+) bytes")
 
+# The agent has sent this answer directly, but a relayed copy needs about 50 bytes more. It still
+# accepts a shorter answer and relays that. The node that asked keeps the first one to arrive.
+_TOO_LONG_TO_RELAY = "relayed response exceeds limit"
+
 # Bytes that each new attempt leaves free. The limit includes about 41 bytes and the node's name.
 _HEADROOM = 80
 
@@ -58,6 +62,8 @@ class Response:
                 await query.respond(self.fixed + tail(self.output, size))
                 return
             except SerfError as error:
+                if size == 0 and _TOO_LONG_TO_RELAY in str(error):
+                    return
                 too_long = _TOO_LONG.search(str(error))
                 if too_long is None or size == 0:
                     raise ResponseFailed(f"not answered: {reason_text(error)}") from None

@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from txserf.rpc.model import Member
     from txserf.serf.query import Query
 
+# An answer is one UDP packet, and a missing answer stops a deploy. At 2 % packet loss, 9 of 300
+# queries went unanswered without relays, and none with two.
+_RELAY_FACTOR = 2
+
 
 @command(
     "query load",
@@ -152,7 +156,7 @@ async def _ask_in_batches(
         for number, batch in enumerate(batches, start=1):
             progress = f"batch {number} of {len(batches)}"
             context.log.write(f"{progress}: {', '.join(batch)}")
-            await report.collect(send(nodes=batch), batch)
+            await report.collect(send(nodes=batch, relay_factor=_RELAY_FACTOR), batch)
             if problems := report.problems():
                 raise IncompleteResult(f"stopped after {progress}: {'; '.join(problems)}")
     finally:  # also after Ctrl-C, and if the agent goes down
