@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from functools import partial
+from unittest import mock
 
 from twisted.internet.defer import CancelledError
 
 from tests.cli.cli_case import CliCase, StartedCommand
+from txserf import Serf
 from txserf.cli.main import main
 from txserf.rpc.model import QueryEvent
 
@@ -31,9 +33,7 @@ class QueryTests(CliCase):
         ):
             command = self.start("query", "load", *argv)
             self.assertEqual(command.exit_code(10), exit_code)
-            self.assertEqual(
-                command.errors, "txserf: 2 of 3 answered; no answer from n2 (acknowledged)\n"
-            )
+            self.assertIn("2 of 3 answered; no answer from n2 (acknowledged);", command.errors)
 
     def test_too_few_answers_give_exit_code_3(self) -> None:
         self.add_handlers("n1", "n2", "n3")
@@ -115,14 +115,21 @@ class QueryTests(CliCase):
         self.advance(0.8)
         self.assertFalse(command.has_ended)
         self.assertEqual(command.exit_code(0.5), 3)
+        self.assertIn("; waited 1.0 s (see --timeout)\n", command.errors)
 
-    def test_a_named_member_that_is_down_has_never_acknowledged(self) -> None:
+    def test_a_member_that_is_not_yet_known_to_be_down_has_never_acknowledged(self) -> None:
+        self.cluster.fail("n3")
+        command = self.start("query", "load", "n3", "--timeout", "0.5")
+        self.assertEqual(command.exit_code(1), 3)
+        self.assertIn("no answer from n3 (never acknowledged)", command.errors)
+
+    def test_a_named_member_that_is_down_is_reported_as_failed(self) -> None:
         self.add_handlers("n1")
         self.cluster.fail("n3")
         self.advance(15)
         command = self.start("query", "load", "n1", "n2", "n3")
         self.assertEqual(command.exit_code(10), 3)
-        self.assertIn("n2 (acknowledged); no answer from n3 (never acknowledged)", command.errors)
+        self.assertIn("n3 (the member has failed); no answer from n2 (ack", command.errors)
 
     def test_a_reported_failure_does_not_count_as_an_answer(self) -> None:
         self.cluster.agents["n1"].handle_query("load", lambda query: b"txserf-error: \x1b[2J")
@@ -196,11 +203,35 @@ class BatchTests(CliCase):
         self.assert_stopped_at_n3(command, "unknown")
 
     def test_a_member_that_is_down_is_skipped_and_named(self) -> None:
+        self.cluster.leave("n2")
         self.cluster.fail("n3")
         self.advance(15)
         command = self.deploy()
         self.assertEqual(command.exit_code(2), 0)
         self.assertIn("skipping n3, which is down", command.errors)
+        self.assertIn("txserf: skipped: n2, n3\n", command.errors)
+        self.assertEqual(command.json["skipped"], ["n2", "n3"])
+
+    def test_a_member_that_dies_in_its_batch_has_failed(self) -> None:
+        command = self.deploy(n3=None)
+        self.advance(2)
+        self.cluster.fail("n3")
+        self.assertEqual(command.exit_code(22), 3)
+        self.assert_stopped_at_n3(command, "failed")
+        self.assertIn("no answer from n3 (the member has failed)\n", command.errors)
+
+    def test_the_answers_of_a_batch_are_relayed(self) -> None:
+        with mock.patch.object(Serf, "query", autospec=True, side_effect=Serf.query) as query:
+            self.assertEqual(self.deploy().exit_code(2), 0)
+        self.assertEqual(query.call_args.kwargs["relay_factor"], 2)
+
+    def test_the_error_for_too_many_names_suggests_a_smaller_batch(self) -> None:
+        for number in range(12):
+            self.cluster.add(f"{number}{'x' * 90}")
+        self.advance(3)
+        command = self.start("query", "deploy", "--batch", "20")
+        self.assertEqual(command.exit_code(0.5), 1)
+        self.assertIn("1024 bytes; use a smaller --batch or --payload\n", command.errors)
 
     def test_the_members_of_a_refused_query_were_not_asked(self) -> None:
         command = self.start("query", "deploy", "--batch", "2", "--payload", "x" * 2000)

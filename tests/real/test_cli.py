@@ -48,8 +48,8 @@ def test_an_operator_finds_and_removes_a_silent_web_server() -> None:
     with cluster(2, tags=[{"role": "web"}, {"role": "web"}]) as (near, far):
         query = ["query", "restart", "role=web", "--timeout", "0.5", "-a", near.rpc]
         with piped("run", "--handler", "query:restart=echo done", "-a", near.rpc):
-            summary = f"txserf: 1 of 2 answered; no answer from {far.name} (acknowledged)\n"
-            assert holds_in_time(lambda: txserf(*query, exit_code=3).stderr == summary)
+            summary = f"txserf: 1 of 2 answered; no answer from {far.name} (acknowledged); waited"
+            assert holds_in_time(lambda: summary in txserf(*query, exit_code=3).stderr)
 
         both_agents = f"{near.rpc},{far.rpc}"
         assert (

@@ -9,6 +9,7 @@ from txserf.errors import QueryError
 from txserf.rpc import codec
 from txserf.rpc.model import Ack, Answer
 from txserf.serf.query import Query
+from txserf.serf.serf import Serf
 
 
 class QueryReport:
@@ -20,19 +21,27 @@ class QueryReport:
     :ivar errors: the reasons of the failures by member.
     """
 
-    def __init__(self, output: CommandOutput) -> None:
+    def __init__(self, serf: Serf, output: CommandOutput) -> None:
         self.asked: list[str] = []
         self.answers: dict[str, str] = {}
         self.errors: dict[str, str] = {}
         self._acks: set[str] = set()
+        self._down: dict[str, str] = {}  # "failed" or "left", for missing members
+        self._waited = 0.0  # seconds, for the last query
+        self._serf = serf
         self._output = output
         self._format_record = output.record_formatter(with_time=False)
 
     @property
     def missing(self) -> list[str]:
-        """The members that were asked, but whose outcome is unknown."""
+        """The members that were asked, but have not answered."""
         known = self.answers.keys() | self.errors.keys()
         return [name for name in self.asked if name not in known]
+
+    @property
+    def _unknown(self) -> list[str]:
+        """The missing members that are still alive."""
+        return [name for name in self.missing if name not in self._down]
 
     async def collect(self, query: Query, names: Sequence[str], limit: int | None = None) -> None:
         """
@@ -42,6 +51,7 @@ class QueryReport:
         :param limit: stop after this many answers. Then nobody counts as missing.
         """
         self.asked += names
+        started_at = self._serf.clock.seconds()
         try:
             async for record in query:
                 if isinstance(record, Ack):
@@ -56,6 +66,16 @@ class QueryReport:
             raise
         finally:
             query.cancel()
+
+        self._waited = self._serf.clock.seconds() - started_at
+        if self.missing:
+            await self._find_members_that_are_down()
+
+    async def _find_members_that_are_down(self) -> None:
+        missing = set(self.missing)
+        for member in await self._serf.members():
+            if member.name in missing and member.status in ("failed", "left"):
+                self._down[member.name] = str(member.status)
 
     def _add_answer(self, answer: Answer) -> None:
         if answer.error is None:
@@ -86,23 +106,27 @@ class QueryReport:
         asked = set(self.asked)
         return {
             "succeeded": [name for name in names if name in self.answers],
-            "failed": [name for name in names if name in self.errors],
-            "unknown": self.missing,
+            "failed": [name for name in names if name in self.errors or name in self._down],
+            "unknown": self._unknown,
             "not_asked": [name for name in names if name not in asked],
         }
 
     def problems(self) -> list[str]:
         """Say who has failed and who has not answered."""
-        silent = [name for name in self.missing if name in self._acks]
-        unreached = [name for name in self.missing if name not in self._acks]
+        silent = [name for name in self._unknown if name in self._acks]
+        unreached = [name for name in self._unknown if name not in self._acks]
 
         problems = []
         if self.errors:
             problems.append(f"{_join_names(sorted(self.errors))} failed")
+        for name, status in self._down.items():
+            problems.append(f"no answer from {name} (the member has {status})")
         if silent:
             problems.append(f"no answer from {_join_names(silent)} (acknowledged)")
         if unreached:
             problems.append(f"no answer from {_join_names(unreached)} (never acknowledged)")
+        if silent or unreached:
+            problems.append(f"waited {self._waited:.1f} s (see --timeout)")
         return problems
 
 

@@ -11,6 +11,7 @@ import click
 
 from txserf.cli.commands.decorator import IncompleteResult, command
 from txserf.cli.options import BASIC_FORMATS, POSITIVE_INT, read_payload, select_argument
+from txserf.errors import QueryError
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext
@@ -67,14 +68,14 @@ async def query(
         raise click.UsageError("--timeout must be above 0, because every query has a time limit")
 
     serf = context.serf
-    selector, members = await _choose_recipients(context, name, select, warn=batch is not None)
+    selector, members, skipped = await _choose_recipients(context, name, select)
     names = [member.name for member in members]
     send = partial(serf.query, name, read_payload(payload), timeout=context.timeout, expect="all")
     if batch is None:
         nodes, tags = selector.query_filters(members)
         await _ask_all(context, send(nodes=nodes, tags=tags), names, required)
     else:
-        await _ask_in_batches(context, send, names, batch)
+        await _ask_in_batches(context, send, names, skipped, batch)
 
 
 def _parse_expect(expect: str) -> int | None:
@@ -87,12 +88,12 @@ def _parse_expect(expect: str) -> int | None:
 
 
 async def _choose_recipients(
-    context: CommandContext, name: str, select: Sequence[str], *, warn: bool
-) -> tuple[Selector, list[Member]]:
+    context: CommandContext, name: str, select: Sequence[str]
+) -> tuple[Selector, list[Member], list[str]]:
     """
-    Return the selector and its members, or raise `IncompleteResult` if none is alive.
+    Return the selector, the members to ask, and the names of those that are skipped as down.
 
-    :param warn: whether to name the members that would be selected if they had not failed.
+    :raises IncompleteResult: if no selected member is alive.
     """
     from txserf.cli.selector import Selector, escape_names
 
@@ -113,13 +114,14 @@ async def _choose_recipients(
         context.log.write(f"skipping {word}, which is not a member")
 
     recipients = []
+    skipped = []
     for member in Selector(words).filter(members):
         # A member that the user has named counts as missing if it is down.
         if member.status == "alive" or member.name in select:
             recipients.append(member)
-        elif member.status == "failed" and warn:
-            context.log.write(f"skipping {member.name}, which is down")
-    return selector, recipients
+        else:
+            skipped.append(member.name)
+    return selector, recipients, skipped
 
 
 async def _ask_all(
@@ -127,7 +129,7 @@ async def _ask_all(
 ) -> None:
     from txserf.cli.query_report import QueryReport
 
-    report = QueryReport(context.output)
+    report = QueryReport(context.serf, context.output)
     await report.collect(pending, names, limit=required)
     if context.output.format == "json":
         context.output.write_json(report.as_dict())
@@ -146,11 +148,18 @@ async def _ask_all(
 
 
 async def _ask_in_batches(
-    context: CommandContext, send: Callable[..., Query], names: Sequence[str], size: int
+    context: CommandContext,
+    send: Callable[..., Query],
+    names: Sequence[str],
+    skipped: list[str],
+    size: int,
 ) -> None:
     from txserf.cli.query_report import QueryReport
 
-    report = QueryReport(context.output)
+    for name in skipped:
+        context.log.write(f"skipping {name}, which is down")
+
+    report = QueryReport(context.serf, context.output)
     batches = [names[start : start + size] for start in range(0, len(names), size)]
     try:
         for number, batch in enumerate(batches, start=1):
@@ -159,8 +168,13 @@ async def _ask_in_batches(
             await report.collect(send(nodes=batch, relay_factor=_RELAY_FACTOR), batch)
             if problems := report.problems():
                 raise IncompleteResult(f"stopped after {progress}: {'; '.join(problems)}")
+    except QueryError as error:
+        if "exceeds limit" in error.message and len(batch) > 1:
+            # This replaces the advice to select by tags, because a batch is always sent by name.
+            raise QueryError(f"{error.message}; use a smaller --batch or --payload") from None
+        raise
     finally:  # also after Ctrl-C, and if the agent goes down
-        groups = report.by_outcome(names)
+        groups = {**report.by_outcome(names), "skipped": skipped}
         for outcome, group in groups.items():
             if group:
                 context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(group)}")
