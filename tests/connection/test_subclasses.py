@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import itertools
+import os
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
-import pytest
-from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Protocol, ReconnectingClientFactory
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Agent, Log, Reactor
 from txserf import ConnectionLost, SerfClientFactory, SerfProtocol
-from txserf.connection.exchange import Reply
+from txserf.connection import connector as failover
 
 # What ``clientConnectionLost`` and ``clientConnectionFailed`` may do.
 Reaction = Callable[[Any, Any, Callable[[], object]], object]
@@ -107,19 +108,13 @@ def play(factory: Any, reactor: Reactor, outcomes: list[str]) -> None:
         agent.lose()
 
 
-@pytest.mark.parametrize("reaction", REACTIONS)
-@pytest.mark.parametrize("calls_super", [True, False])
-@pytest.mark.parametrize("way", ["start", "connectTCP"])
-def test_a_subclass_sees_the_calls_of_twisted(
-    reaction: str, calls_super: bool, way: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("SERF_RPC_AUTH", "k")
-    monkeypatch.setenv("SERF_RPC_ADDR", "127.0.0.1:7400" if way == "start" else "127.0.0.2")
-
-    def record(bases: tuple[Any, Any], way: str, retries: int | None, outcomes: list[str]) -> Any:
+class HookTests(SynchronousTestCase):
+    def record(
+        self, factory: Any, way: str, retries: int | None, outcomes: list[str]
+    ) -> list[object]:
+        """Connect a recording factory in this way, and return the calls that it has seen."""
         reactor = Reactor()
-        monkeypatch.setattr("txserf.connection.connector.reactor_or_global", lambda _: reactor)
-        factory = make_factory(bases, REACTIONS[reaction], calls_super)
+        self.patch(failover, "reactor_or_global", lambda _: reactor)
         factory.clock = reactor
         factory.maxRetries = retries
         if way == "start":
@@ -127,93 +122,132 @@ def test_a_subclass_sees_the_calls_of_twisted(
         else:
             reactor.connectTCP("127.0.0.1", 7400, factory)
         play(factory, reactor, outcomes)
-        return factory.seen
+        return list(factory.seen)
 
-    for retries in (None, 0, 2):
-        for outcomes in (OUTCOMES, OUTCOMES[2:]):
-            ours = record((SerfClientFactory, SerfProtocol), way, retries, outcomes)
-            theirs = record((ReconnectingClientFactory, Protocol), "connectTCP", retries, outcomes)
-            assert ours == theirs
+    def assertSeesTheCallsOfTwisted(self, way: str, hosts: str) -> None:
+        self.patch(os, "environ", {"SERF_RPC_AUTH": "k", "SERF_RPC_ADDR": hosts})
+        cases = itertools.product(REACTIONS, (True, False), (None, 0, 2), (OUTCOMES, OUTCOMES[2:]))
+        for case in cases:
+            reaction, calls_super, retries, outcomes = case
+            react = REACTIONS[reaction]
+            ours = make_factory((SerfClientFactory, SerfProtocol), react, calls_super)
+            theirs = make_factory((ReconnectingClientFactory, Protocol), react, calls_super)
+            self.assertEqual(
+                self.record(ours, way, retries, outcomes),
+                self.record(theirs, "connectTCP", retries, outcomes),
+                case,
+            )
+
+    def test_with_start_a_subclass_sees_the_calls_of_twisted(self) -> None:
+        self.assertSeesTheCallsOfTwisted("start", hosts="127.0.0.1:7400")
+
+    def test_with_connect_tcp_a_subclass_sees_the_calls_of_twisted(self) -> None:
+        self.assertSeesTheCallsOfTwisted("connectTCP", hosts="127.0.0.2")
+
+    def test_hooks_can_be_assigned_to_an_instance(self) -> None:
+        reactor = Reactor()
+        factory: Any = SerfClientFactory(reactor=reactor)
+        factory.startedConnecting = lambda connector: None
+        factory.buildProtocol = lambda addr: SerfProtocol()
+        factory.clientConnectionFailed = lambda connector, reason: factory.retry(connector)
+        factory.clientConnectionLost = factory.clientConnectionFailed
+
+        connector = reactor.connectTCP("127.0.0.1", 7400, factory)
+        for _ in range(2):
+            connector.refuse()
+            reactor.advance(4)
+            agent = connector.accept()
+            agent.answer_handshake()
+            agent.lose()
+            reactor.advance(4)
+        self.assertEqual(factory.connections, 2)
+
+    def test_a_hook_can_be_mocked_in_the_class(self) -> None:
+        factory = SerfClientFactory()
+        with mock.patch.object(SerfClientFactory, "startedConnecting") as hook:
+            connector = Reactor().connectTCP("127.0.0.1", 7400, factory)
+        hook.assert_called_once_with(connector)
+
+    def test_a_factory_keeps_only_one_of_several_connectors(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory(reactor=reactor)
+        first = reactor.connectTCP("127.0.0.1", 7400, factory)
+        second = reactor.connectTCP("127.0.0.1", 7401, factory)
+        for _ in range(3):
+            for connector in (first, second):
+                if connector.state == "connecting":
+                    connector.refuse()
+            reactor.advance(5)
+        self.assertEqual((first.attempts, second.attempts), (1, 4))
+
+        factory.stopTrying()
+        self.assertEqual(reactor.getDelayedCalls(), [])
 
 
-def test_hooks_can_be_assigned_to_an_instance() -> None:
-    reactor = Reactor()
-    factory: Any = SerfClientFactory(reactor=reactor)
-    factory.startedConnecting = lambda connector: None
-    factory.buildProtocol = lambda addr: SerfProtocol()
-    factory.clientConnectionFailed = lambda connector, reason: factory.retry(connector)
-    factory.clientConnectionLost = factory.clientConnectionFailed
-
-    connector = reactor.connectTCP("127.0.0.1", 7400, factory)
-    for _ in range(2):
-        connector.refuse()
-        reactor.advance(4)
-        agent = connector.accept()
+class AttributeTests(SynchronousTestCase):
+    def connect(self, factory_class: type[SerfClientFactory], **settings: Any) -> Agent:
+        self.reactor = Reactor()
+        factory = factory_class(reactor=self.reactor, **settings)
+        agent = self.reactor.connectTCP("127.0.0.1", 7400, factory).accept()
         agent.answer_handshake()
+        return agent
+
+    def test_subclasses_may_use_common_names_for_their_own_purposes(self) -> None:
+        names = "send stop check calls time abort opened connection summary probe".split()
+        own = dict.fromkeys(names, "mine")
+        protocol_class = type("OwnProtocol", (SerfProtocol,), own)
+        agent = self.connect(
+            type("OwnFactory", (SerfClientFactory,), own | {"protocol": protocol_class})
+        )
+        protocol: Any = agent.protocol
+        self.reactor.advance(30)
+        agent.expect_request("stop")  # the heartbeat
         agent.lose()
-        reactor.advance(4)
-    assert factory.connections == 2
+
+        for name in names:
+            self.assertEqual(getattr(protocol, name), "mine", name)
+            self.assertEqual(getattr(protocol.factory, name), "mine", name)
+
+    def test_settings_in_the_body_of_a_factory_count_unless_there_is_an_argument(self) -> None:
+        class Watchful(SerfClientFactory):
+            heartbeat = 2.0
+            connect_timeout = 1.0
+
+        agent = self.connect(Watchful)
+        self.reactor.pump([2.0, 1.0, 0])
+        self.assertTrue(agent.closed_by_client)
+
+        agent = self.connect(Watchful, heartbeat=None)
+        self.reactor.advance(1000)
+        self.assertEqual(agent.read_requests(), [])
 
 
-def test_a_protocol_may_use_common_names_for_its_own_purposes() -> None:
-    class Announcer(SerfProtocol):
-        def connectionMade(self) -> None:
-            self.calls = [self.send("hello")]
-
-        def send(self, name: str) -> Deferred[Reply]:
-            return self.call("event", {"Name": name})
-
-        def stop(self) -> None:
-            self.close()
-
-    reactor = Reactor()
-    agent = Agent(Announcer(reactor=reactor))
-    agent.answer_handshake()
-    agent.reply(agent.expect_request("event").seq)
-    reactor.advance(30)
-    agent.expect_request("stop")  # the heartbeat
+class Forgetful(SerfProtocol):
+    def connectionLost(self, reason: Any = None) -> None:
+        pass
 
 
-def test_a_factory_keeps_only_one_of_several_connectors() -> None:
-    reactor = Reactor()
-    factory = SerfClientFactory(reactor=reactor)
-    first = reactor.connectTCP("127.0.0.1", 7400, factory)
-    second = reactor.connectTCP("127.0.0.1", 7401, factory)
-    for _ in range(3):
-        for connector in (first, second):
-            if connector.state == "connecting":
-                connector.refuse()
-        reactor.advance(5)
-    assert (first.attempts, second.attempts) == (1, 4)
+class MissingSuperTests(SynchronousTestCase):
+    MESSAGE = "Forgetful.connectionLost() has to call its base class"
 
-    factory.stopTrying()
-    assert reactor.getDelayedCalls() == []
-
-
-def test_a_missing_call_of_init_is_an_error_before_anything_is_sent() -> None:
-    class Factory(SerfClientFactory):
-        def __init__(self) -> None:
-            pass
-
-    class Client(SerfProtocol):
-        def __init__(self) -> None:
-            pass
-
-    for connect in (
-        lambda: Factory().start(),
-        lambda: Reactor().connectTCP("127.0.0.1", 7400, Factory()),
-        lambda: Agent(Client()),
-    ):
-        with pytest.raises(TypeError, match=r"__init__\(\) has to call its base class"):
-            connect()
-
-
-class MissingConnectionLostTests(SynchronousTestCase):
-    def test_the_mistake_is_logged_and_nothing_hangs(self) -> None:
-        class Forgetful(SerfProtocol):
-            def connectionLost(self, reason: Any = None) -> None:
+    def test_a_missing_call_of_init_is_an_error_before_anything_is_sent(self) -> None:
+        class Factory(SerfClientFactory):
+            def __init__(self) -> None:
                 pass
 
+        class Client(SerfProtocol):
+            def __init__(self) -> None:
+                pass
+
+        for connect in (
+            lambda: Factory().start(),
+            lambda: Reactor().connectTCP("127.0.0.1", 7400, Factory()),
+            lambda: Agent(Client()),
+        ):
+            error = self.assertRaises(TypeError, connect)
+            self.assertIn("__init__() has to call its base class", str(error))
+
+    def test_a_missing_call_of_connection_lost_is_logged_and_nothing_hangs(self) -> None:
         log = Log(self)
         for way in ("start", "connectTCP"):
             reactor = Reactor()
@@ -231,5 +265,18 @@ class MissingConnectionLostTests(SynchronousTestCase):
                 log.events.clear()
                 agent.lose()
                 self.failureResultOf(call, ConnectionLost)
-                self.assertIn("Forgetful.connectionLost() has to call its base class", log.texts)
+                self.assertIn(self.MESSAGE, log.texts, way)
                 reactor.advance(1)
+
+    def test_without_a_factory_the_next_heartbeat_finds_it(self) -> None:
+        log = Log(self)
+        reactor = Reactor()
+        protocol = Forgetful(reactor=reactor)
+        agent = Agent(protocol)
+        agent.answer_handshake()
+        call = protocol.call("members")
+        agent.lose()
+
+        reactor.pump([30, 5, 0])
+        self.failureResultOf(call, ConnectionLost)
+        self.assertIn(self.MESSAGE, log.texts)

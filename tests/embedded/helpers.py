@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.in_reactor import reactor
+from txserf import constant
 from txserf.embedded import EmbeddedCluster
 from txserf.rpc import codec
 
@@ -38,7 +39,7 @@ class RawClient(Protocol):
     def __init__(self) -> None:
         self.data = b""
         self.lost: type[BaseException] | None = None
-        self._unpacker = codec.Unpacker()
+        self._unpacker = codec.Unpacker(constant.MESSAGE_SIZE_LIMIT)
         self._unread: list[Any] = []
 
     def dataReceived(self, data: bytes) -> None:

@@ -31,6 +31,7 @@ from tests.faults.faults import Direction
 from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.faults.scenarios import Report
 from tests.in_reactor import in_folder, reactor
+from txserf import constant
 from txserf.rpc import codec
 
 ROOT = Path(__file__).parents[2]
@@ -232,7 +233,7 @@ class ChaosRun:
 
     def reader(self, direction: Direction) -> Callable[[bytes], object]:
         """Return the function that records which numbers an agent sends to the service."""
-        unpacker = codec.Unpacker()
+        unpacker = codec.Unpacker(constant.MESSAGE_SIZE_LIMIT)
 
         def read(data: bytes) -> None:
             for record in unpacker.feed(data):

@@ -323,7 +323,7 @@ class ClientWorkload(Workload):
             return  # `_raise_if_refused` reports it
 
         # Callbacks are not notified of gaps, but events may only be missing between connections.
-        connection = self._main_client.factory.connection
+        connection = self._main_client.factory._connection
         if connection is not self._last_connection:
             self._last_connection = connection
             self.delivered.append(GAP)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import header, split_at
+from txserf import constant
 from txserf.errors import ProtocolError
 from txserf.rpc import codec
 
@@ -42,7 +43,7 @@ def feed_in_chunks(framer: codec.Framer, data: bytes, offsets: list[int]) -> lis
 class FramerTests(SynchronousTestCase):
     @given(OBJECTS, OFFSETS)
     def test_the_bytes_may_be_split_anywhere(self, objects: list[Any], offsets: list[int]) -> None:
-        framer = codec.Framer()
+        framer = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
         packed = [codec.pack(value) for value in objects]
         received = feed_in_chunks(framer, b"".join(packed), offsets)
         self.assertEqual(received, packed)
@@ -53,16 +54,16 @@ class FramerTests(SynchronousTestCase):
     def test_objects_before_garbage_are_returned(
         self, objects: list[Any], garbage: bytes, offsets: list[int]
     ) -> None:
-        framer = codec.Framer()
+        framer = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
         packed = [codec.pack(value) for value in objects]
         received = feed_in_chunks(framer, b"".join(packed) + garbage, offsets)
         self.assertEqual(received[: len(packed)], packed)
 
     def test_nothing_is_returned_after_garbage_or_close(self) -> None:
-        failed = codec.Framer()
+        failed = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
         self.assertEqual(failed.feed(codec.pack(1) + b"\xc1" + codec.pack(2)), [codec.pack(1)])
 
-        closed = codec.Framer()
+        closed = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
         closed.close()
 
         for framer in (failed, closed):
@@ -87,7 +88,7 @@ class FramerTests(SynchronousTestCase):
             b"\xdd\xff\xff\xff\xff" * 99,
         ):
             tracemalloc.start()
-            framer = codec.Framer()
+            framer = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
             framer.feed(length_prefix)
             self.assertLess(tracemalloc.get_traced_memory()[1], 200_000)
             tracemalloc.stop()
@@ -158,7 +159,7 @@ class RequestTests(SynchronousTestCase):
         self.assertEqual(codec.pack(1), b"\x01")
 
     def test_requests_are_unpacked_for_the_embedded_agent(self) -> None:
-        unpacker = codec.Unpacker()
+        unpacker = codec.Unpacker(constant.MESSAGE_SIZE_LIMIT)
         self.assertEqual(
             unpacker.feed(header(1) + b"\x81\xa1a\xa1\xff" + b"\x81\x90\x01" + b"\x01"),
             [{"Error": "", "Seq": 1}, {"a": "\udcff"}],

@@ -17,6 +17,7 @@ from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
+from txserf import constant
 from txserf.errors import ProtocolError
 from txserf.rpc import codec, decoders, model
 from txserf.rpc.model import (
@@ -344,7 +345,7 @@ _EVENTS: st.SearchStrategy[Event] = st.one_of(
 
 def round_trip(record: Mapping[str, Any]) -> dict[str, Any]:
     """Pack a record and unpack it."""
-    (received,) = codec.Unpacker().feed(codec.pack(record))
+    (received,) = codec.Unpacker(constant.MESSAGE_SIZE_LIMIT).feed(codec.pack(record))
     assert isinstance(received, dict)
     return received
 

@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Literal, overload
 
+from msgspec import UNSET, UnsetType
 from typing_extensions import Self
 
-from txserf import constant
 from txserf.adapters.callbacks import CallbackGroup
 from txserf.aio.forwarding import (
     ForwardedAttribute,
@@ -78,9 +78,12 @@ class Serf(Wrapper[serf.Serf]):
     :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
         ``127.0.0.1:7373``.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
-    :param timeout: seconds for each call, unless you pass ``timeout`` to the call.
-    :param connect_timeout: seconds to connect, and again for the handshake.
-    :param heartbeat: seconds between two checks of the connection; None for no checks.
+    :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
+        `constant.SERF_TIMEOUT`.
+    :param connect_timeout: seconds to connect, and again for the handshake. The default is
+        `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection; None to check it only after a
+        timeout. The default is `constant.HEARTBEAT`.
     :ivar twisted: the underlying `txserf.Serf`, for functions that need one.
     """
 
@@ -90,9 +93,9 @@ class Serf(Wrapper[serf.Serf]):
         hosts: Hosts = None,
         *,
         auth_key: str | None = None,
-        timeout: float = constant.SERF_TIMEOUT,
-        connect_timeout: float = constant.CONNECT_TIMEOUT,
-        heartbeat: float | None = constant.HEARTBEAT,
+        timeout: float | UnsetType = UNSET,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
     ) -> None:
         twisted = serf.Serf(
             hosts,

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Literal, overload
 
+from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred
 from typing_extensions import Self
 
-from txserf import constant
 from txserf.adapters.callbacks import CallbackGroup, in_callback
 from txserf.blocking.endpoint import check_hosts
 from txserf.blocking.proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of, read_now
@@ -88,9 +88,12 @@ class Serf:
     :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
         ``127.0.0.1:7373``.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
-    :param timeout: seconds for each call, unless you pass ``timeout`` to the call.
-    :param connect_timeout: seconds to connect, and again for the handshake.
-    :param heartbeat: seconds between two checks of the connection; None for no regular checks.
+    :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
+        `constant.SERF_TIMEOUT`.
+    :param connect_timeout: seconds to connect, and again for the handshake. The default is
+        `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection; None to check it only after a
+        timeout. The default is `constant.HEARTBEAT`.
     :raises InvalidHostURL: if the host list is not valid.
     """
 
@@ -100,9 +103,9 @@ class Serf:
         hosts: Hosts = None,
         *,
         auth_key: str | None = None,
-        timeout: float = constant.SERF_TIMEOUT,
-        connect_timeout: float = constant.CONNECT_TIMEOUT,
-        heartbeat: float | None = constant.HEARTBEAT,
+        timeout: float | UnsetType = UNSET,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
     ) -> None:
         create = partial(
             serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat

@@ -85,7 +85,7 @@ class Setting:
     name: str
     kind: OptionType
     help: str
-    default: Any = None
+    _default: Any = None  # a function for a constant, which a program may still change
     short: str | None = None
     reloadable: bool = False
     in_file: bool = True
@@ -94,6 +94,11 @@ class Setting:
     def field(self) -> str:
         """The name in Python."""
         return self.name.replace("-", "_")
+
+    @property
+    def default(self) -> Any:
+        """The value if the option is not given."""
+        return self._default() if callable(self._default) else self._default
 
     @property
     def default_text(self) -> str:
@@ -205,14 +210,14 @@ SETTINGS = (
         "handler-timeout",
         _SECONDS,
         "Stop a handler after this time; 0 means no limit.",
-        default=constant.HANDLER_TIMEOUT,
+        default=lambda: constant.HANDLER_TIMEOUT,
         reloadable=True,
     ),
     Setting(
         "drain-timeout",
         _INTERVAL,
         "On exit, spend at most this time on events that have already arrived.",
-        default=constant.DRAIN_TIMEOUT,
+        default=lambda: constant.DRAIN_TIMEOUT,
     ),
     Setting(
         "state", FILE, "Save handled events in this file, so that a restart does not repeat them."

@@ -11,16 +11,15 @@ from txserf.connection.connector import connect_to
 from txserf.connection.factory import SerfClientFactory
 from txserf.connection.hosts import Host
 from txserf.connection.protocol import SerfProtocol
+from txserf.connection.timeouts import connect_timeout_or_default
 from txserf.errors import SerfError
-from txserf.system.reactors import ReactorLike
 
 
 class AdditionalConnections:
     """Opens connections with the settings of a factory. The caller closes them after use."""
 
-    def __init__(self, factory: SerfClientFactory, reactor: ReactorLike | None) -> None:
+    def __init__(self, factory: SerfClientFactory) -> None:
         self._factory = factory
-        self._reactor = reactor
         self._protocols: set[SerfProtocol] = set()  # those that are not closed yet
 
     def open(self) -> Deferred[SerfProtocol]:
@@ -39,17 +38,18 @@ class AdditionalConnections:
         factory = self._factory
         protocol = SerfProtocol(
             host=host.label,
-            auth_key=factory.auth_key or host.auth_key,
-            reactor=factory.time(),
+            auth_key=factory._assigned_key or host.auth_key,
+            reactor=factory._get_clock(),
             connect_timeout=factory.connect_timeout,
             heartbeat=None,
-            next_seq=factory.next_seq,
         )
+        protocol._next_seq = factory._next_seq
         self._protocols.add(protocol)
         protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
 
-        attempt = connect_to(host, self._reactor, factory.connect_timeout, lambda _: protocol)
-        attempt.addTimeout(factory.connect_timeout, factory.time())
+        timeout = connect_timeout_or_default(factory.connect_timeout)
+        attempt = connect_to(host, factory._reactor, timeout, lambda _: protocol)
+        attempt.addTimeout(timeout, factory._get_clock())
         return Deferred.fromCoroutine(_wait_until_open(protocol, attempt))
 
     def abort(self, reason: SerfError) -> None:
@@ -57,7 +57,7 @@ class AdditionalConnections:
         for protocol in self._protocols:
             if protocol.close_reason is None:
                 # Wait for the reactor's next turn, because its answer may have arrived just now.
-                self._factory.time().callLater(0, protocol.abort, reason)
+                self._factory._get_clock().callLater(0, protocol._abort, reason)
 
     def close(self) -> Deferred[list[SerfError]]:
         """Close all connections. The Deferred fires when they are closed."""
@@ -72,7 +72,7 @@ async def _wait_until_open(protocol: SerfProtocol, attempt: Deferred[IProtocol])
     protocol.when_closed().addCallback(lambda _: attempt.cancel())
     try:
         await attempt
-        reason = await protocol.opened
+        reason = await protocol._handshake_result
     except Exception:
         protocol.close()  # the endpoint may still connect it
         raise

@@ -25,6 +25,7 @@ from zope.interface import implementer
 
 from txserf.connection.hosts import Host
 from txserf.connection.protocol import SerfProtocol
+from txserf.connection.timeouts import connect_timeout_or_default
 from txserf.errors import ConnectError
 from txserf.log import Logger
 from txserf.system.reactors import ReactorLike, reactor_or_global
@@ -96,14 +97,10 @@ class FailoverConnector:
     :ivar target: the host of the latest attempt.
     """
 
-    def __init__(
-        self, factory: Any, next_host: Callable[[], Host], reactor: ReactorLike | None
-    ) -> None:
+    def __init__(self, factory: Any) -> None:
         self.factory = factory
         self.state = "disconnected"
         self.target: Host = factory.hosts[0]
-        self._next_host = next_host
-        self._reactor = reactor
         self._attempt: Deferred[Any] | None = None  # until its connection has ended
         self._protocol: Any = None
         self._timer: IDelayedCall  # ends the attempt
@@ -136,13 +133,14 @@ class FailoverConnector:
             raise RuntimeError(f"cannot connect while {self.state}")
 
         self.state = "connecting"
-        self.target = self._next_host()
+        self.target = self.factory._policy.next_host()
         if not self.factory.numPorts:
             self.factory.doStart()
 
-        timeout = self.factory.connect_timeout
+        timeout = connect_timeout_or_default(self.factory.connect_timeout)
         attempt = self._attempt = Deferred()
-        attempt.addCallback(connect_to, self._reactor, timeout, partial(self._build, attempt))
+        build = partial(self._build, attempt)
+        attempt.addCallback(connect_to, self.factory._reactor, timeout, build)
         self._abort_after(timeout, Failure(error.TimeoutError()))
         self.factory.startedConnecting(self)
         if attempt is self._attempt:  # the factory may have stopped it
@@ -180,7 +178,7 @@ class FailoverConnector:
 
     def _build(self, attempt: Deferred[Any], address: IAddress) -> Any:
         if attempt is not self._attempt:  # the endpoint has ignored the cancellation
-            unwanted = SerfProtocol(reactor=self.factory.time())
+            unwanted = SerfProtocol(reactor=self.factory._get_clock())
             unwanted.close()
             return unwanted
 
@@ -219,13 +217,13 @@ class FailoverConnector:
         if was_connected:
             self.factory.clientConnectionLost(self, reason)
         else:
-            self.factory.attempt_failed(reason)  # a subclass may not pass it on
+            self.factory._attempt_failed(reason)  # a subclass may not pass it on
             self.factory.clientConnectionFailed(self, reason)
         if self.state == "disconnected":  # the factory has not called `connect`
             self.factory.doStop()
 
     def _abort_after(self, delay: float, reason: Failure) -> None:
-        self._timer = self.factory.time().callLater(delay, self._abort, reason)
+        self._timer = self.factory._get_clock().callLater(delay, self._abort, reason)
 
     def _cancel_timer(self) -> None:
         if self._timer.active():

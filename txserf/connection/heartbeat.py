@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from msgspec import UnsetType
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from txserf.connection.exchange import Exchange
 from txserf.connection.multiplexer import Multiplexer
+from txserf.connection.timeouts import connect_timeout_or_default, heartbeat_or_default
 from txserf.errors import ConnectionLost, SerfError
 
 # Seconds that an agent may take for a slow command of `SerfProtocol.call`. It answers nothing else
@@ -37,8 +39,8 @@ class Heartbeat:
         connection: Multiplexer,
         abort: Callable[[SerfError], None],
         clock: IReactorTime,
-        interval: float | None,
-        timeout: float,
+        interval: float | UnsetType | None,
+        timeout: float | UnsetType,
     ) -> None:
         self._connection = connection
         self._abort_connection = abort
@@ -50,8 +52,9 @@ class Heartbeat:
     async def check_periodically(self) -> None:
         """Check the connection at every interval, until it is closed."""
         while self._connection.is_open:
-            if self._interval:
-                self._sleep = deferLater(self._clock, self._interval)
+            interval = heartbeat_or_default(self._interval)
+            if interval:
+                self._sleep = deferLater(self._clock, interval)
             else:
                 self._sleep = Deferred()
 
@@ -87,7 +90,7 @@ class Heartbeat:
     def _ping_timeout(self) -> float:
         if any(call.command.slow for call in self._connection.calls.values()):
             return _SLOW_COMMAND_TIMEOUT
-        return self._timeout
+        return connect_timeout_or_default(self._timeout)
 
     async def _is_silent(self, earlier_progress: object) -> bool:
         """Return whether a ping has timed out although nothing else delayed its answer."""

@@ -52,8 +52,8 @@ class Host:
     :ivar endpoint: an ``IStreamClientEndpoint`` that replaces address and port.
     """
 
-    address: str = constant.DEFAULT_HOST
-    port: int = constant.DEFAULT_PORT
+    address: str = attrs.Factory(lambda: constant.DEFAULT_HOST)
+    port: int = attrs.Factory(lambda: constant.DEFAULT_PORT)
     auth_key: str | None = attrs.field(default=None, repr=_repr_key)
     endpoint: IStreamClientEndpoint | None = attrs.field(default=None, kw_only=True, repr=safe_repr)
 
@@ -230,8 +230,7 @@ def parse_hosts(
         parsed = list(_parse_items(hosts))
     else:
         try:
-            default = Host(constant.DEFAULT_HOST, constant.DEFAULT_PORT)
-            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or default))
+            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host()))
         except InvalidHostURL as error:
             raise InvalidHostURL(f"$SERF_RPC_ADDR: {error}") from None
     if not parsed:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, Generic, Literal, Protocol, cast, overload
 
+from msgspec import UNSET, UnsetType
 from typing_extensions import TypeVar
 
 from txserf import constant
@@ -241,9 +242,9 @@ class Router(Generic[T]):
         any_node: bool = False,
         report_status: bool = False,
         concurrency: int = 1,
-        timeout: float | None = constant.HANDLER_TIMEOUT,
-        drain: float = constant.DRAIN_TIMEOUT,
-        buffer: int = constant.STREAM_BUFFER,
+        timeout: float | UnsetType | None = UNSET,
+        drain: float | UnsetType = UNSET,
+        buffer: int | UnsetType = UNSET,
         resync: float | Literal["auto"] = "auto",
         state: str | os.PathLike[str] | None = None,
         observer: Observer | None = None,
@@ -263,10 +264,11 @@ class Router(Generic[T]):
             handled in order. Queries do not wait for events. For each handler of queries, this is
             the number of queries at the same time.
         :param timeout: seconds for each handler. After that it is cancelled, and a script is
-            killed. None: no limit.
+            killed. None: no limit. The default is `constant.HANDLER_TIMEOUT`.
         :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
+            The default is `constant.DRAIN_TIMEOUT`.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in
-            ``dropped``.
+            ``dropped``. The default is `constant.STREAM_BUFFER`.
         :param resync: seconds after which all members are read again, as for `ClusterView`.
         :param state: a file in which handled events are remembered, so that they are recognized
             after a restart. ``startService()`` locks it, and raises `SerfError` if it is in use or
@@ -278,6 +280,12 @@ class Router(Generic[T]):
             raise InvalidRequest(
                 "bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)"
             )
+        if timeout is UNSET:
+            timeout = constant.HANDLER_TIMEOUT
+        if drain is UNSET:
+            drain = constant.DRAIN_TIMEOUT
+        if buffer is UNSET:
+            buffer = constant.STREAM_BUFFER
         if resync != "auto":
             resync = check_positive_seconds(resync, "resync")
         if timeout is not None:

@@ -17,7 +17,6 @@ from typing import Any, TypeVar
 import msgpack
 import msgspec
 
-from txserf import constant
 from txserf.errors import ProtocolError
 
 _T = TypeVar("_T")
@@ -151,7 +150,7 @@ class Framer:
         returned.
     """
 
-    def __init__(self, limit: int = constant.MESSAGE_SIZE_LIMIT) -> None:
+    def __init__(self, limit: int) -> None:
         self.limit = limit
         self.failure: ProtocolError | None = None
         self._incomplete = bytearray()  # the bytes of an unfinished object

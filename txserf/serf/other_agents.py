@@ -16,7 +16,7 @@ _TIMEOUT = 2.0
 
 async def stats_of_other_agents(session: Session) -> list[tuple[Host, Stats]]:
     """Ask them at the same time, and return those that answer, in the order of a failover."""
-    hosts = session.factory.other_hosts
+    hosts = session.other_hosts
     calls = [Deferred.fromCoroutine(_call_stats(session, host)) for host in hosts]
     for call in calls:
         call.addTimeout(_TIMEOUT, session.clock)

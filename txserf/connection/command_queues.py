@@ -48,7 +48,7 @@ class _Queue:
     jobs: list[_Job] = attrs.Factory(list)
 
 
-class OwnConnections:
+class CommandQueues:
     """
     Sends exchanges on additional connections to the agent of the shared connection.
 
@@ -136,7 +136,7 @@ class OwnConnections:
 
         if job.exchanges:
             # An agent may close a connection to refuse a request, so ask whether it is still alive.
-            if await shared.probe():
+            if await shared._heartbeat.check():
                 self._on_unanswered(self._put_back(job), reason)
             else:
                 reason = await shared.when_closed()
@@ -155,14 +155,14 @@ class OwnConnections:
             message = f"cannot open another connection to {shared.host}: {reason_text(failure)}"
             return ConnectError(message, failures=((shared.host, failure),))
 
-        multiplexer = connection.multiplexer
+        multiplexer = connection._multiplexer
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
                 try:
-                    await change_tags(multiplexer, list(job.exchanges), self._factory.time())
+                    await change_tags(multiplexer, list(job.exchanges), self._factory._get_clock())
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # they would keep failed calls
-                    connection.abort(error)
+                    connection._abort(error)
             else:
                 multiplexer.send(list(job.exchanges))
         multiplexer.when_answered().addCallback(lambda _: connection.close())
@@ -182,9 +182,11 @@ class OwnConnections:
         connection = job.connection
         if connection is None:
             return
-        if connection.multiplexer.calls and job.command.ordered_by:
+        if connection._multiplexer.calls and job.command.ordered_by:
             # The next change must not overtake it, so wait for its answer for a while.
-            closed = connection.when_closed().addTimeout(_ABANDONED_TIMEOUT, self._factory.time())
+            closed = connection.when_closed().addTimeout(
+                _ABANDONED_TIMEOUT, self._factory._get_clock()
+            )
             closed.addErrback(lambda _: connection.close())
         else:
             connection.close()
