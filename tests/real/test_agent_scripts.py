@@ -220,11 +220,20 @@ def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, n
     assert "Unhandled" not in node.output
 
 
-@pytest.mark.parametrize("name", ["events", "page", "two-serfs", "aio", "blocking"])
+@pytest.mark.parametrize("name", ["events", "page", "aio", "blocking"])
 def test_a_second_ctrl_c_ends_the_wait(node: Node, name: str) -> None:
     program = node.end_during_script(name)
     program.send_signal(signal.SIGINT)
     program.wait(6)
+
+
+def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
+    program = node.end_during_script("react")
+    program.send_signal(signal.SIGINT)
+    assert holds_in_time(lambda: node.output.count("Received SIGINT") == 2), node.output
+    node.release_script()
+    program.wait(8)
+    node.assert_handles_events()
 
 
 @requires("flask", "gunicorn")

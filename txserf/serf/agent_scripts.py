@@ -10,14 +10,13 @@ from __future__ import annotations
 
 import math
 import re
-import signal
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any
 from weakref import WeakSet
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
-from twisted.internet.interfaces import IReactorCore, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
@@ -48,9 +47,6 @@ _POLL_INTERVAL = 0.03
 
 # Within this many seconds, an agent logs that a script has ended or is slow.
 _SLOW_SCRIPT_DELAY = 1.25
-
-# A system event of the reactor, which reaches the guard of every `Serf`.
-_SECOND_CTRL_C = "txserf-second-ctrl-c"
 
 # From agent.go and invoke.go in Serf's cmd/serf/command/agent.
 _EVENT_RECEIVED = re.compile(r"Received event: ([a-z-]+)(?:: (.*))?", re.DOTALL)
@@ -137,8 +133,6 @@ class ScriptGuard:
     def _before_shutdown(self) -> Deferred[None]:
         streams = self._open_suspects()
         if streams:
-            _cancel_at_second_ctrl_c(self._session.clock, self._shared_wait())
-
             # As without scripts, their readers notice nothing until the connection is closed.
             assert self._session.open_connection is not None
             closed = self._session.open_connection.when_closed()
@@ -276,14 +270,6 @@ def _min_seconds_between(earlier: LogLine, later: LogLine) -> float:
 
 def _filters(streams: Iterable[Exchange]) -> list[EventFilter]:
     return [each for stream in streams for each in parse_filter(stream.values["Type"])]
-
-
-def _cancel_at_second_ctrl_c(reactor: Any, waiting: Deferred[None]) -> None:
-    """Replace the reactor's handler of Ctrl-C, which does nothing during a shutdown."""
-    IReactorCore(reactor).addSystemEventTrigger("during", _SECOND_CTRL_C, waiting.cancel)
-    if signal.getsignal(signal.SIGINT) == getattr(reactor, "sigInt", object()):
-        fire = partial(reactor.fireSystemEvent, _SECOND_CTRL_C)
-        signal.signal(signal.SIGINT, lambda *_: reactor.callFromThread(fire))
 
 
 def _log_failed_wait(failure: Failure) -> None:
