@@ -186,17 +186,6 @@ def test_handlers_run_concurrently_and_call_the_client(blocking_cluster: Embedde
 
 
 @pytest.mark.serf_cluster(nodes=2)
-def test_a_router_with_several_hosts_cannot_set_tags(blocking_cluster: EmbeddedCluster) -> None:
-    addresses: list[Any] = [port.getHost() for port in blocking_cluster.listen()]
-    router = txserf.Router()
-    hosts = [f"127.0.0.1:{address.port}" for address in addresses]
-    with Serf(hosts) as serf, serf.handling(router):
-        with pytest.raises(txserf.InvalidRequest, match="any_node"):
-            router.serf.set_tags({"role": "web"})
-        serf.set_tags({"role": "web"})
-
-
-@pytest.mark.serf_cluster(nodes=2)
 @pytest.mark.subprocess
 def test_a_script_answers_a_query(blocking_serf: Serf) -> None:
     router = txserf.Router()

@@ -41,21 +41,14 @@ def test_scripts_and_query_handlers_need_any_node(
     assert router.serf is two_hosts
 
 
-def test_other_functions_can_use_the_cluster_but_cannot_change_the_node(two_hosts: Serf) -> None:
+def test_functions_for_events_do_not_need_any_node(two_hosts: Serf) -> None:
     included = Router()
     included.user_event()(print)
     included.member_event()(print)
     router = Router()
     router.include(included)
     router.bind(two_hosts)
-    with pytest.raises(InvalidRequest, match=ADVICE):
-        included.serf.set_tags({"drain": "yes"})
-    with pytest.raises(InvalidRequest, match=ADVICE):
-        included.serf.leave()
-    with pytest.raises(InvalidRequest, match=ADVICE):
-        included.serf.join(["127.0.0.1:7946"])
-    included.serf.event("deployed")
-    assert two_hosts.running
+    assert included.serf is two_hosts
 
 
 def test_advertising_needs_any_node(two_hosts: Serf) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
@@ -239,7 +238,7 @@ class Serf(Wrapper[serf.Serf]):
         """
         service = RouterService(router.bind(self._target(), **options))
         service.replace(router.routes())
-        router.serf = self._wrap_router_serf(router.serf)
+        router.serf = self
 
         service.twisted.startService()
         try:
@@ -247,11 +246,3 @@ class Serf(Wrapper[serf.Serf]):
             yield service
         finally:
             await from_twisted(service.twisted.stopService())
-
-    def _wrap_router_serf(self, twisted: serf.Serf) -> Serf:
-        """Return an asyncio version of a router's `Serf`, which may refuse some calls."""
-        if twisted is self.twisted:
-            return self
-        restricted = copy.copy(self)
-        restricted.twisted = twisted
-        return restricted

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -311,7 +310,7 @@ class Serf:
             service = router.bind(target, **options)
             self._close_at_exit(target)
             # The handlers run in worker threads, which must not call the Twisted `Serf`.
-            router.serf = self._wrap_router_serf(router.serf)
+            router.serf = self
             return RouterService(service, workers)
 
         def stop(service: router_service.RouterService) -> Deferred[None]:
@@ -328,14 +327,6 @@ class Serf:
         finally:
             if not service.proxy.is_inherited:
                 service.proxy.call(stop)
-
-    def _wrap_router_serf(self, target: serf.Serf) -> Serf:
-        """Return a blocking version of a router's `Serf`, which may refuse some calls."""
-        if target is self.proxy.target():
-            return self
-        restricted = copy.copy(self)
-        restricted.proxy = proxy_of(target)
-        return restricted
 
 
 def _close(callbacks: Proxy[CallbackGroup], target: serf.Serf, wait: bool = True) -> Deferred[None]:

@@ -13,7 +13,6 @@ from typing_extensions import TypeVar
 
 from txserf import constant
 from txserf.cluster.matching import MemberMatcher, TagMatch
-from txserf.connection.hosts import may_switch_nodes
 from txserf.connection.state import NotStarted
 from txserf.errors import InvalidRequest
 from txserf.handlers.handler import FunctionHandler, ScriptHandler
@@ -24,7 +23,7 @@ from txserf.handlers.service import RouterService
 from txserf.rpc.arguments import check_positive_int, check_positive_seconds
 from txserf.rpc.filters import EventFilter
 from txserf.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
-from txserf.serf.serf import RestrictedSerf, Serf
+from txserf.serf.serf import Serf
 from txserf.system.processes import require_posix
 
 T = TypeVar("T", default=Any)
@@ -90,8 +89,8 @@ class Router(Generic[T]):
         nodes.
 
         `bind` sets it, also for the routers that this one includes. Before that, it raises
-        `Disconnected`. With several hosts, ``set_tags()``, ``join()`` and ``leave()`` raise
-        `InvalidRequest`, unless you have passed *any_node* to `bind`.
+        `Disconnected`. With several hosts, ``set_tags()``, ``join()`` and ``leave()`` act on
+        whichever agent is connected.
 
         It has the style of the `Serf` that runs the router. To tell a type checker which one that
         is, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
@@ -256,8 +255,8 @@ class Router(Generic[T]):
 
         :param serf: the connection to the agent. If it is not running yet, the service starts it,
             but never closes it.
-        :param any_node: allow scripts, query handlers and changes of the agent's node although
-            *serf* has several hosts. See :ref:`any-node`.
+        :param any_node: allow scripts and query handlers although *serf* has several hosts. See
+            :ref:`any-node`.
         :param report_status: answer a query with ``txserf-error: REASON`` if a handler fails, and
             with ``ok`` if a script succeeds without output. See :ref:`report-status`.
         :param concurrency: how many events may be handled at the same time. With 1, they are
@@ -306,10 +305,7 @@ class Router(Generic[T]):
             state=state,
             observer=observer or Observer(),
         )
-        if may_switch_nodes(serf.hosts) and not any_node:
-            self.serf = cast(T, RestrictedSerf(serf))
-        else:
-            self.serf = cast(T, serf)
+        self.serf = cast(T, serf)
         return service
 
     def _make_decorator(self, method: str, type: str, names: tuple[str, ...]) -> Callable[[_F], _F]:
