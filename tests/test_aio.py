@@ -108,8 +108,10 @@ async def a_query_has_answers_and_a_result_and_can_be_cancelled(
 
     answering = asyncio.create_task(answer())
     await serf.ping()
-    query = serf.query("load", expect=1)
+    seen: asyncio.Queue[object] = asyncio.Queue()
+    query = serf.query("load", acks=False, expect=1).on_item(seen.put)
     assert txserf.Answer("n1", b"0.31") in [item async for item in query]
+    assert await seen.get() == txserf.Answer("n1", b"0.31")
     assert (await query).responses == {"n1": b"0.31"}
     answering.cancel()
     unanswered = serf.query("nobody answers")

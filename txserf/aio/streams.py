@@ -50,16 +50,8 @@ class _Feed(Wrapper[Any], Generic[T]):
         finally:
             del self  # otherwise, the traceback of a cancelled reader would keep the feed open
 
-    def add_callback(self, *functions: Callback[T]) -> Self:
-        """
-        Add functions that receive every item, in order, in the context of the caller.
-
-        :param functions: they may be coroutine functions. An exception is logged, and
-            `StopReceiveData` stops everything.
-        """
-        callbacks = [self._callbacks.track(wrap_callback(function)) for function in functions]
-        self.twisted.add_callback(*callbacks)
-        return self
+    def _wrap(self, functions: tuple[Callback[T], ...]) -> list[Callback[T]]:
+        return [self._callbacks.track(wrap_callback(function)) for function in functions]
 
 
 class _EndlessFeed(_Feed[T]):
@@ -77,7 +69,13 @@ class _EndlessFeed(_Feed[T]):
         await close_after(self._callbacks, self.twisted.stop)
 
     def add_callback(self, *functions: Callback[T]) -> Self:
-        super().add_callback(*functions)
+        """
+        Add functions that receive every item, in order, in the context of the caller.
+
+        :param functions: they may be coroutine functions. An exception is logged, and
+            `StopReceiveData` stops everything.
+        """
+        self.twisted.add_callback(*self._wrap(functions))
         self._finalizer.detach()
         return self
 
@@ -136,6 +134,11 @@ class Query(_Feed[Ack | Answer], SentRequest[QueryResult]):
         SentRequest.__init__(self, twisted)
 
     name = ForwardedAttribute[str]()
+
+    def on_item(self, *functions: Callback[Ack | Answer]) -> Self:
+        """Add functions, which may be coroutine functions; see `txserf.Query.on_item`."""
+        self.twisted.on_item(*self._wrap(functions))
+        return self
 
     async def when_done(self) -> QueryResult:
         """Wait for the result. Cancelling this does not cancel the query."""

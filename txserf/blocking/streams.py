@@ -112,7 +112,11 @@ class Feed(Generic[T]):
     error = ForwardedAttribute[BaseException | None]()
 
     def __init__(
-        self, owner: object, callbacks: CallbackGroup, target: feed.Feed[Any], timeout: float | None
+        self,
+        owner: object,
+        callbacks: CallbackGroup,
+        target: feed.EndlessFeed[Any],
+        timeout: float | None,
     ) -> None:
         self.proxy = proxy_of(target, _stop)
         self.timeout = timeout
@@ -149,7 +153,7 @@ class Feed(Generic[T]):
             if not self.proxy.call(self._receive):
                 raise StopIteration
 
-    def _receive(self, target: feed.Feed[T]) -> Deferred[bool]:
+    def _receive(self, target: feed.EndlessFeed[T]) -> Deferred[bool]:
         """Move the next item to `_received`. The result is False after the last one."""
         timeout = self._check_timeout()
 
@@ -182,7 +186,7 @@ class Feed(Generic[T]):
         """
         starters = [wrap_in_worker(self._workers, function) for function in functions]
 
-        def add(target: feed.Feed[T]) -> None:
+        def add(target: feed.EndlessFeed[T]) -> None:
             self._workers.owner = self
             target.add_callback(*map(self._callbacks.track, starters))
 

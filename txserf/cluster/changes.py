@@ -13,7 +13,7 @@ from txserf.callbacks import CallbackChain, close_at_exit
 from txserf.errors import Closed, RequestTimeout, SerfError
 from txserf.log import Logger
 from txserf.rpc.model import Member
-from txserf.serf.feed import Feed
+from txserf.serf.feed import EndlessFeed
 from txserf.serf.serf import Serf
 
 _log = Logger(namespace="txserf.cluster")
@@ -39,7 +39,7 @@ class Change:
         return member.name
 
 
-class Changes(Feed[Change]):
+class Changes(EndlessFeed[Change]):
     """
     The changes of a view, in order. See `ClusterView.changes`.
 

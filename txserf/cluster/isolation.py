@@ -180,7 +180,7 @@ class IsolationDetector:
         failures: list[Failure] = []
         for pause in pauses:
             ping = self._serf.query("_serf_ping", timeout=timeout)
-            ping.add_callback(lambda ack: nodes.add(ack.node))
+            ping.on_item(lambda ack: nodes.add(ack.node))
             ping.addErrback(failures.append)
             await deferLater(self._serf.clock, pause)
             if failures:
