@@ -291,15 +291,11 @@ class OverloadTests(SerfCase):
 
     def assert_overloaded(self) -> None:
         """Check that each kind of call is refused, and leaves no timer."""
-        for call in (
-            self.serf.members,
-            self.serf.stream,
-            self.serf.monitor,
-            lambda: self.serf.query("q"),
-            lambda: self.serf.join(["a"]),
-        ):
-            with self.assertRaisesRegex(Overloaded, "3 calls"):
-                call()
+        serf = self.serf
+        for call in (serf.members(), serf.query("q"), serf.join(["a"]), serf.rtt("a", "b")):
+            self.assertIn("3 calls", self.failureResultOf(call, Overloaded).getErrorMessage())
+        for open_stream in (serf.stream, serf.monitor):
+            self.assertRaises(Overloaded, open_stream)
 
     def test_timed_out_calls_count_until_the_agent_answers(self) -> None:
         self.fill_to_limit()

@@ -12,6 +12,7 @@ from twisted.logger import LogLevel, formatEvent
 
 from tests.fakes import Log
 from tests.web.web_case import TOKEN, ActionCase, WebCase
+from txserf import constant
 from txserf.rpc.model import QueryEvent, UserEvent
 from txserf.serf.query import Query
 from txserf.web import messages
@@ -136,6 +137,12 @@ class QueryTests(ActionCase):
         self.assertEqual(kind, "error")
 
         self.assertIn("exceeds limit", data["error"])
+
+    def test_a_query_that_cannot_be_sent_is_refused_like_an_event(self) -> None:
+        self.patch(constant, "CALLS_LIMIT", 0)
+        for path in ("/event", "/query"):
+            response = self.post(path, {"name": "load"}).response
+            self.assertIn("calls are pending", response.json["error"], path)
 
     def test_closing_the_site_ends_a_query_with_an_error_event(self) -> None:
         log = Log(self)

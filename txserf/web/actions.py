@@ -94,6 +94,8 @@ class Actions:
                 relay_factor=body.relay_factor,
                 expect=body.expect,
             )
+            if query.error is not None:  # it was not sent, which the HTTP status can still say
+                await query
             with self._broadcaster.subscribe(request) as subscriber:
                 try:
                     await self._send_answers(query, payload, subscriber)
