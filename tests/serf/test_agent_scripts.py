@@ -1,11 +1,13 @@
-"""The end of a stream waits for the agent's own scripts, because the agent could crash."""
+"""The end of a stream waits for scripts and for our own events, or the agent could crash."""
 
 from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from tests.fakes import Log
 from tests.serf.serf_case import SerfCase
+from txserf import Closed, EventStream
 
 DEPLOY = "[INFO] agent: Received event: user-event: deploy"
 JOIN = "[INFO] agent: Received event: member-join"
@@ -60,6 +62,74 @@ class WarningTests(SerfCase):
         self.accept_stream()
         stream.stop()
         self.expect_request("stop")
+
+
+class OwnEventTests(SerfCase):
+    def open_stream(self) -> EventStream:
+        stream = self.serf.stream()
+        self.accept_stream()
+        return stream
+
+    def send_event(self) -> None:
+        self.serf.event("deploy")
+        self.agent.reply(self.expect_request("event").seq)
+
+    def assert_stops_after_50_ms(self) -> None:
+        self.clock.advance(0.049)
+        self.assertEqual(self.agent.read_commands(), [])
+        self.assertFalse(self.agent.closed_by_client)
+        self.clock.advance(0.002)
+        self.agent.reply(self.expect_request("stop").seq)
+
+    def test_close_waits_after_an_event_that_the_agent_has_not_answered(self) -> None:
+        self.open_stream()
+        sent = self.serf.event("deploy")
+        self.expect_request("event")
+        self.serf.close()
+        self.assert_stops_after_50_ms()
+        self.agent.finish_closing()
+        self.failureResultOf(sent, Closed)
+
+    def test_the_wait_begins_again_when_a_slow_agent_accepts_an_event_or_query(self) -> None:
+        for command, send in (("event", self.serf.event), ("query", self.serf.query)):
+            stream = self.open_stream()
+            send("deploy").addErrback(Failure.trap, Closed)
+            self.clock.advance(1)
+            self.agent.reply(self.expect_request(command).seq)
+            stream.stop()
+            self.assert_stops_after_50_ms()
+
+    def test_another_event_extends_the_wait(self) -> None:
+        stream = self.open_stream()
+        self.send_event()
+        stream.stop()
+        self.clock.advance(0.03)
+        self.send_event()
+        self.assert_stops_after_50_ms()
+
+    def test_events_without_a_pause_delay_the_stop_for_only_a_second(self) -> None:
+        stream = self.open_stream()
+        self.send_event()
+        stopped = stream.stop()
+        for _ in range(30):
+            self.send_event()
+            self.clock.advance(0.04)
+            self.agent.read_requests()
+        self.successResultOf(stopped)
+
+    def test_an_old_event_causes_no_wait(self) -> None:
+        self.open_stream()
+        self.send_event()
+        self.clock.advance(0.05)
+        self.serf.close()
+        self.assertTrue(self.agent.closed_by_client)
+
+    def test_without_a_stream_of_events_close_does_not_wait(self) -> None:
+        self.open_stream().stop()
+        self.agent.reply(self.expect_request("stop").seq)
+        self.send_event()
+        self.serf.close()
+        self.assertTrue(self.agent.closed_by_client)
 
 
 class WaitTests(SerfCase):

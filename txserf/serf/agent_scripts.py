@@ -1,9 +1,12 @@
 """
-End streams of events without crashing an agent that has ``-event-handler`` scripts.
+End streams of events without crashing the agent.
 
-For every event, an agent copies its list of receivers and calls them in turn. Its scripts are one
-receiver, and block. If a stream for this event ends in the meantime, the agent still writes to it,
-and dies with ``panic: send on closed channel``. This was seen with Serf 0.9.4 and 0.10.1.
+For every event, an agent copies its list of receivers and calls them in turn. If a stream for this
+event ends in the meantime, the agent still writes to it, and dies with ``panic: send on closed
+channel``. This was seen with Serf 0.9.4 and 0.10.1.
+
+That usually takes an instant, which a program hits if it sends an event and closes. It takes much
+longer if the agent has ``-event-handler`` scripts, because they are one receiver, and block.
 """
 
 from __future__ import annotations
@@ -39,6 +42,13 @@ OVERLAP_WARNING = (
     "move the script to 'txserf run --handler', or follow only other events"
 )
 
+# Seconds that a stream stays open after our own event or query. On a busy machine, 13 of 36,000
+# immediate closes crashed the agent, and none of 28,700 after 20 ms.
+_OWN_EVENT_DELAY = 0.05
+
+# The limit of that wait in seconds, for a program that sends events without a pause.
+_MAX_OWN_EVENT_WAIT = 1.0
+
 # Seconds that the end of a stream waits for scripts.
 _MAX_WAIT = 10.0
 
@@ -59,11 +69,13 @@ class ScriptGuard:
     Stops the streams of a `Serf` at the agent, as soon as no script for their events runs.
 
     A stream *overlaps* with a script if an event can match the filters of both. Every stream is a
-    *suspect* until its agent's ``stats`` show that it does not. Only the end of a suspect waits.
+    *suspect* until its agent's ``stats`` show that it does not. Only a suspect waits for scripts.
+    Every stream waits a moment after an event or query of this `Serf`.
     """
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._streams: WeakSet[Exchange] = WeakSet()
         self._suspects: WeakSet[Exchange] = WeakSet()
         self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
         self._caller_gave_up = False
@@ -72,6 +84,7 @@ class ScriptGuard:
 
     def add(self, stream: Exchange) -> None:
         """Assume that a stream overlaps with a script, until `check` has asked its next agent."""
+        self._streams.add(stream)
         self._suspects.add(stream)
         self._shutdown_trigger.add_to(self._session.clock)
 
@@ -102,19 +115,30 @@ class ScriptGuard:
         return list(scripts.values())
 
     def _open_suspects(self) -> list[Exchange]:
-        return [each for each in self._suspects if each.connection and each.connection.is_open]
+        return _open_streams(self._suspects)
+
+    def _unsafe_streams(self) -> list[Exchange]:
+        """Return the streams that must not end now."""
+        streams = _open_streams(self._streams)
+        if streams and self._own_event_delay() > 0:  # reading the clock may install a reactor
+            return streams
+        return self._open_suspects()
+
+    def _own_event_delay(self) -> float:
+        """Return the seconds until the agent has delivered our last event or query."""
+        return self._session.last_event_at + _OWN_EVENT_DELAY - self._session.clock.seconds()
 
     # Stopping
 
     def stop(self, stream: Exchange) -> Deferred[None]:
         """Stop a stream at the agent. If you cancel the Deferred, this still happens."""
-        if stream in self._open_suspects():
+        if stream in self._unsafe_streams():
             return self._stop_when_safe([stream])
         return self._send_stop(stream)
 
     def close(self) -> Deferred[None]:
-        """End the suspects for their readers now, and at the agent as soon as that is safe."""
-        streams = [stream for stream in self._open_suspects() if not stream.done]
+        """End unsafe streams for their readers now, and at the agent as soon as possible."""
+        streams = [stream for stream in self._unsafe_streams() if not stream.done]
         stopped = self._stop_when_safe(streams)
         self._session.fail(streams, Closed("this program closed the connection"))
         if self._caller_gave_up:
@@ -131,7 +155,7 @@ class ScriptGuard:
         return failure
 
     def _before_shutdown(self) -> Deferred[None]:
-        streams = self._open_suspects()
+        streams = self._unsafe_streams()
         if streams:
             # As without scripts, their readers notice nothing until the connection is closed.
             assert self._session.open_connection is not None
@@ -148,6 +172,7 @@ class ScriptGuard:
         return self.when_safe().addErrback(self.caller_cancelled)
 
     def _send_stop(self, stream: Exchange) -> Deferred[None]:
+        self._streams.discard(stream)
         self._suspects.discard(stream)
         if stream.connection is None or not stream.connection.is_open:
             return succeed(None)
@@ -165,11 +190,23 @@ class ScriptGuard:
 
     def _shared_wait(self) -> Deferred[None]:
         """Return the wait that is under way, or begin one if there is a reason."""
-        if self._waiting.called and self._open_suspects():
+        if self._waiting.called and self._unsafe_streams():
             self._caller_gave_up = False
-            self._waiting = Deferred.fromCoroutine(self._wait_for_scripts())
+            self._waiting = Deferred.fromCoroutine(self._wait_until_safe())
             self._waiting.addTimeout(_MAX_WAIT, self._session.clock).addErrback(_log_failed_wait)
         return self._waiting
+
+    async def _wait_until_safe(self) -> None:
+        await self._wait_for_own_events()
+        if self._open_suspects():
+            await self._wait_for_scripts()
+            await self._wait_for_own_events()  # the program may have sent more in the meantime
+
+    async def _wait_for_own_events(self) -> None:
+        clock = self._session.clock
+        deadline = clock.seconds() + _MAX_OWN_EVENT_WAIT
+        while (delay := self._own_event_delay()) > 0 and clock.seconds() < deadline:
+            await deferLater(clock, delay)
 
     async def _wait_for_scripts(self) -> None:
         clock = self._session.clock
@@ -266,6 +303,10 @@ def _min_seconds_between(earlier: LogLine, later: LogLine) -> float:
     if earlier.time is None or later.time is None:
         return 0
     return (later.time - earlier.time).total_seconds() - 1  # the log omits fractions
+
+
+def _open_streams(streams: Iterable[Exchange]) -> list[Exchange]:
+    return [each for each in streams if each.connection and each.connection.is_open]
 
 
 def _filters(streams: Iterable[Exchange]) -> list[EventFilter]:
