@@ -130,6 +130,11 @@ class ReaderTests(SynchronousTestCase):
             except ProtocolError:
                 pass
 
+    def test_a_map_as_a_key_is_a_protocol_error(self) -> None:
+        """This needs msgspec 0.22."""
+        packed = b"\x81\xa1a\x81\x80\x01"  # {"a": {{}: 1}}
+        self.assertRaises(ProtocolError, codec.read_map, packed)
+
 
 class HeaderTests(SynchronousTestCase):
     def test_the_order_of_the_keys_does_not_matter(self) -> None:
