@@ -32,6 +32,7 @@ class AnchorPatternTests(SynchronousTestCase):
             ("(?i)web", "^(?:(?i)web)$"),
             ("\\Qweb)", "^(?:\\Qweb)\\E)$"),
             ("[)]", "^(?:[)])$"),
+            ("[(-[:alpha:]\\Q", "^(?:[(-[:alpha:]\\Q\\E)$"),  # the second [ ends a range
             ("a)|(b", "a)|(b"),  # a group would make it valid
         ):
             self.assertEqual(anchor_pattern(pattern), sent)

@@ -162,7 +162,17 @@ def _payload_to_wire(payload: bytes) -> bytes | None:
 # Finds the parentheses of a Go pattern. Those in a quotation, an escape or a character class are
 # part of that match.
 _PATTERN_TOKEN = re.compile(
-    r"(?s)\\Q.*?(?:\\E|\Z)|\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]?|[()]"
+    r"""(?sx)
+      \\Q .*? (?: \\E | \Z )                # a quotation
+    | \\.                                   # an escape
+    | \[ \^?                                # a character class, which contains:
+        (?: \] (?: -\\. | -[^\]\\] )? )?    #   a ] or a range from it, but only at its start
+        (?: \[: \^? \w+ :\]                 #   named classes, such as [:alpha:]
+          | (?: \\. | [^\]\\] ) (?: -\\. | -[^\]\\] )?  # and characters or ranges
+        )*
+      \]?
+    | [()]
+    """
 )
 
 
