@@ -225,6 +225,20 @@ def test_a_view_without_an_agent_raises(blocking_cluster: EmbeddedCluster) -> No
             ClusterView(serf).select()
 
 
+def test_another_thread_sees_no_empty_view_during_the_first_read(blocking_serf: Serf) -> None:
+    reading, asked = threading.Event(), threading.Event()
+
+    def hold_first_read(role: str | None) -> bool:
+        reading.set()
+        return asked.wait()
+
+    view = ClusterView(blocking_serf, tags={"role": hold_first_read})
+    threading.Thread(target=view.when_ready).start()
+    reading.wait()
+    threading.Timer(0.1, asked.set).start()  # a correct select() waits for this
+    assert view.select() == blocking_serf.members()
+
+
 def test_a_view_follows_changes(blocking_serf: Serf, blocking_cluster: EmbeddedCluster) -> None:
     selected: Queue[list[txserf.Member]] = Queue()
     with ClusterView(blocking_serf, resync=0.05) as view:

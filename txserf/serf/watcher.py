@@ -114,9 +114,10 @@ class MemberWatcher:
     @property
     def current(self) -> Snapshot | None:
         """The last snapshot, or None if its connection is lost or a later poll has failed."""
-        if self._snapshot is None or not self._snapshot.connection.is_open or self._backoff:
+        snapshot = self._snapshot  # read once, because a blocking view asks from other threads
+        if snapshot is None or not snapshot.connection.is_open or self._backoff:
             return None
-        return self._snapshot
+        return snapshot
 
     def subscribe(self, subscriber: Subscriber) -> None:
         """Add a subscriber if it is new, and poll now. Subscribers are called in this order."""
