@@ -223,6 +223,8 @@ def test_a_view_without_an_agent_raises(blocking_cluster: EmbeddedCluster) -> No
     with Serf(blocking_cluster.endpoints(), timeout=0.01) as serf:
         with pytest.raises(txserf.RequestTimeout):
             ClusterView(serf).select()
+        with pytest.raises(txserf.InvalidRequest):
+            ClusterView(serf).select(role="(")
 
 
 def test_another_thread_sees_no_empty_view_during_the_first_read(blocking_serf: Serf) -> None:

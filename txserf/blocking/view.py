@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Literal
+from typing import Literal, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
@@ -20,6 +20,7 @@ from txserf.blocking.workers import check_plain_functions
 from txserf.cluster import view
 from txserf.cluster.changes import Change
 from txserf.cluster.matching import MemberMatcher, TagMatch
+from txserf.cluster.members import Members
 from txserf.cluster.ring import Ring
 from txserf.cluster.tracker import DEFAULT_GRACE
 from txserf.connection.hosts import Host
@@ -99,13 +100,10 @@ class ClusterView:
 
     @property
     def members(self) -> Mapping[str, Member]:
-        """A copy of the current members by name, sorted by name."""
+        """A snapshot of the members by name; see `txserf.ClusterView.members`."""
         if self.proxy.is_used:
-            return self._copy_members()
-        return LazyMapping(self._copy_members)
-
-    def _copy_members(self) -> Mapping[str, Member]:
-        return dict(self._ready_view().members)
+            return self._read_members()
+        return LazyMapping(self._read_members)
 
     def select(
         self,
@@ -115,7 +113,8 @@ class ClusterView:
         **more_tags: TagMatch,
     ) -> list[Member]:
         """Return the members with this status and these tags; see `txserf.ClusterView.select`."""
-        return self._ready_view().select(status=status, tags=tags, **more_tags)
+        matcher = MemberMatcher("select", status, tags, more_tags)
+        return self._read_members().select(matcher)
 
     def ring(
         self,
@@ -194,11 +193,11 @@ class ClusterView:
         except _EnoughMembers as enough:
             return enough.members
 
-    def _ready_view(self) -> view.ClusterView:
-        """Return the Twisted view when it is ready. Any thread can read its members."""
-        if self.proxy.is_used and not self.proxy.target().stale:
-            return self.proxy.target()  # this saves two thread switches
-        return self.proxy.call(lambda target: target.when_ready())
+    def _read_members(self) -> Members:
+        """Wait until the view is ready. A live view is read directly, without a thread switch."""
+        if not self.proxy.is_used or self.proxy.target().stale:
+            self.when_ready()
+        return cast(Members, self.proxy.target().members)
 
     stale = ForwardedAttribute[bool](unused=True)
     isolated = ForwardedAttribute[bool](unused=False)
