@@ -39,6 +39,15 @@ class TemplateTests(CliCase):
         self.assertEqual(command.exit_code(1), 1)
         self.assertIn("RPC key", command.errors)
 
+    def test_watch_ends_if_the_rpc_key_is_refused_later(self) -> None:
+        command = self.start(*self.argv("--watch"))
+        self.advance(2)
+        for agent in self.cluster.agents.values():
+            agent.config.auth_key = "other"
+            agent.drop_connections()
+        self.assertEqual(command.exit_code(10), 1)
+        self.assertIn("RPC key", command.errors)
+
     def test_a_template_error_names_its_line(self) -> None:
         self.source.write_text("fine\n{{ nothing.there }}\n")
         command = self.start(*self.argv())

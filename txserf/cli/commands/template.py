@@ -38,8 +38,6 @@ async def template(
     watch: bool,
 ) -> None:
     """Write the members to a file, using a Jinja2 template. First run: pip install jinja2"""
-    from twisted.internet.defer import Deferred
-
     from txserf.cluster.view import ClusterView
     from txserf.templates.template import Template
 
@@ -56,8 +54,10 @@ async def template(
 
     async def follow() -> None:
         service.startService()
-        await view.when_ready(math.inf)  # fails if the agent refuses the RPC key
-        await Deferred()
+        # Both waits fail if the agent refuses the RPC key.
+        await view.when_ready(math.inf)
+        async for _ in view.changes():
+            pass
 
     try:
         if watch:
