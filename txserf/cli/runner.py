@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import signal
 import sys
@@ -61,6 +62,10 @@ def run_in_reactor(command: Command, options: Mapping[str, Any]) -> int:
 
     output = CommandOutput(reactor, Console(sys.stdout), runner.stdout.write, options["output"])
     context = CommandContext(reactor, hosts, options["timeout"], output, log)
+
+    # The garbage collector then skips the imported modules, also at the exit. This saves about a
+    # fifth of the CPU time of a short command.
+    gc.freeze()
     return runner.run_until_complete(context.execute(command))
 
 
