@@ -11,7 +11,6 @@ import click
 
 from txserf.cli.commands.decorator import IncompleteResult, command
 from txserf.cli.options import BASIC_FORMATS, POSITIVE_INT, read_payload, select_argument
-from txserf.errors import QueryError
 
 if TYPE_CHECKING:
     from txserf.cli.context import CommandContext
@@ -155,6 +154,7 @@ async def _ask_in_batches(
     size: int,
 ) -> None:
     from txserf.cli.query_report import QueryReport
+    from txserf.errors import QueryError
 
     for name in skipped:
         context.log.write(f"skipping {name}, which is down")
