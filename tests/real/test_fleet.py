@@ -18,19 +18,32 @@ import pytest
 from tests.agents import Agent, accepts, cluster, free_ports, holds_in_time, new_encrypt_key
 from tests.real.cli_process import ROOT, environment
 
-RECIPES = (ROOT / "docs" / "recipes.rst").read_text()
+PAGES = "".join((ROOT / "docs" / page).read_text() for page in ("production.rst", "recipes.rst"))
 RPC_KEY = "s3cret"
 
 
 def documented(start: str) -> str:
-    """Return the block of the recipes that begins with these words."""
-    block = re.search(rf"^    {re.escape(start)}.*\n(    .*\n|\n)*", RECIPES, re.MULTILINE)
-    assert block is not None, f"the recipes have no command {start!r}"
+    """Return the rest of the block that has a line beginning with these words."""
+    block = re.search(rf"^    {re.escape(start)}.*\n(    .*\n|\n)*", PAGES, re.MULTILINE)
+    assert block is not None, f"the pages have no line {start!r}"
     return textwrap.dedent(block[0])
 
 
+def documented_file(caption: str) -> str:
+    """Return the content of the block with this caption."""
+    _, content = documented(f":caption: {caption}").split("\n\n", 1)
+    return content
+
+
+def unit_command(name: str) -> str:
+    """Return the command that a documented systemd unit starts."""
+    unit = documented_file(f"/etc/systemd/system/{name}.service").replace("\\\n", "")
+    (command,) = re.findall("^ExecStart=(.*)", unit, re.MULTILINE)
+    return str(command)
+
+
 class Machine:
-    """An agent, with a folder in which shell commands use that agent."""
+    """An agent, with a folder that takes the place of the machine's file system."""
 
     def __init__(self, agent: Agent, folder: Path, cleanup: ExitStack) -> None:
         folder.mkdir()
@@ -38,16 +51,27 @@ class Machine:
         self.folder = folder
         self.log = folder / "log"
         self.cleanup = cleanup
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        self._environment = environment(
-            {"SERF_RPC_ADDR": agent.rpc, "SERF_RPC_AUTH": RPC_KEY, "PATH": path, "no_proxy": "*"}
-        )
+        (self.port,) = free_ports(1)  # of the application
+        path = f"{folder}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+        self._environment = environment({"SERF_RPC_ADDR": agent.rpc, "PATH": path, "no_proxy": "*"})
+        self.write("rpc.key", RPC_KEY)
+
+    def adapt(self, text: str) -> str:
+        """Replace the paths and ports of the pages with those of this machine."""
+        text = text.replace("/opt/txserf/bin/", "").replace("127.0.0.1:7373", self.agent.rpc)
+        text = text.replace("8080", str(self.port)).replace("http = 9100\n", "")
+        folders = "/(etc/txserf|etc/haproxy|etc|var/lib/txserf|srv/myapp)/"
+        return re.sub(folders, f"{self.folder}/", text)
+
+    def write(self, name: str, text: str) -> None:
+        (self.folder / name).write_text(text)
+        (self.folder / name).chmod(0o700)
 
     def run(self, command: str, exit_code: int = 0) -> str:
         result = subprocess.run(
             ["sh", "-ec", command],
             cwd=self.folder,
-            env=self._environment,
+            env={**self._environment, "SERF_RPC_AUTH": RPC_KEY},
             capture_output=True,
             text=True,
             timeout=60,
@@ -56,6 +80,7 @@ class Machine:
         return result.stdout + result.stderr
 
     def start(self, command: str) -> subprocess.Popen[bytes]:
+        """Start a command as systemd would, without the RPC key in its environment."""
         with self.log.open("a") as log:
             argv = ["sh", "-c", f"exec {command}"]
             process = subprocess.Popen(
@@ -80,74 +105,107 @@ def fleet(tmp_path: Path) -> Iterator[list[Machine]]:
 
 
 @pytest.mark.subprocess
+@pytest.mark.timeout(300)
 @pytest.mark.skipif(
     not (shutil.which("haproxy") and shutil.which("curl")), reason="it needs haproxy and curl"
 )
 def test_the_recipes_work_when_something_goes_wrong(fleet: list[Machine]) -> None:
-    a_rolling_deploy_stops_at_a_bad_node(fleet)
-    a_killed_backend_leaves_the_load_balancer(fleet)
+    backends = [start_backend(machine) for machine in fleet]
+    address = start_services(fleet)
+
+    a_rolling_deploy_drains_and_stops_at_a_bad_node(fleet)
+    a_killed_backend_leaves_the_load_balancer(fleet, backends[0], address)
     a_key_rotation_refuses_while_a_node_is_down(fleet)
 
 
-def a_rolling_deploy_stops_at_a_bad_node(fleet: list[Machine]) -> None:
-    scripts = [documented("read version"), "echo disk full >&2; exit 1", "touch deployed"]
-    for machine, script in zip(fleet, scripts, strict=True):
-        (machine.folder / "deploy.sh").write_text(script)
-        machine.start(documented("txserf run --report-status"))
+@pytest.mark.subprocess
+def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machine]) -> None:
+    watcher, other, database = fleet
+    program = documented_file("/etc/txserf/alert.py")
+    program = program.replace('["n3"]', '["n2", "n3"]').replace("reactor, 1)", "reactor, 0.02)")
+    watcher.write("alert.py", watcher.adapt(program))
+    for machine in (other, database):
+        machine.run("txserf tags set postgres=5432")
+    watcher.run("txserf wait 2 postgres=5432 --timeout 30")
+    watcher.start(watcher.adapt(unit_command("database-alert")))
+
+    database.run("txserf tags delete postgres")
+    watcher.wait_for_log("n3 is down")
+
+    for machine in (database, other):
+        machine.run("txserf leave")
+        watcher.agent.wait_for_member(machine.agent.name, "left")
+    watcher.run("txserf events user --timeout 3")  # a wrong page would come in this time
+    assert re.findall("on (.*) is down", watcher.log.read_text()) == ["n3"]
+
+
+def start_backend(machine: Machine) -> subprocess.Popen[bytes]:
+    machine.write("health", machine.agent.name)
+    backend = machine.start(f"python -m http.server --bind 127.0.0.1 {machine.port}")
+    machine.start(machine.adapt(unit_command("advertise-http")))
+    machine.wait_for_log("advertised http=")
+    return backend
+
+
+def start_services(fleet: list[Machine]) -> str:
+    """Run txserf on all machines, and HAProxy on the first one. Return the address of HAProxy."""
+    balancer = fleet[0]
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    template = documented_file("/etc/txserf/haproxy.cfg.j2").replace(":80", address)
+    balancer.write("haproxy.cfg.j2", re.sub(" *(user|group) haproxy\n", "", template))
+    balancer.run("txserf template haproxy.cfg.j2 haproxy.cfg")
+    haproxy = balancer.start("haproxy -W -f haproxy.cfg")
+    assert holds_in_time(lambda: accepts(address)), balancer.log.read_text()
+
+    deploy_lines = documented_file("/etc/txserf.toml, in place of handler")
+    for machine in fleet:
+        config = re.sub("handler = .*", deploy_lines, documented("auth-key-file ="))
+        if machine is balancer:
+            config += documented("[[template]]")
+        config = config.replace("systemctl reload haproxy", f"kill -USR2 {haproxy.pid}")
+        machine.write("txserf.toml", machine.adapt(config))
+
+        script = documented_file("/etc/txserf/deploy.sh").replace("sleep 5", "")
+        machine.write("deploy.sh", machine.adapt(script))
+        machine.start(machine.adapt(unit_command("txserf")))
     for machine in fleet:
         machine.wait_for_log("ready: handling")
+    return address
 
+
+def a_rolling_deploy_drains_and_stops_at_a_bad_node(fleet: list[Machine]) -> None:
     good, bad, last = fleet
+    good.write("systemctl", "txserf members drain=yes -o names >drained")
+    bad.write("systemctl", "echo disk full >&2; exit 1")
+
     output = good.run(documented("txserf query deploy"), exit_code=3)
     assert "answer n1 installed v2\n" in output
     assert "error n2 exit code 1: disk full\n" in output
     assert "not asked: n3\n" in output
-    assert not (last.folder / "deployed").exists()
-    bad.wait_for_log("disk full")
+    assert (good.folder / "drained").read_text() == "n1\n"
+
+    good.write("deploy.py", good.adapt(documented_file("deploy.py")))
+    output = good.run("python deploy.py", exit_code=3)
+    assert output == "n1 succeeded\nn2 failed: exit code 1: disk full\n"
+    assert not (last.folder / "version").exists()
 
 
-def a_killed_backend_leaves_the_load_balancer(fleet: list[Machine]) -> None:
-    balancer, *servers = fleet
-    backends = [start_backend(machine) for machine in servers]
-    address = start_haproxy(balancer)
-
+def a_killed_backend_leaves_the_load_balancer(
+    fleet: list[Machine], backend: subprocess.Popen[bytes], address: str
+) -> None:
     def fetch() -> str:  # a failed request raises an exception
         with urllib.request.urlopen(f"http://{address}/health", timeout=10) as response:
             return str(response.read().decode())
 
     def has_left_the_file() -> bool:
         assert fetch() == "n3"
-        return "server n2" not in (balancer.folder / "live.cfg").read_text()
+        return "server n1" not in (fleet[0].folder / "haproxy.cfg").read_text()
 
-    assert holds_in_time(lambda: {fetch(), fetch()} == {"n2", "n3"})
-    backends[0].kill()
-    backends[0].wait()
-    assert holds_in_time(has_left_the_file, seconds=10)
-
-
-def start_backend(machine: Machine) -> subprocess.Popen[bytes]:
-    (port,) = free_ports(1)
-    (machine.folder / "health").write_text(machine.agent.name)
-    backend = machine.start(f"python -m http.server --bind 127.0.0.1 {port}")
-    machine.start(documented("txserf advertise http=8080").replace("8080", str(port)))
-    machine.wait_for_log("advertised http=")
-    return backend
-
-
-def start_haproxy(machine: Machine) -> str:
-    """Run HAProxy without systemd and root, and return its address."""
-    address = f"127.0.0.1:{free_ports(1)[0]}"
-    machine.run(documented("cat > haproxy.cfg.j2").replace("bind :80", f"bind {address}"))
-
-    shutil.copy(machine.folder / "haproxy.cfg", machine.folder / "live.cfg")
-    haproxy = machine.start("haproxy -W -f live.cfg")
-    assert holds_in_time(lambda: accepts(address)), machine.log.read_text()
-
-    watch = documented("txserf template haproxy.cfg.j2 /etc")
-    watch = watch.replace("/etc/haproxy/haproxy.cfg", "live.cfg")
-    machine.start(watch.replace("systemctl reload haproxy", f"kill -USR2 {haproxy.pid}"))
-    machine.wait_for_log("Reloading HAProxy")
-    return address
+    # The failed deploy has left n2 drained.
+    assert holds_in_time(lambda: {fetch() for _ in range(6)} == {"n1", "n3"})
+    backend.kill()
+    backend.wait()
+    assert holds_in_time(has_left_the_file)
 
 
 def a_key_rotation_refuses_while_a_node_is_down(fleet: list[Machine]) -> None:
