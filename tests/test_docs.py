@@ -34,7 +34,7 @@ _BLOCK = re.compile(
     r"(?:^ *\.\. (?P<marker>(?:run|not run): [^\n]+)\n\n?)?"
     # The directive, its options and its code.
     r"^(?P<indent> *)\.\. code-block:: (?P<language>python|shell)\n"
-    r"(?:(?P=indent)   :.*\n)*\n"
+    r"(?:(?P=indent) {3,4}:.*\n)*\n"
     r"(?P<code>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+)"
     # Optionally, up to three lines of text, ".. prints", and a block with the output.
     r"(?:(?:[^ \n.][^\n]*\n+){0,3}"
