@@ -9,10 +9,11 @@ from typing import Any
 from unittest import mock
 
 from twisted.internet.protocol import Protocol, ReconnectingClientFactory
+from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Agent, Log, Reactor
-from txserf import ConnectionLost, SerfClientFactory, SerfProtocol
+from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
 from txserf.connection import connector as failover
 
 # What ``clientConnectionLost`` and ``clientConnectionFailed`` may do.
@@ -46,6 +47,7 @@ def make_factory(bases: tuple[Any, Any], react: Reaction, calls_super: bool) -> 
             seen.append("connectionMade")
 
         def connectionLost(self, reason: Any) -> None:
+            self.connected = False  # a common idiom
             super().connectionLost(reason)
             seen.append(("connectionLost", reason.type))
 
@@ -167,6 +169,27 @@ class HookTests(SynchronousTestCase):
         with mock.patch.object(SerfClientFactory, "startedConnecting") as hook:
             connector = Reactor().connectTCP("127.0.0.1", 7400, factory)
         hook.assert_called_once_with(connector)
+
+    def test_the_test_doubles_of_twisted_and_python_work(self) -> None:
+        reactor = MemoryReactorClock()
+        factory = SerfClientFactory(reactor=reactor)
+        reactor.connectTCP("127.0.0.1", 7400, factory)
+        factory.stopTrying()
+        self.failureResultOf(factory.when_connected(), Closed)
+
+        transport = mock.Mock()
+        SerfProtocol(reactor=reactor).makeConnection(transport)
+        self.assertIn(b"handshake", transport.write.call_args.args[0])
+
+    def test_a_refused_key_is_reported_although_no_hook_retries(self) -> None:
+        reactor = Reactor()
+        factory: Any = SerfClientFactory(auth_key="wrong", reactor=reactor)
+        factory.clientConnectionLost = lambda connector, reason: None
+        agent = reactor.connectTCP("127.0.0.1", 7400, factory).accept()
+        connected = factory.when_connected()
+        agent.answer_handshake("Invalid authentication token")
+        agent.finish_closing()
+        self.failureResultOf(connected, AuthenticationError)
 
     def test_a_factory_keeps_only_one_of_several_connectors(self) -> None:
         reactor = Reactor()

@@ -16,6 +16,7 @@ from twisted.python.usage import UsageError
 
 import txserf
 from tests.service.options_case import OptionsCase
+from txserf import constant
 from txserf.config import settings
 from txserf.config.settings import ConfigError
 from txserf.rpc.model import UserEvent
@@ -90,6 +91,16 @@ class OptionsTests(OptionsCase):
         self.addCleanup(sys.modules.pop, "txserf_test_local")
         router = self.load_options("--app", "txserf_test_local:router").config.router
         self.assertEqual(len(router.routes().handlers(UserEvent("x"))), 1)
+
+    def test_an_application_may_change_the_constant_behind_an_option(self) -> None:
+        self.addCleanup(setattr, constant, "HANDLER_TIMEOUT", constant.HANDLER_TIMEOUT)
+        self.write_file(
+            "import txserf\nrouter = txserf.Router()\ntxserf.constant.HANDLER_TIMEOUT = 3",
+            "txserf_test_constant.py",
+        )
+        self.addCleanup(sys.modules.pop, "txserf_test_constant")
+        config = self.load_options("--app", "txserf_test_constant:router").config
+        self.assertEqual(config.handler_timeout, 3)
 
     def test_only_scripts_are_relative_to_the_rundir(self) -> None:
         (self.folder / "work").mkdir()

@@ -97,7 +97,14 @@ class ConfigLoader:
         config = attrs.evolve(config, hosts=_read_hosts(config), http_token=_read_token(config))
         if config.app is not None:
             app_router = handlers.import_router(config.app, self._directory)
-            config = attrs.evolve(config, app_router=app_router)
+            # The module may have changed the constants that are the defaults of two options.
+            latest = self._read_options()
+            config = attrs.evolve(
+                config,
+                app_router=app_router,
+                handler_timeout=latest.handler_timeout,
+                drain_timeout=latest.drain_timeout,
+            )
         return attrs.evolve(config, router=self._make_router(config))
 
     @hides_arguments

@@ -224,16 +224,16 @@ class Multiplexer:
         del self.calls[call.seq]
         self._current_call = None  # Twisted logs an unhandled failure only when it is freed
 
+        if call.command is commands.STOP and not error:
+            stream = self._streams.pop(call.values["Stop"], None)
+            if stream is not None and not stream.done:
+                stream.stopped()
+
         if not call.done:
             if call.command.streams and not error:
                 self._streams[call.seq] = call
                 call.opened = True
             call.reply_received(error, body)
-
-        if call.command is commands.STOP and not error:
-            stream = self._streams.pop(call.values["Stop"], None)
-            if stream is not None and not stream.done:
-                stream.stopped()
 
     def _handle_record(self, stream: Exchange, packed_header: bytes, packed_body: bytes) -> None:
         """Pass a record to its stream. Only the records of a query end with a marker."""
