@@ -13,7 +13,7 @@ import time
 import txserf
 from benchmarks.decoding import connect_to_fake_agent, time_receiving
 from tests.fakes import MEMBER, reply
-from txserf.rpc import codec
+from txserf._core.rpc import codec
 
 SECONDS = 600
 TAGS = {"role": "web", "zone": "eu-west-1a", "version": "1.24.3", "http": "8080"}

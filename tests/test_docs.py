@@ -21,9 +21,9 @@ import txserf
 from tests.agents import Agent, cluster, holds_in_time
 from tests.apps.program import run_program
 from txserf import constant, embedded
-from txserf.cli.main import PROGRAM
-from txserf.client.requests import Request
-from txserf.connection.exchange import Reply
+from txserf._app.cli.main import PROGRAM
+from txserf._core.client.requests import Request
+from txserf._core.connection.exchange import Reply
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"

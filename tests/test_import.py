@@ -31,7 +31,7 @@ class ImportTests(SynchronousTestCase):
         self.assertEqual(ours, {"txserf", "txserf._version", "txserf.constant"})
 
     def test_the_help_of_the_command_does_not_load_twisted(self) -> None:
-        loaded = modules_after("from txserf.cli.main import main; main(['--help'])")
+        loaded = modules_after("from txserf._app.cli.main import main; main(['--help'])")
         self.assertNotIn("twisted", loaded)
 
     def test_creating_a_serf_does_not_import_endpoints_or_tls(self) -> None:
@@ -51,7 +51,7 @@ class ImportTests(SynchronousTestCase):
 
     def test_no_import_installs_a_reactor(self) -> None:
         statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"
-        others = "import txserf.cli.main, txserf.service.tap, txserf.web.api, txserf.web.service"
+        others = "import txserf._app.cli.main, txserf._app.service.tap, txserf._app.web.service"
         self.assertNotIn("twisted.internet.reactor", modules_after(f"{statement}; {others}"))
 
 
@@ -72,7 +72,7 @@ sys.meta_path.insert(0, Finder)
         "from twisted.internet.task import react; react(lambda _: txserf.Serf().members())",
         "import asyncio, txserf.aio; asyncio.run(txserf.aio.Serf().members())",
         "import txserf.blocking; txserf.blocking.Serf().members()",
-        "from txserf.cli.main import main; main(['members'])",
+        "from txserf._app.cli.main import main; main(['members'])",
         "import txserf.service; txserf.service.Options",
     ],
     ids=["twisted", "aio", "blocking", "command", "twistd"],

@@ -22,12 +22,12 @@ from tests.fakes import Log
 from tests.mistakes import MESSAGES
 from tests.service.options_case import OptionsCase
 from txserf import aio
-from txserf.client.client import Client
+from txserf._cluster.handlers.router import Router
+from txserf._core.client.client import Client
+from txserf._core.rpc.model import UserEvent
+from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import AuthenticationError, InvalidRequest, KeyringError, RpcError
-from txserf.handlers.router import Router
-from txserf.rpc.model import UserEvent
-from txserf.serf.serf import Serf
 
 FILES = [
     Path(__file__).parent / name

@@ -18,10 +18,10 @@ from zope.interface import directlyProvides
 
 import txserf
 from tests.fakes import Endpoint, Log, Reactor
-from txserf.connection.factory import SerfClientFactory
-from txserf.connection.hosts import parse_hosts
+from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.hosts import parse_hosts
+from txserf._core.rpc.commands import BY_NAME
 from txserf.embedded import EmbeddedCluster
-from txserf.rpc.commands import BY_NAME
 
 KEY = "s3cret"
 

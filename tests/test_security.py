@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBER
 from txserf import constant
-from txserf.rpc import codec
+from txserf._core.rpc import codec
 
 PAGE = (Path(__file__).parents[1] / "SECURITY.rst").read_text()
 

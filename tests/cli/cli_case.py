@@ -14,12 +14,12 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import constant
-from txserf.cli import runner
-from txserf.cli.context import Command, CommandContext
-from txserf.cli.main import main
-from txserf.cli.output import CommandOutput, StderrLog
+from txserf._app.cli import runner
+from txserf._app.cli.context import Command, CommandContext
+from txserf._app.cli.main import main
+from txserf._app.cli.output import CommandOutput, StderrLog
+from txserf._app.formatting.console import Console
 from txserf.embedded import EmbeddedCluster
-from txserf.formatting.console import Console
 
 
 class Terminal(io.StringIO):

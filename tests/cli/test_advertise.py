@@ -7,8 +7,8 @@ import json
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.cli.cli_case import CliCase, StartedCommand
-from txserf.cli.main import main
-from txserf.system import processes
+from txserf._app.cli.main import main
+from txserf._support import processes
 
 
 class AdvertiseTests(CliCase):

@@ -11,10 +11,10 @@ from twisted.logger import LogLevel
 
 from tests.cli.cli_case import CliCase, Terminal
 from tests.fakes import Endpoint
-from txserf.cli.output import StderrLog
-from txserf.formatting.console import display_width
-from txserf.rpc.model import Coordinate
-from txserf.serf.serf import Serf
+from txserf._app.cli.output import StderrLog
+from txserf._app.formatting.console import display_width
+from txserf._core.rpc.model import Coordinate
+from txserf._core.serf.serf import Serf
 
 
 class MembersTests(CliCase):

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
 from tests.cli.cli_case import CliCase, Terminal
-from txserf.cli.output import StderrLog
+from txserf._app.cli.output import StderrLog
 
 
 class WatchTests(CliCase):

@@ -19,8 +19,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
 from twisted import plugin
-from txserf.cli import runner
-from txserf.cli.main import PROGRAM, main
+from txserf._app.cli import runner
+from txserf._app.cli.main import PROGRAM, main
 
 
 class CommandLineCase(SynchronousTestCase):

@@ -10,8 +10,8 @@ from twisted.internet.defer import CancelledError
 
 from tests.cli.cli_case import CliCase, StartedCommand
 from txserf import Serf
-from txserf.cli.main import main
-from txserf.rpc.model import QueryEvent
+from txserf._app.cli.main import main
+from txserf._core.rpc.model import QueryEvent
 
 
 def answer_load(query: QueryEvent) -> bytes:

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Agent, Endpoint
-from txserf.client.client import Client
+from txserf._core.client.client import Client
 
 
 class ClientCase(SynchronousTestCase):

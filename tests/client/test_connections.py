@@ -8,8 +8,8 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from tests.client.client_case import ClientCase
 from tests.fakes import MEMBERS, Agent, Endpoint, Log, body_of, header, reply, user_event
-from txserf.client.requests import Response, Responses
-from txserf.connection.hosts import Host
+from txserf._core.client.requests import Response, Responses
+from txserf._core.connection.hosts import Host
 from txserf.errors import (
     AuthenticationError,
     Closed,

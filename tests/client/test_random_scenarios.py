@@ -28,10 +28,10 @@ from tests.fakes import (
     reply,
     user_event,
 )
-from txserf.client.client import Client
-from txserf.client.requests import Response
+from txserf._core.client.client import Client
+from txserf._core.client.requests import Response
+from txserf._core.rpc.model import KeyReply
 from txserf.errors import SerfError, StopReceiveData
-from txserf.rpc.model import KeyReply
 
 #: The body of each reply that has one, and the records that follow it.
 REPLY_BODIES: dict[str, list[dict[str, Any]]] = {

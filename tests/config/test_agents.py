@@ -11,10 +11,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Log, new_folder
 from tests.service.options_case import OptionsCase
-from txserf.config import agents
-from txserf.config.agents import MAX_KEY_SIZE, read_agents, read_key
-from txserf.config.settings import ConfigError
-from txserf.connection.hosts import Host
+from txserf._app.config import agents
+from txserf._app.config.agents import MAX_KEY_SIZE, read_agents, read_key
+from txserf._app.config.settings import ConfigError
+from txserf._core.connection.hosts import Host
 
 
 def parse_agents(text: str | None, key_file: str | None = None) -> tuple[Host, ...]:

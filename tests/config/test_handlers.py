@@ -7,9 +7,9 @@ import sys
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
-from txserf.config.loader import ConfigLoader
-from txserf.config.settings import ConfigError
-from txserf.rpc.model import UserEvent
+from txserf._app.config.loader import ConfigLoader
+from txserf._app.config.settings import ConfigError
+from txserf._core.rpc.model import UserEvent
 
 APP = """
 import txserf

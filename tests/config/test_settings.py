@@ -11,9 +11,9 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
-from txserf.config import settings
-from txserf.config.loader import ConfigLoader
-from txserf.config.settings import SETTINGS, ConfigError
+from txserf._app.config import settings
+from txserf._app.config.loader import ConfigLoader
+from txserf._app.config.settings import SETTINGS, ConfigError
 
 
 class FileCase(SynchronousTestCase):

@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from tests.service.options_case import OptionsCase
-from txserf.config.templates import TemplateConfig
+from txserf._app.config.templates import TemplateConfig
 
 
 class OptionTests(OptionsCase):

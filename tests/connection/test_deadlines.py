@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.connection.deadlines import Deadlines
+from txserf._core.connection.deadlines import Deadlines
 
 
 class Expiring:

@@ -22,7 +22,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Endpoint
 from txserf import Client, InvalidRequest, Serf, constant
-from txserf.connection.hosts import Host, Hosts, parse_hosts
+from txserf._core.connection.hosts import Host, Hosts, parse_hosts
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import InvalidHostURL
 

@@ -11,11 +11,11 @@ import pytest
 from twisted.internet.task import Clock
 
 from tests.fakes import Agent, Endpoint
-from txserf.connection.session import Session
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._core.rpc.commands import Command
+from txserf._core.serf.call import Call
 from txserf.errors import AuthenticationError, SerfError
-from txserf.rpc import commands
-from txserf.rpc.commands import Command
-from txserf.serf.call import Call
 
 # The name is a pattern that gives ``members-filtered`` its own connection.
 ARGUMENTS = {"name": "n[12]", "node": "n1", "addresses": ["n2"], "level": "INFO", "key": "k"}

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Agent, Log, Reactor
 from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
-from txserf.connection import connector as failover
+from txserf._core.connection import connector as failover
 
 # What ``clientConnectionLost`` and ``clientConnectionFailed`` may do.
 Reaction = Callable[[Any, Any, Callable[[], object]], object]

@@ -9,12 +9,12 @@ from twisted.internet.endpoints import clientFromString
 from twisted.internet.testing import MemoryReactorClock
 
 from tests.discovery.endpoint_case import FACTORY, EndpointCase
-from txserf.cluster.view import ClusterView
-from txserf.discovery import client_string
-from txserf.discovery.client_string import close_shared_views, endpoint_from_string
-from txserf.discovery.endpoint import ServiceEndpoint
+from txserf._cluster.discovery import client_string
+from txserf._cluster.discovery.client_string import close_shared_views, endpoint_from_string
+from txserf._cluster.discovery.endpoint import ServiceEndpoint
+from txserf._cluster.membership.view import ClusterView
+from txserf._core.serf.serf import Serf
 from txserf.errors import Disconnected, InvalidHostURL, InvalidRequest
-from txserf.serf.serf import Serf
 
 
 def view_of(endpoint: Any) -> ClusterView:

@@ -11,13 +11,13 @@ from twisted.internet.interfaces import IProtocol, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from zope.interface.verify import verifyObject
 
-from tests.cluster.view_case import EVENT_DELAY
 from tests.discovery.endpoint_case import FACTORY, EndpointCase
 from tests.fakes import Log
+from tests.membership.view_case import EVENT_DELAY
 from txserf import constant
-from txserf.discovery.endpoint import ServiceEndpoint
+from txserf._cluster.discovery.endpoint import ServiceEndpoint
+from txserf._core.rpc.model import Coordinate, Member
 from txserf.errors import ConnectError, Disconnected, InvalidRequest, NoMember
-from txserf.rpc.model import Coordinate, Member
 
 
 class ConnectCase(EndpointCase):

@@ -18,7 +18,7 @@ from zope.interface import alsoProvides
 from zope.interface.verify import verifyObject
 
 from tests.discovery.endpoint_case import EndpointCase
-from txserf.discovery.http_agent import ServiceAgent
+from txserf._cluster.discovery.http_agent import ServiceAgent
 from txserf.errors import InvalidRequest, NoMember
 
 

@@ -13,8 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.in_reactor import reactor
 from txserf import constant
+from txserf._core.rpc import codec
 from txserf.embedded import EmbeddedCluster
-from txserf.rpc import codec
 
 #: The Seqs of ordinary requests and of streams.
 REQUEST_SEQ = 9

@@ -7,8 +7,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.embedded.helpers import RPCTestCase
+from txserf._core.rpc.model import QueryEvent
 from txserf.embedded import EmbeddedCluster
-from txserf.rpc.model import QueryEvent
 
 
 class HandlerTests(RPCTestCase):

@@ -32,7 +32,7 @@ from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.faults.scenarios import Report
 from tests.in_reactor import in_folder, reactor
 from txserf import constant
-from txserf.rpc import codec
+from txserf._core.rpc import codec
 
 ROOT = Path(__file__).parents[2]
 

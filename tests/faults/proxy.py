@@ -14,7 +14,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from tests.faults.faults import Direction, Fault, FaultKind, Pipe
-from txserf.embedded.memory import MemoryEndpoint
+from txserf.embedded._memory import MemoryEndpoint
 
 #: Returns the faults of a connection by its number. The first connection has the number 0.
 FaultPlan = Callable[[int], Sequence[Fault]]

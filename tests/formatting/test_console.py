@@ -9,8 +9,8 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.cli_case import Terminal
-from txserf.formatting.console import STYLES, Console
-from txserf.text import printable
+from txserf._app.formatting.console import STYLES, Console
+from txserf._support.text import printable
 
 GREEN = "\x1b[32m"
 RESET = "\x1b[0m"

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.cli_case import Terminal
-from txserf.formatting.console import Console
-from txserf.formatting.records import as_json, as_text, line_format
-from txserf.rpc.model import Answer, Gap, LogLine, Member, MemberEvent, QueryEvent, UserEvent
+from txserf._app.formatting.console import Console
+from txserf._app.formatting.records import as_json, as_text, line_format
+from txserf._core.rpc.model import Answer, Gap, LogLine, Member, MemberEvent, QueryEvent, UserEvent
 
 WEB = Member.new("n1", "10.0.0.1", tags={"role": "web"})
 

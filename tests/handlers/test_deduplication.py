@@ -13,11 +13,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.fakes import Endpoint, Log, new_folder
 from tests.handlers.router_case import RouterCase
 from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
+from txserf._cluster.handlers.deduplication import Deduplicator
+from txserf._core.rpc.model import Event
+from txserf._core.serf.watcher import Snapshot
 from txserf.embedded import EmbeddedCluster
 from txserf.handlers import RouterService
-from txserf.handlers.deduplication import Deduplicator
-from txserf.rpc.model import Event
-from txserf.serf.watcher import Snapshot
 
 
 class DuplicateTests(RouterCase):

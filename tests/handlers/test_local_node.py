@@ -7,8 +7,8 @@ from twisted.internet.task import Clock
 from tests.fakes import Endpoint
 from tests.handlers.router_case import RouterCase
 from txserf import Router, Serf
-from txserf.handlers.local_node import LocalNode
-from txserf.system.processes import ScriptFailed
+from txserf._cluster.handlers.local_node import LocalNode
+from txserf._support.processes import ScriptFailed
 
 
 class LocalNodeTests(RouterCase):

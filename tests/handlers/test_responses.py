@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred
 
 from tests.handlers.router_case import RouterCase
 from txserf import QueryEvent
-from txserf.handlers.handler import ScriptHandler
+from txserf._cluster.handlers.handler import ScriptHandler
 
 
 def refuse(query: QueryEvent) -> None:

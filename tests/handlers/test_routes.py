@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import MemberEvent, Router, UserEvent
-from txserf.rpc.model import Event
+from txserf._core.rpc.model import Event
 
 
 def one(event: Event) -> None: ...

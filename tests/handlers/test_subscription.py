@@ -6,8 +6,8 @@ from typing import Any
 
 from tests.handlers.router_case import RouterCase
 from txserf import EventStream, Router, Serf
+from txserf._cluster.handlers.routes import Routes
 from txserf.embedded import EmbeddedCluster
-from txserf.handlers.routes import Routes
 
 
 class SubscriptionTests(RouterCase):

@@ -14,9 +14,9 @@ from twisted.python.failure import Failure
 
 from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
+from txserf._cluster.handlers.handler import FunctionHandler
+from txserf._cluster.handlers.task import describe
 from txserf.handlers import Observer, Outcome
-from txserf.handlers.handler import FunctionHandler
-from txserf.handlers.task import describe
 
 
 class RecordingObserver(Observer):
@@ -312,5 +312,7 @@ class NameTests(RouterCase):
 
     def test_a_label_is_the_qualified_name(self) -> None:
         for function in (describe, partial(partial(describe), 1)):
-            self.assertEqual(FunctionHandler(function).label, "txserf.handlers.task.describe")
+            self.assertEqual(
+                FunctionHandler(function).label, "txserf._cluster.handlers.task.describe"
+            )
         self.assertEqual(FunctionHandler(self.received.append).label, "?.list.append")

@@ -16,7 +16,7 @@ from tests.in_reactor import reactor, wait_for
 from tests.real.helpers import Listeners
 from tests.real.routers import NewHarness, RouterHarness
 from tests.real.service_process import ServiceLauncher
-from txserf.client.client import Client
+from txserf._core.client.client import Client
 
 #: Makes a `Client` that is disconnected after the test.
 NewClient = Callable[..., Client]

@@ -14,8 +14,8 @@ from tests.agents import Agent
 from tests.faults.faults import Direction
 from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.in_reactor import TEST_TIMEOUT, UNUSED_SEQ, reactor
-from txserf.client.client import Client
-from txserf.client.requests import Response
+from txserf._core.client.client import Client
+from txserf._core.client.requests import Response
 
 
 async def fails(result: Awaitable[object], kind: type[BaseException]) -> Any:

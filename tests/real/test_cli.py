@@ -248,7 +248,7 @@ def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agen
 
 
 def test_a_command_that_has_left_out_lines_fails(agent: Agent) -> None:
-    no_room = "import txserf.cli.runner as runner; runner._OUTPUT_LIMIT = -1"
+    no_room = "import txserf._app.cli.runner as runner; runner._OUTPUT_LIMIT = -1"
     program = f"{no_room}; import runpy; runpy.run_module('txserf', run_name='__main__')"
     command = [sys.executable, "-c", program, "members", "-a", agent.rpc]
     result = subprocess.run(command, env=environment(), capture_output=True, timeout=20)

@@ -13,8 +13,8 @@ from tests.agents import Agent
 from tests.in_reactor import TEST_TIMEOUT, in_reactor, reactor
 from tests.real.conftest import Listen, NewClient
 from tests.real.helpers import Proxy, ResponseRecorder, fails, round_trip
-from txserf.client.requests import Response
-from txserf.connection.factory import SerfClientFactory
+from txserf._core.client.requests import Response
+from txserf._core.connection.factory import SerfClientFactory
 
 
 @in_reactor

@@ -15,7 +15,7 @@ PROGRAM = """
 import sys, time
 now = time.monotonic
 time.time = lambda: 1.7e9 - now()
-from txserf.cli.main import main
+from txserf._app.cli.main import main
 sys.exit(main(sys.argv[1:]))
 """
 

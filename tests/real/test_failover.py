@@ -17,8 +17,8 @@ from tests.in_reactor import TEST_TIMEOUT, in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import ResponseRecorder, fails, round_trip
 from tests.test_docs import blocks, with_addresses
-from txserf.client.requests import Responses
-from txserf.connection.factory import SerfClientFactory
+from txserf._core.client.requests import Responses
+from txserf._core.connection.factory import SerfClientFactory
 
 
 @pytest.fixture(autouse=True)

@@ -15,7 +15,7 @@ from tests.in_reactor import in_reactor, reactor
 from tests.mistakes import MESSAGES
 from tests.real.cli_process import PROGRAM, environment
 from tests.real.helpers import fails
-from txserf.client.client import Client
+from txserf._core.client.client import Client
 from txserf.errors import ConnectError
 
 

@@ -14,7 +14,7 @@ from tests.agents import Agent
 from tests.in_reactor import TEST_TIMEOUT, in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import fails
-from txserf.rpc.tags import tags_fit
+from txserf._core.rpc.tags import tags_fit
 
 
 @pytest.fixture

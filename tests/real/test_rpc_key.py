@@ -8,11 +8,11 @@ from tests.agents import Agent
 from tests.connection.test_retries import ARGUMENTS, MORE_ARGUMENTS
 from tests.in_reactor import TEST_TIMEOUT, in_reactor
 from tests.real.helpers import fails
-from txserf.connection.hosts import parse_hosts
-from txserf.connection.session import Session
+from txserf._core.connection.hosts import parse_hosts
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._core.serf.call import Call
 from txserf.errors import AuthenticationError
-from txserf.rpc import commands
-from txserf.serf.call import Call
 
 
 @pytest.mark.parametrize("key", [None, "wrong"])

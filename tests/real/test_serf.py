@@ -19,7 +19,7 @@ from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen
 from tests.real.helpers import fails
 from txserf import Gap, Member, MemberEvent, UserEvent
-from txserf.connection.factory import SerfClientFactory
+from txserf._core.connection.factory import SerfClientFactory
 
 
 @pytest.fixture(autouse=True)

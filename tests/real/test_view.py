@@ -8,8 +8,8 @@ import pytest
 from twisted.internet.task import deferLater
 
 from tests.agents import Agent, cluster
-from tests.cluster.view_case import ChangeRecorder
 from tests.in_reactor import in_reactor, reactor
+from tests.membership.view_case import ChangeRecorder
 from txserf import ClusterView, Serf
 
 

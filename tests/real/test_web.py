@@ -26,7 +26,7 @@ from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.real.helpers import Waitable
 from tests.real.service_process import ROOT
 from txserf import Serf
-from txserf.web.app import WebApp
+from txserf._app.web.app import WebApp
 
 
 class WebServer:

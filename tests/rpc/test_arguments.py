@@ -9,15 +9,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.embedded.re2 import BadPattern, compile_pattern
-from txserf.errors import InvalidRequest
-from txserf.rpc.arguments import (
+from txserf._core.rpc.arguments import (
     anchor_pattern,
     check_positive_int,
     check_seconds,
     did_you_mean,
     timeout_to_nanoseconds,
 )
+from txserf.embedded._re2 import BadPattern, compile_pattern
+from txserf.errors import InvalidRequest
 
 #: Fragments of regular expressions in Go's syntax.
 PARTS = st.lists(

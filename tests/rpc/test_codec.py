@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import header, split_at
 from txserf import constant
+from txserf._core.rpc import codec
 from txserf.errors import ProtocolError
-from txserf.rpc import codec
 
 TEXT = st.text(max_size=5)
 OBJECTS = st.lists(

@@ -15,8 +15,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import DONE, answer
 from txserf import constant
-from txserf.client.client import Client
-from txserf.embedded.re2 import compile_pattern
+from txserf._core.client.client import Client
+from txserf._core.rpc import arguments, codec, commands
+from txserf._core.rpc.arguments import Kind
+from txserf._core.rpc.commands import Command
+from txserf._core.rpc.model import KeyReply
+from txserf.embedded._re2 import compile_pattern
 from txserf.errors import (
     InvalidRequest,
     JoinError,
@@ -25,10 +29,6 @@ from txserf.errors import (
     QueryError,
     RpcError,
 )
-from txserf.rpc import arguments, codec, commands
-from txserf.rpc.arguments import Kind
-from txserf.rpc.commands import Command
-from txserf.rpc.model import KeyReply
 
 #: The required arguments of each command that has some.
 REQUIRED: dict[str, dict[str, Any]] = {

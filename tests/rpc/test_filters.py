@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from txserf._core.rpc.filters import TYPES, EventFilter, parse_filter
 from txserf.errors import InvalidRequest
-from txserf.rpc.filters import TYPES, EventFilter, parse_filter
 
 
 class ParsingTests(SynchronousTestCase):

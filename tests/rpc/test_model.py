@@ -18,9 +18,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
 from txserf import constant
-from txserf.errors import ProtocolError
-from txserf.rpc import codec, decoders, model
-from txserf.rpc.model import (
+from txserf._core.rpc import codec, decoders, model
+from txserf._core.rpc.model import (
     Ack,
     Answer,
     Coordinate,
@@ -34,6 +33,7 @@ from txserf.rpc.model import (
     QueryResult,
     UserEvent,
 )
+from txserf.errors import ProtocolError
 
 
 def record_reader(read: Callable[[bytes], Any]) -> Callable[[Any], Any]:

@@ -10,8 +10,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBERS, Endpoint, ReceivedRequest
-from txserf.connection.protocol import CLOSE_TIMEOUT
-from txserf.serf.serf import Serf
+from txserf._core.connection.protocol import CLOSE_TIMEOUT
+from txserf._core.serf.serf import Serf
 
 T = TypeVar("T")
 

@@ -9,7 +9,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from tests.fakes import MEMBERS, Reactor, header
 from tests.serf.serf_case import SerfCase
 from txserf import constant
-from txserf.connection.hosts import Host
+from txserf._core.connection.hosts import Host
+from txserf._core.rpc.model import KeyReply
+from txserf._core.serf.serf import Serf
 from txserf.errors import (
     AuthenticationError,
     Closed,
@@ -23,8 +25,6 @@ from txserf.errors import (
     RequestTimeout,
     RpcError,
 )
-from txserf.rpc.model import KeyReply
-from txserf.serf.serf import Serf
 
 KEYS = {"Keys": {"secret==": 2}, "Messages": {"n1": "hm"}, "NumNodes": 2, "NumErr": 0, "NumResp": 2}
 

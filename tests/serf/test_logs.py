@@ -6,8 +6,8 @@ from typing import Any
 
 from tests.fakes import Log, reply
 from tests.serf.serf_case import SerfCase
+from txserf._core.serf.logs import LogStream
 from txserf.errors import RpcError
-from txserf.serf.logs import LogStream
 
 
 class LogCase(SerfCase):

@@ -8,8 +8,8 @@ from tests.fakes import Agent
 from tests.serf.serf_case import SerfCase
 from tests.serf.test_connections import KEYS
 from txserf import Serf
+from txserf._core.rpc.tags import TAGS_TOO_LARGE
 from txserf.errors import Closed, ConnectionLost, RpcError
-from txserf.rpc.tags import TAGS_TOO_LARGE
 
 
 class OrderTests(SerfCase):

@@ -10,10 +10,10 @@ from twisted.internet.defer import Deferred
 
 from tests.fakes import MEMBER, Endpoint, user_event
 from tests.serf.serf_case import SerfCase
-from txserf.cluster.view import ClusterView
+from txserf._cluster.handlers.router import Router
+from txserf._cluster.membership.view import ClusterView
+from txserf._core.serf.serf import Serf
 from txserf.errors import Closed, Disconnected, RequestTimeout
-from txserf.handlers.router import Router
-from txserf.serf.serf import Serf
 
 
 class WaitTests(SerfCase):

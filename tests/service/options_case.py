@@ -11,8 +11,8 @@ from twisted.application.app import ServerOptions
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
-from txserf.config.settings import SETTINGS, ConfigError
-from txserf.service.options import Options
+from txserf._app.config.settings import SETTINGS, ConfigError
+from txserf._app.service.options import Options
 
 
 class OptionsCase(SynchronousTestCase):

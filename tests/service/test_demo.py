@@ -7,10 +7,10 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.formatting.records import as_text
-from txserf.serf.serf import Serf
-from txserf.service.demo import Demo, make_cluster
-from txserf.service.event_printer import EventPrinter
+from txserf._app.formatting.records import as_text
+from txserf._app.service.demo import Demo, make_cluster
+from txserf._app.service.event_printer import EventPrinter
+from txserf._core.serf.serf import Serf
 
 
 class DemoTests(SynchronousTestCase):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.fakes import user_event
 from tests.serf.serf_case import SerfCase
-from txserf.formatting.records import as_text
-from txserf.service.event_printer import EventPrinter
+from txserf._app.formatting.records import as_text
+from txserf._app.service.event_printer import EventPrinter
 
 
 class EventPrinterTests(SerfCase):

@@ -13,9 +13,9 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Log, new_folder
-from txserf.handlers.task import describe
-from txserf.rpc.model import UserEvent
-from txserf.service import json_log
+from txserf._app.service import json_log
+from txserf._cluster.handlers.task import describe
+from txserf._core.rpc.model import UserEvent
 
 
 class LineTests(SynchronousTestCase):

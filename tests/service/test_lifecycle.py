@@ -6,7 +6,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.service.lifecycle import SequentialMultiService
+from txserf._app.service.lifecycle import SequentialMultiService
 
 
 class FakeService(Service):

@@ -17,10 +17,10 @@ from twisted.python.usage import UsageError
 import txserf
 from tests.service.options_case import OptionsCase
 from txserf import constant
-from txserf.config import settings
-from txserf.config.settings import ConfigError
-from txserf.rpc.model import UserEvent
-from txserf.service.options import Options
+from txserf._app.config import settings
+from txserf._app.config.settings import ConfigError
+from txserf._app.service.options import Options
+from txserf._core.rpc.model import UserEvent
 
 PACKAGE = Path(txserf.__file__).parent
 

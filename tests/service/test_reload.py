@@ -17,8 +17,8 @@ from zope.interface import implementer
 
 from tests.fakes import new_folder
 from tests.handlers.router_case import RouterCase
-from txserf.service.options import Options
-from txserf.service.reload import Reloader
+from txserf._app.service.options import Options
+from txserf._app.service.reload import Reloader
 
 
 @implementer(IReactorFromThreads)

@@ -43,7 +43,7 @@ reactor.callLater(0, check)
 FAILING = """
 import atexit
 from twisted.internet import reactor
-from txserf.service.signals import exit_with_failure
+from txserf._app.service.signals import exit_with_failure
 
 atexit.register(print, "cleaned up")
 reactor.callWhenRunning(exit_with_failure, reactor)

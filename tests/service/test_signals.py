@@ -10,8 +10,8 @@ from twisted.application.service import MultiService
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf.service import signals
-from txserf.service.signals import ForcedExitService
+from txserf._app.service import signals
+from txserf._app.service.signals import ForcedExitService
 
 
 class FakeReactor(Clock):

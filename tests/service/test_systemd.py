@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Endpoint, new_folder
 from txserf import Serf
-from txserf.service.systemd import SystemdNotifier
+from txserf._app.service.systemd import SystemdNotifier
 
 
 def listen(address: str | Path) -> socket.socket:

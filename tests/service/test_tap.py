@@ -12,12 +12,12 @@ from twisted.application.service import Application
 from twisted.logger import ILogObserver, Logger
 
 from tests.service.options_case import OptionsCase
-from txserf.rpc.model import UserEvent
-from txserf.serf.serf import Serf
-from txserf.service import tap
-from txserf.service.event_printer import EventPrinter
-from txserf.service.lifecycle import MainService
-from txserf.system import output
+from txserf._app.service import tap
+from txserf._app.service.event_printer import EventPrinter
+from txserf._app.service.lifecycle import MainService
+from txserf._core.rpc.model import UserEvent
+from txserf._core.serf.serf import Serf
+from txserf._support import output
 
 
 class MakeServiceTests(OptionsCase):

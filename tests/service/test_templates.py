@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.cluster.view_case import ViewCase
 from tests.fakes import new_folder
-from txserf.config.templates import TemplateConfig
+from tests.membership.view_case import ViewCase
+from txserf._app.config.templates import TemplateConfig
+from txserf._app.service.templates import TemplateService
 from txserf.errors import InvalidRequest
-from txserf.service.templates import TemplateService
 
 
 class TemplateServiceTests(ViewCase):

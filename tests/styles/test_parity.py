@@ -12,7 +12,7 @@ import pytest
 
 import txserf
 from txserf import aio, blocking, embedded
-from txserf.cluster.changes import Changes
+from txserf._cluster.membership.changes import Changes
 from txserf.handlers import RouterService
 
 #: For every reason, patterns for ``style.Class.name`` or ``style.Class.method(argument)``.

@@ -7,12 +7,12 @@ from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, succeed
 
-from tests.cluster.view_case import ViewCase
 from tests.fakes import Log, new_folder
-from txserf.cluster.view import ClusterView
-from txserf.system import processes
-from txserf.system.processes import ScriptFailed
-from txserf.templates.template import Template
+from tests.membership.view_case import ViewCase
+from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.templates.template import Template
+from txserf._support import processes
+from txserf._support.processes import ScriptFailed
 
 LIST_NAMES = "{% for member in select() %}\n{{ member.name }}\n  {% endfor %}\n"
 

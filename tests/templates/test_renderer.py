@@ -9,7 +9,7 @@ from unittest import SkipTest
 
 import pytest
 
-from tests.cluster.view_case import EVENT_DELAY
+from tests.membership.view_case import EVENT_DELAY
 from tests.templates.template_case import TemplateCase
 
 EXAMPLES = Path(__file__).parents[2] / "examples"

@@ -11,9 +11,9 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
-from tests.cluster.view_case import EVENT_DELAY
+from tests.membership.view_case import EVENT_DELAY
 from tests.templates.template_case import TemplateCase
-from txserf.templates.template import Template
+from txserf._cluster.templates.template import Template
 
 
 class SchedulingTests(TemplateCase):

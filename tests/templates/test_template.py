@@ -14,15 +14,15 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.agents import holds_in_time
-from tests.cluster.view_case import EVENT_DELAY
 from tests.in_reactor import in_reactor, reactor
+from tests.membership.view_case import EVENT_DELAY
 from tests.templates.template_case import LIST_NAMES, TemplateCase
 from txserf import constant
-from txserf.cluster.view import ClusterView
+from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.templates.template import Template
+from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import InvalidRequest, SerfError
-from txserf.serf.serf import Serf
-from txserf.templates.template import Template
 
 
 class WriteOnceTests(TemplateCase):

@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred
 
 from tests.in_reactor import reactor, wait_for
 from tests.web.browser import Browser, Page
-from txserf.serf.serf import Serf
-from txserf.web.app import WebApp
+from txserf._app.web.app import WebApp
+from txserf._core.serf.serf import Serf
 
 #: The token of the site's actions.
 TOKEN = b"open sesame"

@@ -13,9 +13,9 @@ from twisted.logger import LogLevel, formatEvent
 from tests.fakes import Log
 from tests.web.web_case import TOKEN, ActionCase, WebCase
 from txserf import constant
-from txserf.rpc.model import QueryEvent, UserEvent
-from txserf.serf.query import Query
-from txserf.web import messages
+from txserf._app.web import messages
+from txserf._core.rpc.model import QueryEvent, UserEvent
+from txserf._core.serf.query import Query
 
 ACTION_BODIES = {
     "/event": {"name": "deploy"},

@@ -9,8 +9,8 @@ from unittest import mock
 from twisted.internet.defer import succeed
 
 from tests.web.web_case import WebCase
-from txserf.rpc.model import Coordinate, Member
-from txserf.web.app import WebApp
+from txserf._app.web.app import WebApp
+from txserf._core.rpc.model import Coordinate, Member
 
 
 class MembersTests(WebCase):
@@ -81,7 +81,7 @@ class MembersTests(WebCase):
         self.assertEqual(first.headers["cache-control"], "no-cache")
 
         # Unchanged members are not encoded again, even for a client without the ETag.
-        with mock.patch("txserf.rpc.model.Member.as_dict", side_effect=AssertionError):
+        with mock.patch("txserf._core.rpc.model.Member.as_dict", side_effect=AssertionError):
             response = self.get("/members", If_None_Match=etag)
             self.assertEqual(self.get("/members").body, first.body)
         self.assertEqual(response.status, 304)

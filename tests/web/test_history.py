@@ -7,9 +7,9 @@ from unittest import mock
 
 from tests.fakes import Log
 from tests.web.web_case import TOKEN, ActionCase, MemoryClient
-from txserf.rpc.model import Member
-from txserf.web import sse
-from txserf.web.history import History
+from txserf._app.web import sse
+from txserf._app.web.history import History
+from txserf._core.rpc.model import Member
 
 
 def event_names(client: MemoryClient) -> list[str]:

@@ -15,10 +15,10 @@ from twisted.internet.task import deferLater
 
 from tests.handlers.router_case import RouterCase
 from txserf import Router, Serf, UserEvent
-from txserf.embedded import rpc
+from txserf._app.web.app import WebApp
+from txserf._app.web.metrics import METRICS, HandlerMetrics, Metrics
+from txserf.embedded import _rpc as rpc
 from txserf.handlers import RouterService
-from txserf.web.app import WebApp
-from txserf.web.metrics import METRICS, HandlerMetrics, Metrics
 
 ROOT = Path(__file__).parents[2]
 

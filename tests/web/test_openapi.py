@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from tests.web.web_case import TOKEN, ActionCase
 from txserf import Router
-from txserf.web.app import WebApp
-from txserf.web.metrics import HandlerMetrics, Metrics
+from txserf._app.web.app import WebApp
+from txserf._app.web.metrics import HandlerMetrics, Metrics
 
 SCHEMA_PATH = Path(__file__).parents[2] / "docs" / "openapi.json"
 

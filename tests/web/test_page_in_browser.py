@@ -15,8 +15,8 @@ from twisted.internet.task import deferLater
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.web.browser import Browser, Page
 from tests.web.served_page import TOKEN, PageServer, row_of, wait_for_status
+from txserf._core.rpc.model import QueryEvent
 from txserf.embedded import EmbeddedCluster
-from txserf.rpc.model import QueryEvent
 
 _SCRIPT = "<script>alert(1)</script>"
 _IMAGE = '"><img src=x onerror=alert(1)>'

@@ -5,7 +5,7 @@ from __future__ import annotations
 import resource
 
 from tests.web.web_case import ActionCase, MemoryClient
-from txserf.web import api, server
+from txserf._app.web import api, server
 
 MEMBERS = "GET /members HTTP/1.1\r\n\r\n"
 

@@ -14,11 +14,11 @@ from zope.interface import implementer
 
 from tests.fakes import Log
 from tests.web.web_case import WebCase
-from txserf.config.settings import ConfigError
-from txserf.serf.serf import Serf
-from txserf.web import server
-from txserf.web.app import WebApp
-from txserf.web.service import WebService, parse_endpoint
+from txserf._app.config.settings import ConfigError
+from txserf._app.web import server
+from txserf._app.web.app import WebApp
+from txserf._app.web.service import WebService, parse_endpoint
+from txserf._core.serf.serf import Serf
 
 
 class EndpointTests(SynchronousTestCase):

@@ -12,7 +12,7 @@ import pytest
 import txserf
 from tests.web.web_case import WebCase
 
-_STATIC = Path(txserf.__file__).parent / "web" / "static"
+_STATIC = Path(txserf.__file__).parent / "_app" / "web" / "static"
 _MODULES = {path.name: path.read_text() for path in sorted(_STATIC.glob("*.js"))}
 _INDEX = (_STATIC / "index.html").read_text()
 _TESTS = Path(__file__).parent / "static"

@@ -10,9 +10,9 @@ from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from tests.cluster.view_case import ViewCase
-from txserf.web.app import WebApp
-from txserf.web.server import LimitedSite
+from tests.membership.view_case import ViewCase
+from txserf._app.web.app import WebApp
+from txserf._app.web.server import LimitedSite
 
 TOKEN = "t0ken-s3cret"
 

@@ -29,7 +29,7 @@ class _ServiceEndpointParser:
 
     # The first arguments are positional-only, because a tag may have any name.
     def parseStreamClient(self, reactor, /, *args, **kwargs):
-        from txserf.discovery.client_string import endpoint_from_string
+        from txserf._cluster.discovery.client_string import endpoint_from_string
 
         return endpoint_from_string(reactor, *args, **kwargs)
 

@@ -6,12 +6,12 @@ They work on any event loop, because every loop gets a reactor of its own.
 
 from __future__ import annotations
 
-from txserf.aio.forwarding import QueryEvent
-from txserf.aio.serf import Advertisement, RouterService, Serf
-from txserf.aio.streams import Changes, EventStream, LogStream, Query, Stream
-from txserf.aio.view import ClusterView
-from txserf.callbacks import from_twisted
-from txserf.connection.state import SerfState
+from txserf._core.connection.state import SerfState
+from txserf._support.callbacks import from_twisted
+from txserf.aio._forwarding import QueryEvent
+from txserf.aio._serf import Advertisement, RouterService, Serf
+from txserf.aio._streams import Changes, EventStream, LogStream, Query, Stream
+from txserf.aio._view import ClusterView
 from txserf.errors import (
     AuthenticationError,
     Closed,

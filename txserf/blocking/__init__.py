@@ -8,16 +8,16 @@ reactor in a background thread. You can share them between threads, and use them
 from __future__ import annotations
 
 from txserf import constant
+from txserf._core.connection.state import SerfState
 from txserf.blocking import _exceptions
 from txserf.blocking import _exceptions as _exception  # as serf-python's manual spells it
+from txserf.blocking._client import Client
+from txserf.blocking._embedded import EmbeddedAgent, EmbeddedCluster
+from txserf.blocking._endpoint import Endpoint
 from txserf.blocking._exceptions import ConnectionError
-from txserf.blocking.client import Client
-from txserf.blocking.embedded import EmbeddedAgent, EmbeddedCluster
-from txserf.blocking.endpoint import Endpoint
-from txserf.blocking.serf import Advertisement, RouterService, Serf
-from txserf.blocking.streams import EventStream, Feed, LogStream, QueryEvent, Stream
-from txserf.blocking.view import ClusterView
-from txserf.connection.state import SerfState
+from txserf.blocking._serf import Advertisement, RouterService, Serf
+from txserf.blocking._streams import EventStream, Feed, LogStream, QueryEvent, Stream
+from txserf.blocking._view import ClusterView
 from txserf.errors import (
     AuthenticationError,
     Closed,

@@ -13,8 +13,8 @@ simulated. Each of these layers uses only those below it:
 
 from __future__ import annotations
 
-from txserf.embedded.agent import EmbeddedAgent
-from txserf.embedded.cluster import EmbeddedCluster
-from txserf.embedded.keyring import Keyring
+from txserf.embedded._agent import EmbeddedAgent
+from txserf.embedded._cluster import EmbeddedCluster
+from txserf.embedded._keyring import Keyring
 
 __all__ = ["EmbeddedAgent", "EmbeddedCluster", "Keyring"]

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { groupRecords } from "../../../txserf/web/static/event-grouping.js";
+import { groupRecords } from "../../../txserf/_app/web/static/event-grouping.js";
 import { HOUR, MINUTE, NOW, SECOND } from "./fixtures.mjs";
 
 let lastId = 0;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import * as format from "../../../txserf/web/static/format.js";
+import * as format from "../../../txserf/_app/web/static/format.js";
 
 const web = { address: "10.0.0.4", port: 7946 };
 

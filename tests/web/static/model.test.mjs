@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import * as model from "../../../txserf/web/static/model.js";
+import * as model from "../../../txserf/_app/web/static/model.js";
 import { HOUR, makeMember, makeMembers, MINUTE, NOW } from "./fixtures.mjs";
 
 const NO_FILTER = { status: "", tags: {}, search: "" };

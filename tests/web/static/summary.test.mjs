@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { summarize } from "../../../txserf/web/static/summary.js";
+import { summarize } from "../../../txserf/_app/web/static/summary.js";
 import { HOUR, makeMember, makeMembers, MINUTE, NOW } from "./fixtures.mjs";
 
 const HEALTHY = {

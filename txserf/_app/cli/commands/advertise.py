@@ -1,0 +1,55 @@
+"""``txserf advertise``: keep tags on the agent's node while a service works."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from txserf._app.cli.commands.agent import check_one_agent, parse_tags
+from txserf._app.cli.commands.decorator import command
+from txserf._app.cli.options import INTERVAL
+
+if TYPE_CHECKING:
+    from txserf._app.cli.context import CommandContext
+
+
+@command("advertise role=web", "advertise http=8080 --check 'curl -fs localhost:8080/health'")
+@click.argument("items", metavar="TAG=VALUE...", nargs=-1, required=True)
+@click.option(
+    "--check",
+    metavar="COMMAND",
+    help="Set the tags when this shell command succeeds, "
+    "and withdraw them when it fails twice in a row.",
+)
+@click.option(
+    "--interval",
+    metavar="SECONDS",
+    type=INTERVAL,
+    default="5",
+    help="Run the check at this interval; the default is 5. "
+    "A check that takes longer is killed and has failed.",
+)
+async def advertise(
+    context: CommandContext, items: tuple[str, ...], check: str | None, interval: float
+) -> None:
+    """
+    Keep tags on the agent's node while a service works. The tags are set again after a restart of
+    the agent, and withdrawn when this command ends.
+    """
+    from txserf._app.cli.health_check import advertise_while_healthy
+    from txserf._support.processes import require_posix
+
+    tags = parse_tags("advertise", items)
+    check_one_agent(context)
+    if check is not None:
+        require_posix()
+        if not check.strip():
+            raise click.UsageError("--check is empty; give a command, or leave the option out")
+        if context.timeout is not None:
+            raise click.UsageError(
+                "--timeout would end this command and withdraw the tags; "
+                "to limit the time of a check, use --interval"
+            )
+
+    await context.run_until_timeout(advertise_while_healthy(context, tags, check, interval))

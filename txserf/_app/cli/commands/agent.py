@@ -1,0 +1,155 @@
+"""The commands that show or change the agent and its node."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+import click
+
+from txserf import constant
+from txserf._app.cli.commands.decorator import command
+from txserf._app.cli.completion import complete_member
+from txserf._support.text import printable
+
+if TYPE_CHECKING:
+    from txserf._app.cli.context import CommandContext
+
+
+@command("info", "info -o json")
+async def info(context: CommandContext) -> None:
+    """Show information about the agent."""
+    stats = await context.serf.stats()
+    if context.output.is_json:
+        context.output.write_json(stats)
+        return
+
+    rows = []
+    for section, values in sorted(stats.items()):
+        for name, value in sorted(values.items()):
+            rows.append((section, name, value))
+    context.output.write_table(rows, ("SECTION", "NAME", "VALUE"))
+
+
+@command("monitor", "monitor debug --timeout 10")
+@click.argument("level", default="INFO")
+async def monitor(context: CommandContext, level: str) -> None:
+    """
+    Show the agent's log until you press Ctrl-C. LEVEL is the lowest level to show: TRACE, DEBUG,
+    INFO, WARN or ERR.
+    """
+    output = context.output
+    format_record = output.record_formatter()
+    stream = context.serf.monitor(level.upper())
+
+    async def print_log() -> None:
+        await stream.when_active(math.inf)
+        async for record in stream:
+            if output.format == "text":
+                output.write_line(printable(record.line))  # it already begins with the time
+            else:
+                output.write_line(format_record(record))
+
+    await context.run_until_timeout(print_log())
+
+
+@command("join 10.0.0.12", "join 10.0.0.12:7946 10.0.0.13:7946 --replay")
+@click.argument("address", nargs=-1, required=True)
+@click.option("--replay", is_flag=True, help="Also deliver user events that were sent earlier.")
+async def join(context: CommandContext, address: tuple[str, ...], replay: bool) -> None:
+    """
+    Make the agent join a cluster. ADDRESS is the gossip address of a member, as HOST or HOST:PORT.
+    """
+    check_one_agent(context)
+
+    # The agent may need 10 seconds for each address.
+    timeout = context.timeout or constant.SERF_TIMEOUT * (1 + len(address))
+    node = (await context.serf.me()).name
+    joined = await context.serf.join(address, replay=replay, timeout=timeout)
+
+    result = {"node": node, "joined": joined, "addresses": address}
+    context.output.write_result(result, f"{printable(node)} joined {joined} of {len(address)}")
+
+
+@command("leave", "leave --agent 10.0.0.12")
+async def leave(context: CommandContext) -> None:
+    """
+    Make the agent leave its cluster and exit. To remove another node, run this command there, or
+    name its agent with --agent.
+    """
+    check_one_agent(context)
+    node = (await context.serf.me()).name
+    await context.serf.leave()
+    context.output.write_result({"node": node, "left": True}, f"{printable(node)} has left")
+
+
+@command("force-leave n2", "force-leave n2 --prune")
+@click.argument("node", shell_complete=complete_member)
+@click.option("--prune", is_flag=True, help="Also remove the member from the list.")
+@click.option("--yes", is_flag=True, help="Do this even if the member is alive.")
+async def force_leave(context: CommandContext, node: str, prune: bool, yes: bool) -> None:
+    """Mark a failed member as left."""
+    from txserf.errors import SerfError
+
+    member = await context.get_member(node)
+    is_alive = member.status == "alive"
+    if is_alive and not yes:
+        raise SerfError(f"{node} is alive; add --yes to force it to leave anyway")
+
+    await context.serf.force_leave(node, prune=prune)
+
+    if prune:
+        outcome = "removed"
+    elif is_alive:
+        outcome = "asked to leave"  # a live node stays in the cluster
+    else:
+        outcome = "marked as left"
+    context.output.write_result({"node": node, "pruned": prune}, f"{outcome}: {printable(node)}")
+
+
+@command("tags set drain=yes --agent 10.0.0.12", "tags delete drain --agent 10.0.0.12")
+@click.argument("action", type=click.Choice(["set", "delete"]), required=False)
+@click.argument("item", nargs=-1)
+async def tags(context: CommandContext, action: str | None, item: tuple[str, ...]) -> None:
+    """
+    Show or change the tags of the agent's own node. ITEM is TAG=VALUE to set a tag, or TAG to
+    delete it.
+
+    To change another node, run this command there, or name its agent with --agent.
+    """
+    from txserf._app.formatting.members import tag_pairs
+
+    if action == "set":
+        if not item:
+            raise click.UsageError("tags set needs TAG=VALUE")
+        check_one_agent(context)
+        await context.serf.set_tags(parse_tags("tags set", item))
+    elif action == "delete":
+        if not item:
+            raise click.UsageError("tags delete needs TAG")
+        check_one_agent(context)
+        await context.serf.set_tags(delete=item)
+
+    node = await context.serf.me()
+    summary = ", ".join(tag_pairs(node)) or "no tags"
+    result = {"node": node.name, "tags": node.tags}
+    context.output.write_result(result, printable(f"{node.name}: {summary}"))
+
+
+def parse_tags(name: str, items: tuple[str, ...]) -> dict[str, str]:
+    """Parse the TAG=VALUE arguments of the command *name*."""
+    parsed: dict[str, str] = {}
+    for item in items:
+        key, equals, value = item.partition("=")
+        if not key or not equals:
+            raise click.UsageError(f"{name} needs TAG=VALUE, not {item!r}")
+        if key in parsed:
+            raise click.UsageError(f"{name}: {key!r} is given twice, but a tag has one value")
+        parsed[key] = value
+    return parsed
+
+
+def check_one_agent(context: CommandContext) -> None:
+    """Refuse to change the node of whichever agent answers first."""
+    if len(context.serf.hosts) > 1:
+        raise click.UsageError("this command changes one node; name one agent with --agent")

@@ -1,0 +1,84 @@
+"""The commands that send and show events."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+import click
+
+from txserf import constant
+from txserf._app.cli.commands.decorator import IncompleteResult, command
+from txserf._app.cli.options import POSITIVE_INT, read_payload
+from txserf._support.text import printable
+
+if TYPE_CHECKING:
+    from txserf._app.cli.context import CommandContext
+    from txserf._core.serf.serf import Serf
+
+
+@command("event deploy v2", "event deploy - <release.json")
+@click.argument("name")
+@click.argument("payload", required=False)
+@click.option(
+    "--coalesce", is_flag=True, help="Deliver only the last of several events with this name."
+)
+async def event(context: CommandContext, name: str, payload: str | None, coalesce: bool) -> None:
+    """
+    Send a user event to all members. To reach only some of them, or to see who has received it, use
+    txserf query.
+
+    If PAYLOAD is -, it is read from standard input.
+    """
+    # Other commands select members by tags, so a person could reach all nodes by mistake.
+    is_interactive = context.output.console.is_terminal
+    if is_interactive and payload and await _is_existing_tag(context.serf, payload):
+        alternative = f"txserf query {printable(name)} {printable(payload)}"
+        raise click.UsageError(
+            f"an event reaches all members; to reach only those with this tag, run '{alternative}'"
+        )
+
+    constant.PAYLOAD_SIZE_LIMIT = None  # the agent knows its own limit
+    await context.serf.event(name, read_payload(payload), coalesce=coalesce)
+    context.output.write_result({"event": name}, f"sent the event {printable(name)}")
+
+
+async def _is_existing_tag(serf: Serf, text: str) -> bool:
+    key, _, value = text.partition("=")
+    members = await serf.members()
+    return any(member.tags.get(key) == value for member in members)
+
+
+@command("events user:deploy,member-failed", "events -o jsonl -n 10")
+@click.argument("filter", default="*")
+@click.option(
+    "-n",
+    "--count",
+    metavar="N",
+    type=POSITIVE_INT,
+    help="Exit after N events. If --timeout passes first, the exit code is 3.",
+)
+async def events(context: CommandContext, filter: str, count: int | None) -> None:
+    """
+    Show events as they arrive, until you press Ctrl-C. FILTER is a list such as
+    user:deploy,member-failed.
+    """
+    from txserf._core.rpc.model import Gap
+
+    stream = context.serf.stream(filter, gaps=True)
+    format_record = context.output.record_formatter()
+    received = 0
+
+    async def print_events() -> None:
+        nonlocal received
+        await stream.when_active(math.inf)
+        async for record in stream:
+            context.output.write_line(format_record(record))
+            if not isinstance(record, Gap):
+                received += 1
+            if received == count:
+                return
+
+    finished = await context.run_until_timeout(print_events())
+    if not finished and count is not None:
+        raise IncompleteResult(f"events: received {received} of {count}")

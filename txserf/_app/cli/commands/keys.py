@@ -1,0 +1,125 @@
+"""``txserf keys``: show or change the keyring of the cluster."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from txserf._app.cli.commands.decorator import command
+from txserf._support.text import printable
+
+if TYPE_CHECKING:
+    from txserf._app.cli.context import CommandContext
+    from txserf._core.rpc.model import KeyReply
+
+
+@command("keys", "keys install - <gossip.key")
+@click.argument("action", type=click.Choice(["list", "install", "use", "remove"]), default="list")
+@click.argument("key", required=False)
+@click.option("--yes", is_flag=True, help="Use or remove KEY even if this locks members out.")
+async def keys(context: CommandContext, action: str, key: str | None, yes: bool) -> None:
+    """
+    Show or change the gossip keys. If KEY is -, it is read from standard input, so that other users
+    cannot see it.
+
+    To replace a gossip key, install the new one, use it, and remove the old one. The last two steps
+    are refused while a member is failed. Agents need -keyring-file, or they forget these changes
+    when they restart.
+    """
+    from txserf.errors import KeyringError, SerfError
+
+    if action == "list" and key is not None:
+        raise click.UsageError("keys list takes no KEY")
+    if action != "list" and key is None:
+        raise click.UsageError(f"keys {action} needs KEY")
+    if key == "-":
+        key = sys.stdin.readline().strip()
+
+    try:
+        if key is None:
+            await _list_keys(context)
+        else:
+            await _change_keyring(context, action, key, force=yes)
+    except KeyringError as error:
+        messages = [f"{error.command}: {error.message}"]
+        if error.reply is not None:
+            messages += _node_messages(error.reply)
+            if error.reply.responses < error.reply.nodes:
+                messages.append("run 'txserf reachability' to see who does not answer")
+        raise SerfError("; ".join(messages)) from None
+
+
+async def _list_keys(context: CommandContext) -> None:
+    reply = await context.serf.list_keys()
+    if context.output.is_json:
+        context.output.write_json({"keys": reply.keys, "nodes": reply.nodes})
+    else:
+        rows = [(key, f"{count}/{reply.nodes}") for key, count in sorted(reply.keys.items())]
+        context.output.write_table(rows, ("KEY", "NODES"))
+
+
+async def _change_keyring(context: CommandContext, action: str, key: str, *, force: bool) -> None:
+    from txserf.errors import SerfError
+
+    # Agents count only live members, so they report success although these miss the change.
+    failed = sorted(member.name for member in await context.serf.members(status="failed"))
+    if failed and action != "install" and not force:
+        raise SerfError(
+            f"keys {action} could lock out failed members: {', '.join(failed)}; "
+            "start them, remove them with force-leave, or add --yes"
+        )
+    if action == "use" and not force:
+        await _check_installed_everywhere(context, key)
+
+    if action == "install":
+        reply = await context.serf.install_key(key)
+    elif action == "use":
+        reply = await context.serf.use_key(key)
+    else:
+        reply = await context.serf.remove_key(key)
+
+    result = {
+        "nodes": reply.nodes,
+        "responses": reply.responses,
+        "messages": reply.messages,
+        "failed": failed,
+    }
+    summary = f"{action}: done on {reply.responses} of {reply.nodes} nodes"
+    context.output.write_result(result, summary, *_node_messages(reply))
+    if failed:
+        message = f"failed members missed this change: {', '.join(failed)}"
+        if action == "install":
+            message += "; repeat it when they are back"
+        context.log.write(message)
+
+
+async def _check_installed_everywhere(context: CommandContext, key: str) -> None:
+    """Refuse a gossip key that a member lacks, because it was down when the key was installed."""
+    from txserf.errors import SerfError
+
+    reply = await context.serf.list_keys()
+    count = reply.keys.get(key, 0)
+    if 0 < count < reply.nodes:  # if nobody has it, the agents refuse it themselves
+        raise SerfError(
+            f"only {count} of {reply.nodes} nodes have this gossip key; "
+            "run 'txserf keys install' again, or add --yes"
+        )
+
+
+def _node_messages(reply: KeyReply) -> list[str]:
+    """Return every message once, with the names of the nodes that sent it."""
+    nodes_by_message: dict[str, list[str]] = {}
+    for node, message in sorted(reply.messages.items()):
+        if message:
+            nodes_by_message.setdefault(message, []).append(node)
+
+    lines = []
+    for message, nodes in nodes_by_message.items():
+        if len(nodes) > 1 and len(nodes) == reply.nodes:
+            senders = f"all {reply.nodes} nodes"
+        else:
+            senders = ", ".join(nodes)
+        lines.append(printable(f"{senders}: {message}"))
+    return lines

@@ -1,0 +1,78 @@
+"""``txserf template``: write the members to a file."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+from typing import TYPE_CHECKING
+
+import click
+
+from txserf._app.cli.commands.decorator import command
+
+if TYPE_CHECKING:
+    from txserf._app.cli.context import CommandContext
+
+
+@command("template hosts.j2 hosts.serf", "template web.j2 web.cfg --reload ./reload.sh --watch")
+@click.argument("source", type=click.Path())
+@click.argument("destination", type=click.Path())
+@click.option(
+    "--check",
+    metavar="COMMAND",
+    help="Test the new file with this command before using it. It needs %s for the file's name.",
+)
+@click.option("--reload", metavar="COMMAND", help="Run this command after the file has changed.")
+@click.option("--mode", metavar="MODE", help="Set the permissions of the file, such as 0640.")
+@click.option(
+    "--watch", is_flag=True, help="Keep running, and update the file whenever a member changes."
+)
+async def template(
+    context: CommandContext,
+    source: str,
+    destination: str,
+    check: str | None,
+    reload: str | None,
+    mode: str | None,
+    watch: bool,
+) -> None:
+    """Write the members to a file, using a Jinja2 template. First run: pip install jinja2"""
+    from txserf._cluster.membership.view import ClusterView
+    from txserf._cluster.templates.template import Template
+
+    permissions = _parse_mode(mode)
+    view = ClusterView(context.serf)
+    service = Template(
+        view,
+        os.path.abspath(source),
+        os.path.abspath(destination),
+        check=check,
+        reload=reload,
+        mode=permissions,
+    )
+
+    async def follow() -> None:
+        service.startService()
+        # Both waits fail if the agent refuses the RPC key.
+        await view.when_ready(math.inf)
+        async for _ in view.changes():
+            pass
+
+    try:
+        if watch:
+            await context.run_until_timeout(follow())
+        else:
+            await view.when_ready()
+            await service.write_once()
+    finally:
+        await service.stopService()
+        await view.stopService()
+
+
+def _parse_mode(mode: str | None) -> int | None:
+    if mode is None:
+        return None
+    if not re.fullmatch("0?[0-7]{3}", mode):
+        raise click.UsageError(f"--mode must be octal digits such as 0640, not {mode!r}")
+    return int(mode, 8)

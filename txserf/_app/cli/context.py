@@ -1,0 +1,121 @@
+"""What a running command works with: its connection, its output and its timeout."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, TypeAlias
+
+import click
+from twisted.internet.defer import Deferred, TimeoutError, ensureDeferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import LogLevel
+
+from txserf import constant
+from txserf._app.cli.output import CommandOutput, StderrLog
+from txserf._app.config.agents import MAX_RECONNECT_DELAY
+from txserf._core.connection.hosts import HostItem
+from txserf._core.rpc.arguments import did_you_mean
+from txserf._core.rpc.model import Member
+from txserf._core.serf.serf import Serf
+from txserf.errors import ConnectError, InvalidRequest, SerfError, reason_text
+
+#: The coroutine function of a command, with its arguments already bound.
+Command: TypeAlias = "Callable[[CommandContext], Coroutine[Any, Any, None]]"
+
+
+class CommandContext:
+    """
+    The first argument of every command.
+
+    :param hosts: the agents.
+    :ivar timeout: the value of ``--timeout`` in seconds, or None without this option.
+    :ivar output: standard output.
+    :ivar log: standard error. If the command fails, it receives one line.
+    :ivar serf: the connection.
+    """
+
+    def __init__(
+        self,
+        reactor: IReactorTime,
+        hosts: Sequence[HostItem],
+        timeout: float | None,
+        output: CommandOutput,
+        log: StderrLog,
+    ) -> None:
+        self.timeout = timeout
+        self.output = output
+        self.log = log
+
+        if timeout is None:
+            timeout = constant.SERF_TIMEOUT
+        connect_timeout = min(timeout, constant.CONNECT_TIMEOUT)
+        self.serf = Serf(hosts, reactor=reactor, timeout=timeout, connect_timeout=connect_timeout)
+
+    async def execute(self, command: Command) -> int:
+        """Connect, run the command, and return its exit code."""
+        # Fail quickly if no agent is running, but reconnect after a connection is lost.
+        self.serf.set_backoff(MAX_RECONNECT_DELAY, max_retries=0)
+        connected = self.serf.when_connected(math.inf)
+        connected.addCallbacks(
+            callback=lambda _: self.enable_retries(),
+            errback=lambda _: None,  # the command fails with the same error
+        )
+
+        try:
+            async with self.serf:
+                await command(self)
+            return 0
+        except click.ClickException as error:
+            exit_code = error.exit_code
+            message = error.message
+        except InvalidRequest as error:
+            exit_code = 2
+            message = str(error)
+        except SerfError as error:
+            exit_code = 1
+            message = reason_text(error)
+        finally:
+            if self.output.skipped:
+                self.log.write(f"left out: {', '.join(self.output.skipped)}")
+
+        self.log.discard_pending()
+        self.log.write(message)
+        return exit_code
+
+    def enable_retries(self) -> None:
+        """Keep trying until an agent answers. Without a timeout, show why that takes so long."""
+        self.serf.set_backoff(MAX_RECONNECT_DELAY)
+        if self.timeout is None:
+            self.log.level = LogLevel.warn
+
+    async def run_until_timeout(self, task: Coroutine[Any, Any, None] | Deferred[None]) -> bool:
+        """
+        Wait for *task* for up to ``--timeout`` seconds, and return whether it finished.
+
+        :raises ConnectError: if no agent could be reached in this time.
+        """
+        self.enable_retries()  # because the agent may start later
+        result = ensureDeferred(task)
+        if self.timeout is not None:
+            result.addTimeout(self.timeout, self.serf.clock)
+
+        try:
+            await result
+        except TimeoutError:
+            self.check_agent_answered()
+            return False
+        return True
+
+    def check_agent_answered(self) -> None:
+        """Raise `ConnectError` if there has never been a connection."""
+        if not self.serf.connections:
+            reason = self.serf.why_disconnected
+            raise ConnectError(f"no agent answered within {self.timeout:g} s: {reason}")
+
+    async def get_member(self, name: str) -> Member:
+        """Return the member with this name, or raise `SerfError`."""
+        members = {member.name: member for member in await self.serf.members()}
+        if name not in members:
+            raise SerfError(f"there is no member {name!r}{did_you_mean(name, members)}")
+        return members[name]

@@ -1,0 +1,91 @@
+"""The loop of ``txserf advertise``: run a check, and set or withdraw tags."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import cast
+
+from twisted.internet.defer import CancelledError
+from twisted.internet.task import deferLater
+from twisted.logger import formatTime
+
+from txserf._app.cli.context import CommandContext
+from txserf._app.formatting.records import iso_date
+from txserf._support.processes import run_command
+from txserf._support.reactors import IReactor, time_of_day
+from txserf._support.text import printable
+from txserf.errors import ConnectionLost, RequestTimeout
+
+# The tags are withdrawn after this many failed checks in a row.
+_MAX_FAILURES = 2
+
+
+async def advertise_while_healthy(
+    context: CommandContext, tags: Mapping[str, str], check: str | None, interval: float
+) -> None:
+    """
+    Keep *tags* while a check passes, until cancelled. Closing the `Serf` then withdraws them.
+
+    :param check: a shell command. None always passes.
+    :param interval: seconds between the starts of two checks.
+    """
+    serf = context.serf
+    reactor = cast(IReactor, serf.clock)
+    await serf.when_connected(math.inf)
+
+    advertisement = None
+    confirmed = None  # the last change, once the agent has made it
+    failures = 0
+    try:
+        while True:
+            next_check = reactor.seconds() + interval
+            problem = None
+            if check is not None:
+                problem = await run_command(reactor, check, interval, background="kill")
+            failures = failures + 1 if problem else 0
+
+            # The Serf logs why its agent is unreachable, and the next round tries again.
+            with suppress(RequestTimeout, ConnectionLost):
+                if problem is None and confirmed != "advertised":
+                    confirmed = None
+                    advertisement = advertisement or serf.advertise(tags)
+                    await advertisement.when_set(interval)
+                    confirmed = "advertised"
+                    _print_change(context, confirmed, tags)
+                elif failures >= _MAX_FAILURES and confirmed != "withdrawn":
+                    confirmed = None
+                    # Withdrawing a new advertisement deletes the tags that a killed process left.
+                    withdrawn = (advertisement or serf.advertise(tags)).withdraw()
+                    advertisement = None
+                    await withdrawn
+                    confirmed = "withdrawn"
+                    _print_change(context, confirmed, tags, f"the check failed: {problem}")
+                else:
+                    await serf.when_connected(interval)  # fails if the agent has another RPC key
+            await deferLater(reactor, max(next_check - reactor.seconds(), 0))
+    except CancelledError:
+        if confirmed != "withdrawn" and serf.connected_host is None:
+            context.log.write(
+                "cannot withdraw the tags, because the agent is unreachable; "
+                f"when it is back, run: txserf tags delete {' '.join(tags)}"
+            )
+        raise
+
+
+def _print_change(
+    context: CommandContext, change: str, tags: Mapping[str, str], reason: str | None = None
+) -> None:
+    now = time_of_day(context.serf.clock)
+    if context.output.is_json:
+        record = {"type": change, "tags": tags, "reason": reason, "time": iso_date(now)}
+        context.output.write_line(json.dumps(record))
+        return
+
+    items = " ".join(f"{tag}={value}" for tag, value in tags.items())
+    line = f"{formatTime(now)} {change} {items}"
+    if reason is not None:
+        line += f": {reason}"
+    context.output.write_line(printable(line))

@@ -1,0 +1,199 @@
+"""The command ``txserf``: run a command line and return its exit code."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from itertools import chain
+from typing import Any, TextIO
+
+import click
+from click import Context, HelpFormatter
+
+from txserf import __version__
+from txserf._app.cli.commands.advertise import advertise
+from txserf._app.cli.commands.agent import force_leave, info, join, leave, monitor, tags
+from txserf._app.cli.commands.completion import completion
+from txserf._app.cli.commands.decorator import format_examples
+from txserf._app.cli.commands.events import event, events
+from txserf._app.cli.commands.keys import keys
+from txserf._app.cli.commands.members import members, nearest, rtt, show, wait
+from txserf._app.cli.commands.query import query
+from txserf._app.cli.commands.reachability import reachability
+from txserf._app.cli.commands.service import demo, run
+from txserf._app.cli.commands.template import template
+from txserf._app.cli.completion import COMPLETION_VARIABLE, print_completion
+from txserf._app.cli.options import ALL_FORMATS, common_options
+from txserf._support.text import printable
+from txserf._support.tracebacks import hides_arguments
+
+
+class SectionedGroup(click.Group):
+    """
+    The group of all commands, whose help lists them in sections.
+
+    :param sections: the commands by their headings in ``--help``.
+    """
+
+    def __init__(self, sections: Mapping[str, Sequence[click.Command]]) -> None:
+        super().__init__(
+            "txserf",
+            commands=list(chain.from_iterable(sections.values())),
+            params=common_options(ALL_FORMATS),
+            help="Show, follow and control a Serf cluster through one of its agents.",
+            epilog=format_examples(["members role=web", "query deploy role=web", "query --help"]),
+            context_settings={"help_option_names": ["-h", "--help"]},
+        )
+        self._sections = sections
+
+    def invoke(self, ctx: Context) -> Any:
+        """Use the options before the command as defaults for those after it."""
+        defaults = {name: value for name, value in ctx.params.items() if value is not None}
+        ctx.default_map = dict.fromkeys(self.commands, defaults)
+        return super().invoke(ctx)
+
+    def resolve_command(self, ctx: Context, args: list[str]) -> Any:
+        """Return the command. If it is unknown, suggest a similar name."""
+        name = args[0]
+        if name not in self.commands and not ctx.resilient_parsing:
+            from txserf._core.rpc.arguments import did_you_mean
+
+            ctx.fail(f"there is no command {name!r}{did_you_mean(name, self.commands)}")
+        return super().resolve_command(ctx, args)
+
+    def format_options(self, ctx: Context, formatter: HelpFormatter) -> None:
+        """List the commands under their headings, then the options."""
+        width = max(len(name) for name in self.commands)
+        for heading, commands in self._sections.items():
+            rows = []
+            for command in commands:
+                rows.append((f"{command.name:{width}}", command.get_short_help_str(limit=100)))
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+
+        click.Command.format_options(self, ctx, formatter)
+
+
+PROGRAM = SectionedGroup(
+    {
+        "Members": [members, show, wait, nearest, rtt, reachability],
+        "Events and queries": [event, query, events, monitor],
+        "The agent": [info, join, leave, force_leave, tags, advertise, keys],
+        "Programs": [template, run, demo, completion],
+    }
+)
+click.version_option(__version__, message="txserf %(version)s", help="Show the version.")(PROGRAM)
+
+
+@hides_arguments
+def main(argv: Sequence[str] | None = None) -> int:
+    """
+    Run a command line, and return the exit code.
+
+    :param argv: the arguments without the program's name. None means ``sys.argv``.
+    """
+    if argv is None:
+        argv = sys.argv[1:]
+    sys.stdout = _make_reliable(sys.stdout)
+    sys.stderr = _make_reliable(sys.stderr)
+
+    try:
+        return _dispatch(list(argv) or ["--help"])
+    except click.exceptions.Exit as exit:  # after --help
+        return exit.exit_code
+    except click.UsageError as error:
+        _print_error(_format_usage_error(error))
+        return 2
+    except BrokenPipeError:
+        _discard_output()
+        return 141  # 128 + SIGPIPE, which Windows does not define
+    except OSError as error:
+        _discard_output()
+        _print_error(f"cannot write the output: {error.strerror}")
+        return 1
+    except ImportError as error:
+        from txserf.errors import reason_text
+
+        _print_error(reason_text(error))
+        return 1
+    except KeyboardInterrupt:
+        return 128 + signal.SIGINT
+
+
+def _dispatch(arguments: list[str]) -> int:
+    """Do what click's own ``main()`` does, but leave closed pipes and Ctrl-C to the caller."""
+    try:
+        instruction = os.environ.pop(COMPLETION_VARIABLE, None)
+        if instruction is not None:
+            return print_completion(PROGRAM, instruction)
+
+        with PROGRAM.make_context("txserf", arguments) as ctx:
+            exit_code: int = PROGRAM.invoke(ctx)
+        return exit_code
+    finally:
+        if sys.stdout is not None:
+            sys.stdout.flush()  # raises an error if the disk is full
+
+
+def _format_usage_error(error: click.UsageError) -> str:
+    """Say in one line what is wrong with a command line, and what to do."""
+    ctx = error.ctx
+    message = " ".join(error.format_message().split()).rstrip(".")
+
+    if isinstance(error, click.NoSuchOption):
+        message = f"there is no option {error.option_name!r}"
+        if error.possibilities:
+            message += f" (did you mean {error.possibilities[0]}?)"
+    elif isinstance(error, click.MissingParameter):
+        message = message.partition(". ")[0]  # click repeats the choices after that
+    elif isinstance(error, click.BadParameter) and ctx and error.param:
+        subject = ctx.info_name
+        if isinstance(error.param, click.Option):
+            subject = max(error.param.opts, key=len)
+        return f"{subject}: {error.message.rstrip('.')}"
+
+    message = message[0].lower() + message[1:]
+    has_suggestion = message.endswith("?)")
+    if ctx is None or has_suggestion:
+        return message
+    if isinstance(error, click.NoSuchOption) or isinstance(ctx.command, click.Group):
+        return f"{message}; run '{ctx.command_path} --help' for a list"
+    return f"{message}; see '{ctx.command_path} --help'"
+
+
+def _print_error(message: str) -> None:
+    if sys.stderr is not None:
+        with contextlib.suppress(OSError, ValueError):
+            sys.stderr.write(f"txserf: {printable(message)}\n")
+
+
+def _make_reliable(stream: TextIO) -> TextIO:
+    """Return a stream that writes everything or raises `OSError`."""
+    if not isinstance(stream, io.TextIOWrapper):
+        return stream
+
+    # The names of members may contain characters that the stream's encoding lacks.
+    stream.reconfigure(errors="backslashreplace")
+
+    # With PYTHONUNBUFFERED, Python does not notice that a full disk accepted only part of a text.
+    if isinstance(stream.buffer, io.RawIOBase):
+        return open(
+            stream.fileno(),
+            "w",
+            buffering=1,
+            encoding=stream.encoding,
+            errors=stream.errors,
+            closefd=False,
+        )
+    return stream
+
+
+def _discard_output() -> None:
+    """Discard the rest of the output, so that it causes no further errors at exit."""
+    with contextlib.suppress(OSError, ValueError, AttributeError):
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, sys.stdout.fileno())

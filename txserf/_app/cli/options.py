@@ -1,0 +1,115 @@
+"""The options, arguments and value types that several commands share."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from inspect import cleandoc
+from typing import Any
+
+import click
+from click import Context, Option, Parameter
+
+from txserf._app.cli.completion import complete_cluster, complete_selector
+
+#: The values of ``--output`` that every command accepts.
+BASIC_FORMATS = ("table", "text", "json", "jsonl")
+ALL_FORMATS = (*BASIC_FORMATS, "names", "hosts", "ansible", "prometheus")
+
+
+def _number_parser(
+    convert: Callable[[str], float],
+    description: str,
+    minimum: float,
+    maximum: float = sys.float_info.max,
+) -> Callable[[str], float]:
+    """Return a function that parses a number. Unlike click's own ranges, it refuses NaN."""
+
+    def parse(text: str) -> float:
+        with suppress(ValueError):
+            number = convert(text)
+            if minimum <= number <= maximum:
+                return number
+        raise click.BadParameter(f"{text!r} is not {description}")
+
+    return parse
+
+
+SECONDS = _number_parser(float, "a number of seconds", minimum=0)
+INTERVAL = _number_parser(float, "a number of seconds, at least 0.01", minimum=0.01)
+POSITIVE_INT = _number_parser(int, "a whole number above 0", minimum=1)
+PORT = _number_parser(int, "a port from 1 to 65535", minimum=1, maximum=65535)
+
+
+def read_payload(argument: str | None) -> bytes:
+    """Return the argument PAYLOAD as bytes. If it is ``-``, read standard input."""
+    if argument == "-":
+        return sys.stdin.buffer.read()
+    return os.fsencode(argument or "")
+
+
+def select_argument(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the argument SELECT to a command, and explain it in the help."""
+    description = cleandoc(function.__doc__ or "")
+    function.__doc__ = (
+        f"{description}\n\n"
+        "SELECT is a tag such as role=web or drain!=yes, a status such as failed, or a name. "
+        "Regular expressions work too."
+    )
+    add_argument = click.argument("select", nargs=-1, shell_complete=complete_selector)
+    return add_argument(function)
+
+
+def cluster_option(option_class: type[Option] = Option) -> Option:
+    """Return the option ``--cluster``."""
+    return option_class(
+        ["-C", "--cluster"],
+        metavar="NAME",
+        shell_complete=complete_cluster,
+        help="Use the agents and the RPC key of this cluster in ~/.config/txserf/clusters.toml. "
+        "The default is $TXSERF_CLUSTER.",
+    )
+
+
+class _CommonOption(Option):
+    """An option of all commands. Only ``txserf --help`` describes it."""
+
+    def get_help_record(self, ctx: Context) -> tuple[str, str] | None:
+        if ctx.parent is not None:
+            return None
+        return super().get_help_record(ctx)
+
+
+def common_options(formats: Sequence[str]) -> list[Parameter]:
+    """Return the options of all commands. ``--output`` accepts these *formats*."""
+    return [
+        _CommonOption(
+            ["-a", "--agent"],
+            metavar="HOSTS",
+            help="Connect to the first of these agents that answers: HOST:PORT or "
+            "serf://HOST:PORT?AuthKey=KEY, separated by commas. "
+            "The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",
+        ),
+        cluster_option(_CommonOption),
+        _CommonOption(
+            ["--auth-key-file"],
+            metavar="FILE",
+            type=click.Path(),
+            help="Read the RPC key from this file instead of $SERF_RPC_AUTH.",
+        ),
+        _CommonOption(
+            ["-o", "--output"],
+            metavar="FORM",
+            type=click.Choice(formats),
+            help=f"Print the result as {', '.join(ALL_FORMATS[:-1])} or {ALL_FORMATS[-1]}.",
+        ),
+        _CommonOption(
+            ["--timeout"],
+            metavar="SECONDS",
+            type=SECONDS,
+            help="Give up after this many seconds. "
+            "The default is 10, but commands that follow or wait have no limit.",
+        ),
+    ]

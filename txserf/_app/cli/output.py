@@ -1,0 +1,170 @@
+"""What a command writes: results to standard output, and messages to standard error."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
+from zope.interface import implementer
+
+from txserf._app.formatting import inventories, records
+from txserf._app.formatting.console import Cell, Console
+from txserf._app.formatting.members import MEMBER_HEADER, member_row
+from txserf._core.rpc.model import Member
+from txserf._core.serf.agent_scripts import OVERLAP_WARNING
+from txserf._support.reactors import time_of_day
+from txserf._support.text import printable
+
+# Seconds before a log event is written.
+_LOG_DELAY = 0.1
+
+
+class CommandOutput:
+    """
+    Writes results in the format that the user has chosen.
+
+    :param console: formats text for standard output.
+    :param write: writes characters there, without adding a line break.
+    :param format: the value of ``--output``. None means a table on a terminal, and otherwise text.
+    :ivar skipped: everything that the format cannot contain. The user sees this list at the end.
+    """
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        console: Console,
+        write: Callable[[str], object],
+        format: str | None,
+    ) -> None:
+        self._clock = clock
+        self.console = console
+        self.write = write
+        self.skipped: list[str] = []
+
+        if format is not None:
+            self.format = format
+        elif self.console.is_terminal:
+            self.format = "table"
+        else:
+            self.format = "text"
+
+    @property
+    def is_json(self) -> bool:
+        return self.format in ("json", "jsonl")
+
+    def write_line(self, line: str) -> None:
+        self.write(f"{line}\n")
+
+    def write_lines(self, lines: Iterable[str]) -> None:
+        self.write("".join(f"{line}\n" for line in lines))
+
+    def write_json(self, data: object) -> None:
+        """Write a JSON document. It is indented, unless the format is ``jsonl``."""
+        if self.format == "jsonl":
+            self.write_line(json.dumps(data))
+        else:
+            self.write_line(json.dumps(data, indent=2))
+
+    def write_table(
+        self, rows: Iterable[Sequence[Cell]], header: Sequence[str] = (), *, truncate: bool = False
+    ) -> None:
+        """Write rows in columns. Only the format ``table`` has the header."""
+        if self.format != "table":
+            header = ()
+        self.write_lines(self.console.format_table(rows, header, truncate=truncate))
+
+    def write_result(self, data: object, *lines: str) -> None:
+        """Write either *data* as JSON, or *lines*."""
+        if self.is_json:
+            self.write_json(data)
+        else:
+            self.write_lines(lines)
+
+    def write_list(
+        self, items: Sequence[object], rows: Iterable[Sequence[Cell]], header: Sequence[str]
+    ) -> None:
+        """Write either *items* as JSON, or *rows* as a table."""
+        if self.format == "json":
+            self.write_json(items)
+        elif self.format == "jsonl":
+            self.write_lines(json.dumps(item) for item in items)
+        else:
+            self.write_table(rows, header, truncate=True)
+
+    def write_names(self, names: Iterable[str]) -> None:
+        """Write the names that are safe to use in a shell."""
+        self.write_lines(inventories.shell_safe_names(names, self.skipped))
+
+    def write_members(self, members: Sequence[Member]) -> None:
+        """Write members as names, as lines for /etc/hosts, as JSON or as a table."""
+        if self.format == "names":
+            self.write_names(member.name for member in members)
+        elif self.format == "hosts":
+            self.write_lines(inventories.hosts_file_lines(members, self.skipped))
+        else:
+            items = [member.as_dict() for member in members]
+            self.write_list(items, map(member_row, members), MEMBER_HEADER)
+
+    def record_formatter(self, *, with_time: bool = True) -> records.Format:
+        """
+        Return the function that formats a record as a line.
+
+        :param with_time: whether ``text`` begins with the time. Other formats always contain it.
+        """
+        now = partial(time_of_day, self._clock)
+        if self.format == "table":
+            return records.ColumnFormatter(self.console, now)
+
+        plain = Console(None)  # the other formats look the same on a terminal as in a pipe
+        if self.is_json:
+            return records.line_format("json", plain, now)
+        if with_time:
+            return records.line_format("text", plain, now)
+        return records.as_text
+
+
+@implementer(ILogObserver)
+class StderrLog:
+    """
+    An observer that writes log events to a stream after a short delay.
+
+    A command that fails prints its own error. The delay lets it discard the log event about the
+    same error.
+
+    :param write: writes characters to standard error.
+    :ivar level: the lowest level that is written.
+    """
+
+    def __init__(self, clock: IReactorTime, write: Callable[[str], object]) -> None:
+        self.level = LogLevel.error
+        self._clock = clock
+        self._write = write
+        self._pending: list[str] = []
+
+    def __call__(self, event: LogEvent) -> None:
+        is_always_shown = event.get("log_format") == OVERLAP_WARNING
+        if event["log_level"] < self.level and not is_always_shown:
+            return
+
+        message = formatEvent(event)
+        failure = event.get("log_failure")
+        if failure is not None:
+            message += f": {failure.getErrorMessage()}"
+
+        self._pending.append(message)
+        self._clock.callLater(_LOG_DELAY, self.flush)
+
+    def flush(self) -> None:
+        """Write the pending log events now."""
+        while self._pending:
+            self.write(self._pending.pop(0))
+
+    def discard_pending(self) -> None:
+        self._pending.clear()
+
+    def write(self, message: str) -> None:
+        """Write a line immediately. Control characters are escaped."""
+        self._write(f"txserf: {printable(message)}\n")

@@ -1,0 +1,68 @@
+"""The option ``--cluster``, which reads ``~/.config/txserf/clusters.toml``."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from txserf._core.rpc.arguments import did_you_mean
+
+
+class ClusterProfile(msgspec.Struct, rename="kebab", forbid_unknown_fields=True):
+    agent: str
+    auth_key_file: str | None = None
+
+
+def resolve_agent_options(options: Mapping[str, Any]) -> tuple[str | None, str | None]:
+    """
+    Return the agents and the key file, from the options or from the profile that they select.
+
+    ``--cluster`` or ``$TXSERF_CLUSTER`` selects a profile.
+
+    :raises click.UsageError: if the cluster is not in the file, or the file is invalid.
+    """
+    name = options["cluster"]
+    agent = options["agent"]
+    key_file = options["auth_key_file"]
+    if name == "":
+        raise click.UsageError("--cluster is empty; leave it out to use the default")
+    if name is not None and agent is not None:
+        raise click.UsageError("use either --agent or --cluster, not both")
+
+    if name is None and agent is None:
+        name = os.environ.get("TXSERF_CLUSTER")
+    if not name:
+        return agent, key_file
+
+    path = _profiles_path()
+    profiles = read_clusters()
+    if name not in profiles:
+        raise click.UsageError(f"{path} has no table [{name}]{did_you_mean(name, profiles)}")
+
+    profile = profiles[name]
+    if key_file is None and profile.auth_key_file is not None:
+        key_file = str(path.parent / os.path.expanduser(profile.auth_key_file))
+    return profile.agent, key_file
+
+
+def _profiles_path() -> Path:
+    config_home = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    return Path(config_home, "txserf", "clusters.toml")
+
+
+def read_clusters() -> dict[str, ClusterProfile]:
+    """Return the clusters of the user by name, or raise `click.UsageError`."""
+    path = _profiles_path()
+    try:
+        return msgspec.toml.decode(path.read_bytes(), type=dict[str, ClusterProfile])
+    except ImportError:
+        raise click.UsageError("--cluster needs tomli; run: pip install tomli") from None
+    except OSError as error:
+        raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise click.UsageError(f"{path}: {error}") from None

@@ -1,0 +1,138 @@
+"""What ``txserf query`` has learned about each member, and how it shows that."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from txserf._app.cli.output import CommandOutput
+from txserf._core.rpc import codec
+from txserf._core.rpc.model import Ack, Answer
+from txserf._core.serf.query import Query
+from txserf._core.serf.serf import Serf
+from txserf.errors import QueryError
+
+
+class QueryReport:
+    """
+    The acks and answers of one query, or of all its batches. It stays valid after an interruption.
+
+    :ivar asked: the members that may have received the query.
+    :ivar answers: the answers by member, without failures.
+    :ivar errors: the reasons of the failures by member.
+    """
+
+    def __init__(self, serf: Serf, output: CommandOutput) -> None:
+        self.asked: list[str] = []
+        self.answers: dict[str, str] = {}
+        self.errors: dict[str, str] = {}
+        self._acks: set[str] = set()
+        self._down: dict[str, str] = {}  # "failed" or "left", for missing members
+        self._waited = 0.0  # seconds, for the last query
+        self._serf = serf
+        self._output = output
+        self._format_record = output.record_formatter(with_time=False)
+
+    @property
+    def missing(self) -> list[str]:
+        """The members that were asked, but have not answered."""
+        known = self.answers.keys() | self.errors.keys()
+        return [name for name in self.asked if name not in known]
+
+    @property
+    def _unknown(self) -> list[str]:
+        """The missing members that are still alive."""
+        return [name for name in self.missing if name not in self._down]
+
+    async def collect(self, query: Query, names: Sequence[str], limit: int | None = None) -> None:
+        """
+        Print the answers to a query as they arrive, and remember them.
+
+        :param names: the members that *query* was sent to.
+        :param limit: stop after this many answers. Then nobody counts as missing.
+        """
+        self.asked += names
+        started_at = self._serf.clock.seconds()
+        try:
+            async for record in query:
+                if isinstance(record, Ack):
+                    self._acks.add(record.node)
+                    continue
+                self._add_answer(record)
+                if limit and len(self.answers) == limit:
+                    self.asked = [*self.answers, *self.errors]
+                    break
+        except QueryError:  # the agent has refused to send it
+            del self.asked[-len(names) :]
+            raise
+        finally:
+            query.cancel()
+
+        self._waited = self._serf.clock.seconds() - started_at
+        if self.missing:
+            await self._find_members_that_are_down()
+
+    async def _find_members_that_are_down(self) -> None:
+        missing = set(self.missing)
+        for member in await self._serf.members():
+            if member.name in missing and member.status in ("failed", "left"):
+                self._down[member.name] = str(member.status)
+
+    def _add_answer(self, answer: Answer) -> None:
+        if answer.error is None:
+            self.answers[answer.node] = codec.readable(answer.payload)
+        else:
+            self.errors[answer.node] = answer.error
+
+        output = self._output
+        if output.format == "names" and answer.error is None:
+            output.write_names([answer.node])
+        elif output.format == "jsonl":
+            output.write_line(self._format_record(answer))
+        elif output.format in ("table", "text"):
+            # The output of a script ends with a newline.
+            stripped = Answer(answer.node, answer.payload.removesuffix(b"\n"))
+            output.write_line(self._format_record(stripped))
+
+    def as_dict(self) -> dict[str, object]:
+        return {
+            "acks": sorted(self._acks),
+            "answers": self.answers,
+            "errors": self.errors,
+            "missing": self.missing,
+        }
+
+    def by_outcome(self, names: Sequence[str]) -> dict[str, list[str]]:
+        """Divide the selected members into four groups."""
+        asked = set(self.asked)
+        return {
+            "succeeded": [name for name in names if name in self.answers],
+            "failed": [name for name in names if name in self.errors or name in self._down],
+            "unknown": self._unknown,
+            "not_asked": [name for name in names if name not in asked],
+        }
+
+    def problems(self) -> list[str]:
+        """Say who has failed and who has not answered."""
+        silent = [name for name in self._unknown if name in self._acks]
+        unreached = [name for name in self._unknown if name not in self._acks]
+
+        problems = []
+        if self.errors:
+            problems.append(f"{_join_names(sorted(self.errors))} failed")
+        for name, status in self._down.items():
+            problems.append(f"no answer from {name} (the member has {status})")
+        if silent:
+            problems.append(f"no answer from {_join_names(silent)} (acknowledged)")
+        if unreached:
+            problems.append(f"no answer from {_join_names(unreached)} (never acknowledged)")
+        if silent or unreached:
+            problems.append(f"waited {self._waited:.1f} s (see --timeout)")
+        return problems
+
+
+def _join_names(names: Sequence[str]) -> str:
+    """Return names as in "a, b and c"."""
+    *others, last = names
+    if not others:
+        return last
+    return f"{', '.join(others)} and {last}"

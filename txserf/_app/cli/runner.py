@@ -1,0 +1,162 @@
+"""Run a command in the reactor, and cancel it on a signal."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+import signal
+import sys
+import threading
+from collections.abc import Coroutine, Mapping
+from typing import Any
+
+import click
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import LogLevel, globalLogBeginner
+from twisted.python.failure import Failure
+
+from txserf._app.cli.context import Command, CommandContext
+from txserf._app.cli.output import CommandOutput, StderrLog
+from txserf._app.cli.profiles import resolve_agent_options
+from txserf._app.config.agents import read_agents
+from txserf._app.config.settings import ConfigError
+from txserf._app.formatting.console import Console
+from txserf._support.output import BackgroundWriter
+from txserf._support.reactors import IReactor, reactor_or_global, use_steady_clock
+
+# Seconds that the reactor has to react to a signal. It is blocked while it reads standard input.
+_WATCHDOG_TIMEOUT = 1.0
+
+# Seconds in which another signal is ignored. Programs such as timeout(1) send it twice.
+_DEBOUNCE_INTERVAL = 0.1
+
+# Characters that can wait for a reader: enough for a long line from each of 10,000 members.
+_OUTPUT_LIMIT = 12_000_000
+
+# Seconds for which the remaining output waits for a reader after a signal.
+_FLUSH_TIMEOUT = 0.5
+
+
+def run_in_reactor(command: Command, options: Mapping[str, Any]) -> int:
+    """
+    Run a command, and return the exit code.
+
+    :param options: the values of the common options, by name.
+    :raises click.UsageError: if the options do not name valid agents.
+    """
+    agent, key_file = resolve_agent_options(options)
+    try:
+        hosts = read_agents(agent, key_file)
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from None
+
+    reactor = reactor_or_global()
+    use_steady_clock(reactor)
+
+    runner = _Runner(reactor)
+    log = runner.log
+    log.level = LogLevel.warn  # shows warnings about the options, which have been logged already
+    globalLogBeginner.beginLoggingTo([log], redirectStandardIO=False)
+    log.level = LogLevel.error
+
+    output = CommandOutput(reactor, Console(sys.stdout), runner.stdout.write, options["output"])
+    context = CommandContext(reactor, hosts, options["timeout"], output, log)
+
+    # The garbage collector then skips the imported modules, also at the exit. This saves about a
+    # fifth of the CPU time of a short command.
+    gc.freeze()
+    return runner.run_until_complete(context.execute(command))
+
+
+class _Runner:
+    """
+    Runs the reactor until a coroutine has returned its exit code.
+
+    SIGINT, SIGTERM and SIGHUP cancel the coroutine. The exit code is then 128 plus the number of
+    the signal. A second signal ends the process immediately. An error of standard output also
+    cancels the coroutine, and is raised.
+    """
+
+    _task: Deferred[int]
+    _result: int | Failure
+
+    def __init__(self, reactor: IReactor) -> None:
+        self._reactor = reactor
+        self._signal_exit_code: int | None = None
+        self._signal_received_at = 0.0
+        self._output_error: OSError | None = None
+
+        self.log = StderrLog(reactor, self._write_message)
+        self.stdout = BackgroundWriter(
+            sys.stdout, limit=_OUTPUT_LIMIT, warn=self.log.write, on_error=self._output_failed
+        )
+        if _stderr_is_stdout():
+            self._stderr = self.stdout  # so that results and messages keep their order
+        else:
+            self._stderr = BackgroundWriter(sys.stderr, warn=self.log.write)
+
+    def run_until_complete(self, coroutine: Coroutine[Any, Any, int]) -> int:
+        self._reactor.callWhenRunning(self._start, coroutine)
+        self._reactor.run()
+
+        for writer in (self.stdout, self._stderr):
+            while not writer.wait_until_written(_FLUSH_TIMEOUT):
+                if self._signal_exit_code is not None:
+                    return self._signal_exit_code
+
+        if self._output_error is not None:
+            raise self._output_error
+        if self._result == 0 and not self.stdout.is_complete:
+            return 1  # the writer has reported how many lines are missing
+        if not isinstance(self._result, Failure):
+            return self._result
+        if self._signal_exit_code is not None and self._result.check(CancelledError):
+            return self._signal_exit_code
+        self._result.raiseException()
+
+    def _start(self, coroutine: Coroutine[Any, Any, int]) -> None:
+        self._task = Deferred.fromCoroutine(coroutine)
+        signal.signal(signal.SIGINT, self._signal_received)
+        signal.signal(signal.SIGTERM, self._signal_received)
+        # A closed terminal must not leave advertised tags behind. Under nohup, it changes nothing.
+        if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+            signal.signal(signal.SIGHUP, self._signal_received)
+        self._task.addBoth(self._stop)
+
+    def _write_message(self, text: str) -> None:
+        with contextlib.suppress(OSError):  # there is no other place to report this
+            self._stderr.write(text)
+
+    def _output_failed(self, error: OSError) -> None:
+        if self._output_error is None:
+            self._output_error = error
+            self._reactor.callFromThread(lambda: self._task.cancel())
+
+    def _signal_received(self, number: int, frame: object) -> None:
+        exit_code = 128 + number
+        if self._signal_exit_code is not None:
+            if self._reactor.seconds() < self._signal_received_at + _DEBOUNCE_INTERVAL:
+                return
+            os._exit(exit_code)
+        self._signal_received_at = self._reactor.seconds()
+        self._signal_exit_code = exit_code
+
+        watchdog = threading.Timer(_WATCHDOG_TIMEOUT, os._exit, [exit_code])
+        watchdog.daemon = True
+        watchdog.start()
+
+        self._reactor.callFromThread(watchdog.cancel)
+        self._reactor.callFromThread(self._task.cancel)
+
+    def _stop(self, result: int | Failure) -> None:
+        self._result = result
+        self.log.flush()
+        self._reactor.stop()
+
+
+def _stderr_is_stdout() -> bool:
+    try:
+        return os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
+    except (AttributeError, OSError):  # a stream is None, or is not a file
+        return False

@@ -1,0 +1,169 @@
+"""The argument SELECT: words such as ``role=web``, ``failed`` or ``web-.*``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+import click
+
+from txserf._app.formatting.members import name_order
+from txserf._cluster.membership.matching import MemberMatcher
+from txserf._core.rpc.arguments import did_you_mean
+from txserf._core.rpc.model import Member, MemberStatus
+from txserf._support.text import printable
+
+# A message lists at most this many values.
+_MAX_LISTED_VALUES = 10
+
+# As a pattern, the rest of "drain!=yes,role=web" or "drain!==yes" would exclude nobody.
+_SECOND_OPERATOR = re.compile(r"^=|[,\s][\w./-]+!?=")
+
+
+class Selector:
+    """
+    A filter for members. Words of the same kind are alternatives, and all kinds must match.
+
+    :param words: names, statuses, ``TAG=PATTERN`` and ``TAG!=PATTERN``. Names are patterns too.
+    :param default_status: the status to select if *words* contains none. None means any status.
+    :raises click.UsageError: for an empty name, tag or pattern, and for an invalid pattern.
+    """
+
+    def __init__(self, words: Sequence[str], default_status: str | None = None) -> None:
+        required: dict[str, list[str]] = {}
+        excluded: dict[str, list[str]] = {}
+        names: list[str] = []
+        statuses: list[str] = []
+        for word in words:
+            if not word:
+                raise click.UsageError("a name is empty; leave it out to select all members")
+            if word in list(MemberStatus):
+                statuses.append(word)
+            elif "=" not in word:
+                names.append(word)
+            else:
+                tag, operator, pattern = _parse_tag_filter(word)
+                if operator == "=":
+                    required.setdefault(tag, []).append(pattern)
+                else:
+                    excluded.setdefault(tag, []).append(pattern)
+
+        if default_status and not statuses:
+            statuses = [default_status]
+            words = [default_status, *words]
+
+        self._names = names
+        self._name = _compile("|".join(names) or ".*")
+        self._status = "|".join(statuses) or None
+        self._required = {tag: "|".join(patterns) for tag, patterns in required.items()}
+        self._excluded = {tag: _compile("|".join(patterns)) for tag, patterns in excluded.items()}
+        self._matcher = MemberMatcher("SELECT", self._status, self._required)
+        self._description = " ".join(words)
+
+    def matches(self, member: Member) -> bool:
+        """Return whether a member matches."""
+        for tag, pattern in self._excluded.items():
+            if tag in member.tags and pattern.fullmatch(member.tags[tag]):
+                return False
+        return self._matcher.matches(member) and self._name.fullmatch(member.name) is not None
+
+    def query_filters(self, selected: Sequence[Member]) -> tuple[list[str] | None, dict[str, str]]:
+        """
+        Return the *nodes* and *tags* of a query that reaches only the selected members.
+
+        Tags are preferred, because a query has room for only about 900 bytes of names.
+        """
+        names = [member.name for member in selected]
+
+        # Agents cannot tell a missing tag from an empty one.
+        patterns = [_compile(pattern) for pattern in self._required.values()]
+        patterns += self._excluded.values()
+        matches_empty_tag = any(pattern.fullmatch("") for pattern in patterns)
+        if self._names or matches_empty_tag:
+            return names, self._required
+
+        # Their patterns have no negation either, so list the values that are not excluded.
+        tags = dict(self._required)
+        for tag in self._excluded:
+            values = sorted({member.tags.get(tag, "") for member in selected})
+            alternatives = "|".join(map(re.escape, values))
+            if not alternatives.isprintable():  # a pattern has to be valid UTF-8
+                return names, self._required
+            tags[tag] = f"(?:{alternatives})"
+        return None, tags
+
+    def filter(self, members: Iterable[Member]) -> list[Member]:
+        """Return the members that match, ``n2`` before ``n10``."""
+        matching = [member for member in members if self.matches(member)]
+        return sorted(matching, key=name_order)
+
+    def unknown_names(self, members: Sequence[Member]) -> list[str]:
+        """Return the names among the words that match none of these members."""
+        return [
+            name
+            for name in self._names
+            if not any(_compile(name).fullmatch(member.name) for member in members)
+        ]
+
+    def explain_no_match(self, members: Sequence[Member]) -> str:
+        """Say that none of these members match, and which values exist."""
+        hints = []
+        if self._status:
+            statuses = _list_values(str(member.status) for member in members)
+            hints.append(f"status is: {statuses}")
+        for tag in self._required | self._excluded:
+            hints.append(_describe_tag(tag, members))
+        if self._names:
+            names = _list_values(member.name for member in members)
+            hints.append(f"names are: {names}")
+        return f"no member matches {printable(self._description)} ({'; '.join(hints)})"
+
+
+def escape_names(words: Iterable[str], members: Iterable[Member]) -> list[str]:
+    """Escape the dots in names of members, so that ``web.1`` does not also select ``web-1``."""
+    names = {member.name for member in members}
+    escaped = []
+    for word in words:
+        # A node that calls itself "web-.*" must not change what this pattern means.
+        if word in names and re.fullmatch(r"[\w.-]*\w", word):
+            word = word.replace(".", "[.]")
+        escaped.append(word)
+    return escaped
+
+
+def _parse_tag_filter(word: str) -> tuple[str, str, str]:
+    """Split a word such as ``drain!=yes`` into tag, operator and pattern."""
+    tag, operator, pattern = re.split("(!?=)", word, maxsplit=1)
+    if not tag or not pattern:
+        raise click.UsageError(f"{word!r} is incomplete; use TAG{operator}PATTERN")
+    if operator == "!=" and _SECOND_OPERATOR.search(pattern):
+        raise click.UsageError(f"{word!r} has two operators; use a word for each tag")
+    return tag, operator, pattern
+
+
+def _compile(pattern: str) -> re.Pattern[str]:
+    try:
+        return re.compile(pattern, re.DOTALL)
+    except re.error as error:
+        raise click.UsageError(f"{pattern!r} is not a regular expression: {error}") from None
+
+
+def _describe_tag(tag: str, members: Sequence[Member]) -> str:
+    """List the values of a tag. If there are none, suggest a similar tag."""
+    values = _list_values(member.tags[tag] for member in members if tag in member.tags)
+    if values:
+        return f"{tag} is: {values}"
+
+    known_tags: set[str] = set()
+    for member in members:
+        known_tags.update(member.tags)
+    return f"no tag {tag!r}{did_you_mean(tag, known_tags)}"
+
+
+def _list_values(values: Iterable[str]) -> str:
+    distinct = sorted(set(values))
+    listed = [printable(value) for value in distinct[:_MAX_LISTED_VALUES]]
+    omitted = len(distinct) - len(listed)
+    if omitted:
+        listed.append(f"{omitted} more")
+    return ", ".join(listed)

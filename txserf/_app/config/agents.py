@@ -1,0 +1,207 @@
+"""Read the options ``--agent`` and ``--auth-key-file``."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
+
+from twisted.internet.endpoints import clientFromString
+from twisted.internet.interfaces import (
+    IStreamClientEndpoint,
+    IStreamClientEndpointStringParserWithReactor,
+)
+from twisted.plugin import getPlugins
+
+from txserf._app.config.settings import AccessDenied, ConfigError
+from txserf._core.connection.hosts import Host, HostItem, parse_hosts
+from txserf._core.rpc.codec import as_text
+from txserf._support.log import Logger
+from txserf._support.reactors import reactor_or_global
+from txserf._support.tracebacks import hides_arguments
+from txserf.errors import InvalidHostURL
+
+_log = Logger(namespace="txserf.service")
+
+#: The largest size of a key file in bytes.
+MAX_KEY_SIZE = 1 << 16
+
+#: The longest backoff in seconds. It is short, so that a restarted agent is found soon.
+MAX_RECONNECT_DELAY = 2.0
+
+# The endpoints that are part of Twisted. All others are plugins.
+_BUILT_IN_ENDPOINTS = ("tcp", "ssl", "unix")
+
+
+@hides_arguments
+def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
+    """
+    Return the agents that the options name, with their RPC keys.
+
+    An entry of ``--agent`` is a host, or a string for Twisted's ``clientFromString`` such as
+    ``unix:/run/serf.sock``. ``NAME:NUMBER`` and ``NAME://...`` are always hosts. A comma inside an
+    endpoint string is written as ``\\,``.
+
+    :raises ConfigError: for an invalid host or key file. The text never contains a key.
+    """
+    environ = dict(os.environ)
+    if key_file is not None:
+        environ["SERF_RPC_AUTH"] = read_key(Path(key_file))
+
+    hosts = None
+    if agent is not None:
+        hosts = _parse_endpoints(agent)
+
+    try:
+        return parse_hosts(hosts, environ)
+    except InvalidHostURL as error:
+        if agent is None:  # the message already names the environment variable
+            raise ConfigError(str(error)) from None
+        raise ConfigError(f"--agent: {error}") from None
+
+
+def _parse_endpoints(text: str) -> list[HostItem]:
+    """Return the endpoints in a list, and the hosts between them as text."""
+    items: list[HostItem] = []
+    for entry in _split_entries(text):
+        if _is_endpoint(entry):
+            items.append(_parse_endpoint(entry))
+        elif items and isinstance(items[-1], str):
+            # Join neighboring hosts again, because `parse_hosts` checks them together.
+            items[-1] = f"{items[-1]},{entry}"
+        else:
+            items.append(entry)
+    return items
+
+
+def _split_entries(text: str) -> Iterator[str]:
+    """Split a list at its commas, except for escaped ones in endpoint strings."""
+    entry = ""
+    for part in text.split(","):
+        if entry:
+            entry = f"{entry},{part}"
+        else:
+            entry = part.strip()
+
+        backslashes = len(entry) - len(entry.rstrip("\\"))
+        comma_is_escaped = backslashes % 2 == 1
+        if comma_is_escaped and _is_endpoint(entry):
+            continue  # Twisted removes the backslash
+        yield entry.strip()
+        entry = ""
+    if entry:
+        yield entry
+
+
+def _is_endpoint(entry: str) -> bool:
+    name, colon, rest = entry.partition(":")
+    if not colon or rest.isdecimal() or rest.startswith("//"):
+        return False
+
+    prefix = name.casefold()
+    if prefix in _BUILT_IN_ENDPOINTS:
+        return True
+    plugins = getPlugins(IStreamClientEndpointStringParserWithReactor)
+    return any(plugin.prefix.casefold() == prefix for plugin in plugins)
+
+
+def _parse_endpoint(text: str) -> IStreamClientEndpoint:
+    try:
+        endpoint: IStreamClientEndpoint = clientFromString(reactor_or_global(), text)
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:  # a plugin can raise anything
+        # Twisted wraps the error of an unreadable directory.
+        cause = getattr(error, "originalException", error)
+    else:
+        return endpoint
+
+    name, _, _ = text.partition(":")
+    reason = _describe_error(name, cause)
+    if isinstance(cause, PermissionError):
+        raise AccessDenied(f"--agent: {reason}")
+    raise ConfigError(f"--agent: {_redact(text)!r} is not a client endpoint: {reason}")
+
+
+def _describe_error(name: str, error: BaseException) -> str:
+    """Say why an endpoint string is invalid, without values that may be RPC keys."""
+    if name.casefold() in ("tls", "ssl") and find_spec("OpenSSL") is None:
+        return "it needs pyOpenSSL; run: pip install 'twisted[tls]'"
+    if isinstance(error, OSError):
+        return f"{error.strerror or type(error).__name__}: {error.filename}"
+    return f"{type(error).__name__}; see 'client endpoints' in Twisted's documentation"
+
+
+def _redact(text: str) -> str:
+    """Return an endpoint string without anything that may be an RPC key."""
+    # Keep the type, and the host name unless an @ shows that it may be a password.
+    match = re.match(r"\w+:(?:host=)?(?:[\w.-]+(?=:)(?!.*@))?", text, re.DOTALL)
+    if match is None:
+        return "***"
+    return f"{match[0]}***"
+
+
+@hides_arguments
+def read_key(path: Path, option: str = "auth-key-file") -> str:
+    """
+    Return the RPC key or token in a file, which contains a single line.
+
+    If other users can read the file, txserf only logs a warning, because containers often cannot
+    change the mode of their secrets.
+
+    :param option: the option that names the file.
+    :raises ConfigError: if the file cannot be read, is empty or contains several lines.
+    """
+    label = f"--{option} {path}"
+    try:
+        status = path.stat()
+        if not stat.S_ISREG(status.st_mode):  # opening a FIFO would wait for a writer
+            raise ConfigError(f"{label} is not a regular file")
+        if status.st_size == 0:  # this also revokes a token that only root can read
+            raise ConfigError(f"{label} is empty")
+        with path.open("rb") as file:
+            data = file.read(MAX_KEY_SIZE + 1)
+    except PermissionError as error:
+        raise AccessDenied(f"cannot read {label}: {error.strerror}") from None
+    except OSError as error:
+        raise ConfigError(f"cannot read {label}: {error.strerror}") from None
+    except ConfigError:
+        raise
+    except ValueError as error:  # the path contains a NUL
+        raise ConfigError(f"--{option} {str(path)!r}: {error}") from None
+
+    key = as_text(data).removesuffix("\n").removesuffix("\r")
+    if not key:
+        raise ConfigError(f"{label} is empty")
+    if len(data) > MAX_KEY_SIZE:
+        raise ConfigError(f"{label} is larger than {MAX_KEY_SIZE} bytes")
+    if "\n" in key:
+        raise ConfigError(f"{label} contains more than one line")
+
+    if os.name == "posix":
+        _warn_if_exposed(path, status, label)
+    return key
+
+
+def _warn_if_exposed(path: Path, status: os.stat_result, label: str) -> None:
+    unsafe_bits = stat.S_IRWXG | stat.S_IRWXO
+    if status.st_uid == 0:
+        # Services read mounted secrets and systemd's credentials through the file's group.
+        unsafe_bits &= ~stat.S_IRGRP
+    if not status.st_mode & unsafe_bits:
+        return
+
+    if status.st_uid == os.geteuid():
+        safe_mode = "600"
+    else:
+        safe_mode = "640"
+    _log.warn(
+        "{file} can be opened by other users (mode {mode:04o}); run: chmod {safe} {path}",
+        file=label,
+        mode=stat.S_IMODE(status.st_mode),
+        safe=safe_mode,
+        path=str(path),
+    )

@@ -1,0 +1,99 @@
+"""Create the `Router` for the options ``--app`` and ``--handler``."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from collections.abc import Iterable
+from importlib import import_module
+from types import ModuleType
+
+from txserf._app.config.settings import ConfigError
+from txserf._cluster.handlers.router import Router
+from txserf._cluster.handlers.scripts import check_executable
+from txserf.errors import InvalidRequest
+
+
+def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_auth: bool) -> Router:
+    """
+    Create a router with the handlers of an application, followed by scripts.
+
+    :param specs: the scripts, in the form that `Router.add_script` accepts.
+    :param rundir: the directory in which the scripts will run.
+    :param rpc_auth: whether the scripts receive the RPC key.
+    :raises ConfigError: for an invalid script.
+    """
+    router = Router()
+    router.include(app_router)
+    for spec in specs:
+        try:
+            router.add_script(spec, rpc_auth=rpc_auth)
+        except InvalidRequest as error:
+            raise ConfigError(f"--{error}") from None
+
+    for command in router.scripts:
+        try:
+            check_executable(command, rundir)
+        except InvalidRequest as error:
+            raise ConfigError(f"handler {command!r}: {error}") from None
+    return router
+
+
+def import_router(app: str, directory: str) -> Router:
+    """
+    Import the router of an application.
+
+    :param app: the router as ``MODULE:NAME``.
+    :param directory: where to look for the module first.
+    :raises ConfigError: if the import fails, or the name does not refer to a router.
+    """
+    name, _, attribute = app.partition(":")
+    if not name or not attribute:
+        raise ConfigError(f"--app must be MODULE:NAME such as mypackage.ops:router, not {app!r}")
+
+    sys.path.insert(0, directory)
+    try:
+        target: object = _import_module(app, name)
+    finally:
+        sys.path.remove(directory)
+
+    for part in attribute.split("."):
+        try:
+            target = getattr(target, part)
+        except AttributeError:
+            raise ConfigError(
+                f"--app {app}: the module {name} does not define {attribute}"
+            ) from None
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # a property or the module's __getattr__ can raise anything
+            raise ConfigError(
+                f"--app {app}: cannot read {part}: {_describe_error(error)}"
+            ) from None
+
+    if not isinstance(target, Router):
+        raise ConfigError(
+            f"--app {app}: {attribute} is not a txserf.Router, but a {type(target).__name__}"
+        )
+    return target
+
+
+def _import_module(app: str, name: str) -> ModuleType:
+    try:
+        return import_module(name)
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:  # a module can even call sys.exit()
+        # Distinguish the module and its packages from a missing module that they import.
+        if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
+            raise ConfigError(f"--app {app}: there is no module {error.name}") from None
+        raise ConfigError(f"--app {app}: cannot import {name}: {_describe_error(error)}") from None
+
+
+def _describe_error(error: BaseException) -> str:
+    """Say in one line what went wrong, in which file and line."""
+    description = f"{type(error).__name__}: {error}"
+    if not isinstance(error, SyntaxError):  # which already names its location
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        description += f" ({frame.filename}, line {frame.lineno})"
+    return description.replace("\n", " ")

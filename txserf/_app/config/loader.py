@@ -1,0 +1,261 @@
+"""The configuration of ``txserf run``, and how it is loaded from options and files."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Literal
+
+import attrs
+
+from txserf._app.config import handlers, settings, templates
+from txserf._app.config.agents import read_agents, read_key
+from txserf._app.config.settings import SETTINGS, AccessDenied, ConfigError
+from txserf._cluster.handlers.router import Router
+from txserf._core.connection.hosts import Host
+from txserf._core.rpc.codec import as_bytes
+from txserf._support.files import special_file_type
+from txserf._support.tracebacks import hides_arguments
+from txserf.errors import InvalidRequest
+
+
+@attrs.frozen(kw_only=True)
+class Config:
+    """
+    Everything that the service needs: a field for every row of `SETTINGS`, and what they refer to.
+
+    The names of files are absolute.
+
+    :ivar hosts: the agents with their RPC keys. There are none with ``--embedded``.
+    :ivar http_token: the token for actions over HTTP. None turns them off.
+    :ivar app_router: the router that ``--app`` names.
+    :ivar router: the handlers of ``--app``, followed by the scripts.
+    :ivar warnings: what a reload could not change, for the log.
+    """
+
+    agent: str | None = attrs.field(repr=False)  # it can contain RPC keys
+    auth_key_file: str | None
+    any_node: bool
+    handler: tuple[str, ...]
+    script_rpc_auth: bool
+    report_status: bool
+    app: str | None
+    template: tuple[templates.TemplateConfig, ...]
+    resync: float | None
+    concurrency: int
+    handler_timeout: float
+    drain_timeout: float
+    state: str | None
+    log_format: Literal["text", "json"]
+    http: str | None
+    http_allowed_host: tuple[str, ...]
+    http_token_file: str | None
+    embedded: int | None
+    embedded_port: int | None
+    embedded_quiet: bool
+    config: str | None
+
+    hosts: tuple[Host, ...] = ()
+    http_token: bytes | None = attrs.field(default=None, repr=False)
+    app_router: Router = attrs.Factory(Router)
+    router: Router = attrs.Factory(Router)
+    warnings: tuple[str, ...] = ()
+
+
+class ConfigLoader:
+    """
+    Loads a `Config`. Except for the one import of ``--app``, loading has no side effects.
+
+    :param arguments: the command line, as click returns it for the parameters of `SETTINGS`.
+    :param rundir: the directory in which scripts will run. Other paths start in the current one.
+    :param umask: the ``--umask`` of ``twistd``, for new files of templates without a mode.
+    :raises ConfigError: for a mistake, also from the methods.
+    """
+
+    @hides_arguments
+    def __init__(
+        self, arguments: Mapping[str, Any], rundir: str = ".", umask: int | None = None
+    ) -> None:
+        self._directory = os.getcwd()
+        self._rundir = os.path.abspath(rundir)
+        self._umask = umask
+        self._command_line: dict[str, Any] = {}
+        for setting in SETTINGS:
+            value = arguments.get(setting.field)
+            if value in (None, False, ()):
+                continue
+            if setting.name == "template":
+                value = tuple(templates.parse_option(text) for text in value)
+            self._command_line[setting.name] = setting.parse(value)
+
+    @hides_arguments
+    def load(self) -> Config:
+        """Return the configuration with which the service starts."""
+        config = self._read_options()
+        _validate(config)
+        config = attrs.evolve(config, hosts=_read_hosts(config), http_token=_read_token(config))
+        if config.app is not None:
+            app_router = handlers.import_router(config.app, self._directory)
+            # The module may have changed the constants that are the defaults of two options.
+            latest = self._read_options()
+            config = attrs.evolve(
+                config,
+                app_router=app_router,
+                handler_timeout=latest.handler_timeout,
+                drain_timeout=latest.drain_timeout,
+            )
+        return attrs.evolve(config, router=self._make_router(config))
+
+    @hides_arguments
+    def reload(self, running: Config) -> Config:
+        """Return the configuration that replaces *running*."""
+        config = attrs.evolve(self._read_options(), app_router=running.app_router)
+        _check_reloadable(config, running)
+        _validate(config)
+
+        warnings: list[str] = []
+        hosts = _reload_hosts(running, warnings)
+        http_token = _reload_token(config, running, warnings)
+        return attrs.evolve(
+            config,
+            hosts=hosts,
+            http_token=http_token,
+            router=self._make_router(config),
+            warnings=tuple(warnings),
+        )
+
+    def _read_options(self) -> Config:
+        """Take every option from the command line, or else from the file, or else its default."""
+        values = self._command_line
+        if "config" in values:
+            from_file = settings.load(Path(self._directory, values["config"]))
+            values = from_file | self._command_line
+
+        fields = {}
+        for setting in SETTINGS:
+            value = values.get(setting.name, setting.default)
+            if setting.kind is settings.FILE and value is not None:
+                value = os.path.join(self._directory, value)
+            fields[setting.field] = value
+
+        template_configs = templates.load_tables(fields["template"], self._directory, self._umask)
+        fields["template"] = tuple(template_configs)
+        return Config(**fields)
+
+    def _make_router(self, config: Config) -> Router:
+        router = handlers.make_router(
+            config.app_router, config.handler, rundir=self._rundir, rpc_auth=config.script_rpc_auth
+        )
+        if not config.any_node:
+            try:
+                router.routes().require_one_node(config.hosts)
+            except InvalidRequest as error:
+                raise ConfigError(str(error)) from None
+        return router
+
+
+def _validate(config: Config) -> None:
+    """Raise `ConfigError` if the options do not fit together."""
+    if config.embedded is None:
+        if config.embedded_port is not None or config.embedded_quiet:
+            raise ConfigError("--embedded-port and --embedded-quiet need --embedded")
+    elif config.agent is not None:
+        raise ConfigError("use either --agent or --embedded, not both")
+    elif config.auth_key_file is not None:
+        raise ConfigError("use either --auth-key-file or --embedded, not both")
+    elif config.embedded_port is not None:
+        last_port = config.embedded_port + config.embedded - 1
+        if last_port > settings.MAX_PORT:
+            raise ConfigError("--embedded-port is too high; every agent needs a port up to 65535")
+
+    if config.http is None:
+        if config.http_token_file is not None:
+            raise ConfigError("--http-token-file needs --http")
+        if config.http_allowed_host:
+            raise ConfigError("--http-allowed-host needs --http")
+
+    if config.state is not None:
+        if not (config.handler or config.app or config.config):
+            raise ConfigError("--state needs --handler, --app or --config")
+        _check_output_file("--state", config.state)
+    for template in config.template:
+        _check_output_file("--template", template.destination)
+
+
+def _check_output_file(option: str, path: str) -> None:
+    """Raise `ConfigError` unless this process can create or replace a file."""
+    try:
+        kind = special_file_type(Path(path))
+    except FileNotFoundError:  # the service will create it
+        kind = None
+    except OSError as error:
+        raise ConfigError(f"{option} {path}: {error.strerror}") from None
+    except ValueError as error:  # the path contains a NUL
+        raise ConfigError(f"{option} {path!r}: {error}") from None
+    if kind is not None:
+        raise ConfigError(f"{option} {path} is {kind}, not a file")
+
+    directory = Path(os.path.realpath(path)).parent
+    if not directory.is_dir():
+        raise ConfigError(f"{option} {path}: there is no directory {directory}")
+    if os.path.exists(path) and not os.access(path, os.R_OK):
+        raise ConfigError(f"{option} {path}: no permission to read it")
+    if not os.access(directory, os.W_OK) and not os.access(path, os.W_OK):
+        raise ConfigError(f"{option} {path}: no permission to create files in {directory}")
+
+
+def _read_hosts(config: Config) -> tuple[Host, ...]:
+    if config.embedded is not None:
+        return ()
+    return read_agents(config.agent, config.auth_key_file)
+
+
+def _read_token(config: Config) -> bytes | None:
+    path = config.http_token_file
+    if path is None:
+        return None
+    token = as_bytes(read_key(Path(path), "http-token-file"))
+    if token != token.strip():
+        raise ConfigError(
+            f"--http-token-file {path}: the token begins or ends with a blank; remove it"
+        )
+    return token
+
+
+def _check_reloadable(config: Config, running: Config) -> None:
+    """
+    Raise `ConfigError` if an option has changed that needs a restart.
+
+    Applying only the others would run new scripts for the old agent, or beside the old ``--app``.
+    """
+    names = []
+    for setting in SETTINGS:
+        has_changed = getattr(config, setting.field) != getattr(running, setting.field)
+        if has_changed and not setting.reloadable:
+            names.append(setting.name)
+    if names:
+        raise ConfigError(f"restart the service to change these options: {', '.join(names)}")
+
+
+def _reload_hosts(running: Config, warnings: list[str]) -> tuple[Host, ...]:
+    """Return the same agents, perhaps with new RPC keys or certificates."""
+    try:
+        return _read_hosts(running)
+    except AccessDenied as error:  # root has read the file before twistd changed the user
+        warnings.append(f"{error}; the old RPC keys stay in use until a restart")
+        return running.hosts
+
+
+def _reload_token(config: Config, running: Config, warnings: list[str]) -> bytes | None:
+    """Return the new token. Emptying or deleting its file revokes the old one."""
+    if config.http_token_file != running.http_token_file:
+        return _read_token(config)
+    try:
+        return _read_token(config)
+    except AccessDenied as error:
+        warnings.append(f"{error}; the old token stays in use until a restart")
+        return running.http_token
+    except ConfigError as error:
+        warnings.append(f"actions over HTTP are now off: {error}")
+        return None

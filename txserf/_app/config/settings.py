@@ -1,0 +1,325 @@
+"""
+The table of all options of ``txserf run``, and the configuration file.
+
+The command line, the configuration file, the documentation and the reload all use `SETTINGS`.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import attrs
+import click
+from msgspec import Meta, ValidationError, convert, toml
+
+from txserf import constant
+from txserf._core.rpc.arguments import did_you_mean
+from txserf._support.files import special_file_type
+
+
+class ConfigError(ValueError):
+    """A mistake in an option. The text names the option or the file."""
+
+
+class AccessDenied(ConfigError):
+    """This user may not read a file with a key, a token or a certificate."""
+
+
+@attrs.frozen
+class OptionType:
+    """
+    The values that an option accepts.
+
+    :ivar metavar: a placeholder for the value, or None for an option without a value.
+    :ivar rule: a description, which completes "must be".
+    :ivar type: their type for msgspec, in the configuration file.
+    :ivar multiple: whether the command line can contain the option several times.
+    """
+
+    metavar: str | None
+    rule: str
+    type: Any
+    multiple: bool = False
+
+
+def _positive_int(maximum: int) -> Any:
+    return Annotated[int, Meta(ge=1, le=maximum)]
+
+
+MAX_PORT = 65535
+_MAX_SECONDS = 1e9  # seconds
+
+FILE = OptionType("FILE", "text", str)
+_HOSTS = OptionType("HOSTS", "text", str)
+_ROUTER = OptionType("MODULE:NAME", "text", str)
+_SCRIPTS = OptionType("[FILTER=]SCRIPT", "a list of text", tuple[str, ...], multiple=True)
+_NAMES = OptionType("NAME", "a list of text", tuple[str, ...], multiple=True)
+_TABLES = OptionType("SRC:DEST[:RELOAD]", "an array of tables", list[dict[str, Any]], multiple=True)
+_FLAG = OptionType(None, "true or false", bool)
+_COUNT = OptionType("NUMBER", "a whole number above 0", _positive_int(2**63 - 1))
+_AGENTS = OptionType("NUMBER", "a whole number from 1 to 1000", _positive_int(1000))
+_PORT = OptionType("PORT", f"a whole number from 1 to {MAX_PORT}", _positive_int(MAX_PORT))
+_ADDRESS = OptionType("ENDPOINT", "text or a port", str | _positive_int(MAX_PORT))
+_SECONDS = OptionType(
+    "SECONDS", "a number of seconds", Annotated[float, Meta(ge=0, le=_MAX_SECONDS)]
+)
+_INTERVAL = OptionType(
+    "SECONDS", "a number of seconds above 0", Annotated[float, Meta(gt=0, le=_MAX_SECONDS)]
+)
+_FORMAT = OptionType("FORMAT", "text or json", Literal["text", "json"])
+
+
+@attrs.frozen
+class Setting:
+    """
+    A row of the table.
+
+    :ivar name: the name in the configuration file, and after ``--`` on the command line.
+    :ivar help: what the option does, in one or two sentences.
+    :ivar short: the letter on the command line.
+    :ivar reloadable: whether SIGHUP applies a new value.
+    :ivar in_file: whether the file can contain this option.
+    """
+
+    name: str
+    kind: OptionType
+    help: str
+    _default: Any = None  # a function for a constant, which a program may still change
+    short: str | None = None
+    reloadable: bool = False
+    in_file: bool = True
+
+    @property
+    def field(self) -> str:
+        """The name in Python."""
+        return self.name.replace("-", "_")
+
+    @property
+    def default(self) -> Any:
+        """The value if the option is not given."""
+        return self._default() if callable(self._default) else self._default
+
+    @property
+    def default_text(self) -> str:
+        """The default value as text."""
+        if isinstance(self.default, float):
+            return f"{self.default:g}"
+        return str(self.default)
+
+    def to_click_option(self) -> click.Option:
+        """Return the option for the command line."""
+        names = [f"--{self.name}"]
+        if self.short:
+            names.append(f"-{self.short}")
+        if self.kind is _FLAG:
+            return click.Option(names, is_flag=True, help=self.help)
+        help = self.help
+        if self.default:
+            help += f" [default: {self.default_text}]"
+        return click.Option(
+            names,
+            type=click.Path(readable=False),  # for the completion, because many options name a file
+            multiple=self.kind.multiple,
+            metavar=self.kind.metavar,
+            help=help,
+        )
+
+    def parse(self, value: Any) -> Any:
+        """
+        Convert a value from the command line, which is text or a tuple.
+
+        :raises ConfigError: for a value that the option does not accept.
+        """
+        try:
+            return convert(value, self.kind.type, strict=False)
+        except ValidationError:
+            raise ConfigError(f"--{self.name} must be {self.kind.rule}, not {value!r}") from None
+
+
+SETTINGS = (
+    Setting(
+        "agent",
+        _HOSTS,
+        "Connect to the first of these agents that answers: HOST:PORT or "
+        "serf://HOST:PORT?AuthKey=KEY, separated by commas. The default is $SERF_RPC_ADDR or "
+        "127.0.0.1:7373.",
+        short="a",
+    ),
+    Setting(
+        "auth-key-file",
+        FILE,
+        "Read the RPC key from this file instead of $SERF_RPC_AUTH.",
+    ),
+    Setting(
+        "any-node",
+        _FLAG,
+        "Allow scripts and query handlers with several agents. They then act as the node of "
+        "whichever agent is connected.",
+        default=False,
+    ),
+    Setting(
+        "handler",
+        _SCRIPTS,
+        "Run a script when events arrive: SCRIPT for all events, or FILTER=SCRIPT such as "
+        "user:deploy=./deploy.sh. You can give several.",
+        default=(),
+        reloadable=True,
+    ),
+    Setting(
+        "script-rpc-auth",
+        _FLAG,
+        "Pass the RPC key to the scripts of --handler in $SERF_RPC_AUTH.",
+        default=False,
+        reloadable=True,
+    ),
+    Setting(
+        "report-status",
+        _FLAG,
+        "Answer a query with the reason if its handler fails, and with ok if a script succeeds "
+        "without output.",
+        default=False,
+    ),
+    Setting(
+        "app",
+        _ROUTER,
+        "Run the handlers of a txserf.Router, given as MODULE:NAME.",
+    ),
+    Setting(
+        "template",
+        _TABLES,
+        "Write the members to the file DEST with the Jinja2 template SRC, and run the command "
+        "RELOAD after every change: SRC:DEST or SRC:DEST:RELOAD. You can give several.",
+        default=(),
+        reloadable=True,
+    ),
+    Setting(
+        "resync",
+        _INTERVAL,
+        "Read all members at this interval, to find their changes. "
+        "The default is 1 second, and more in clusters above 1,000 members.",
+    ),
+    Setting(
+        "concurrency",
+        _COUNT,
+        "Handle at most this many events at the same time.",
+        default=1,
+        reloadable=True,
+    ),
+    Setting(
+        "handler-timeout",
+        _SECONDS,
+        "Stop a handler after this time; 0 means no limit.",
+        default=lambda: constant.HANDLER_TIMEOUT,
+        reloadable=True,
+    ),
+    Setting(
+        "drain-timeout",
+        _INTERVAL,
+        "On exit, spend at most this time on events that have already arrived.",
+        default=lambda: constant.DRAIN_TIMEOUT,
+    ),
+    Setting(
+        "state", FILE, "Save handled events in this file, so that a restart does not repeat them."
+    ),
+    Setting(
+        "log-format",
+        _FORMAT,
+        "Write the log as text or as json, with one object per line.",
+        default="text",
+    ),
+    Setting(
+        "http",
+        _ADDRESS,
+        "Serve a web page, a JSON API and metrics on this port of 127.0.0.1, or on a server "
+        "endpoint of Twisted.",
+    ),
+    Setting(
+        "http-allowed-host",
+        _NAMES,
+        "Accept HTTP requests for this host name, in addition to IP addresses and localhost. "
+        "You can give several.",
+        default=(),
+        reloadable=True,
+    ),
+    Setting(
+        "http-token-file",
+        FILE,
+        "Allow HTTP clients with the token in this file to send events and queries, and to force "
+        "members to leave. Without this option, nobody can.",
+        reloadable=True,
+    ),
+    Setting(
+        "embedded",
+        _AGENTS,
+        "Run a simulated cluster of this many agents instead of connecting to Serf.",
+    ),
+    Setting(
+        "embedded-port",
+        _PORT,
+        "Let the simulated agents listen on 127.0.0.1, on this port and the following ones.",
+    ),
+    Setting(
+        "embedded-quiet",
+        _FLAG,
+        "Do not generate events in the simulated cluster.",
+        default=False,
+    ),
+    Setting(
+        "config",
+        FILE,
+        "Read options from this TOML file, and read it again on SIGHUP.",
+        short="c",
+        in_file=False,
+    ),
+)
+
+_FILE_SETTINGS = {setting.name: setting for setting in SETTINGS if setting.in_file}
+
+
+def load(path: Path) -> dict[str, Any]:
+    """
+    Return the options in a configuration file, by name.
+
+    :raises ConfigError: for a file that cannot be read, an unknown name or a wrong type. The
+        message never contains the value of a text, which may be a key.
+    """
+    options = {}
+    for name, value in _read_toml(path).items():
+        setting = _FILE_SETTINGS.get(name)
+        if setting is None:
+            if isinstance(value, dict):
+                hint = "; write options at the top of the file, not in a table"
+            else:
+                hint = did_you_mean(name, _FILE_SETTINGS) or "; see 'txserf run --help'"
+            raise ConfigError(f"{path}: there is no option {name!r}{hint}")
+
+        try:
+            options[name] = convert(value, setting.kind.type)
+        except ValidationError:
+            raise ConfigError(f"{path}: {name} must be {setting.kind.rule}") from None
+        if name == "http":  # a port may be written as a number
+            options[name] = str(value)
+    return options
+
+
+def _read_toml(path: Path) -> dict[str, Any]:
+    try:
+        file_type = special_file_type(path)
+        if file_type is not None:
+            raise ConfigError(f"cannot read {path}: it is {file_type}")
+        text = path.read_text(encoding="utf-8")
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from None
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{path} is not TOML: {error}") from None
+
+    try:
+        document: dict[str, Any] = toml.decode(text)
+    except ImportError:
+        raise ConfigError("--config needs tomli; run: pip install tomli") from None
+    except ValueError as error:
+        raise ConfigError(f"{path} is not TOML: {error}") from None
+    except RecursionError:
+        raise ConfigError(f"{path} is not TOML: it is nested too deeply") from None
+    return document

@@ -1,0 +1,223 @@
+"""Colors, columns and escaping for text on a terminal."""
+
+from __future__ import annotations
+
+import os
+import unicodedata
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import zip_longest
+from typing import IO, Any, NamedTuple, TypeAlias
+
+import click
+
+from txserf._support.text import printable
+
+#: The arguments of `click.style` for every kind of text. These colors follow the terminal's theme.
+STYLES: Mapping[str, Mapping[str, Any]] = {
+    # records
+    "member": {"bold": True},
+    "member-join": {"fg": "green"},
+    "member-leave": {"fg": "yellow"},
+    "member-failed": {"fg": "red", "bold": True},
+    "member-update": {"fg": "yellow"},
+    "member-reap": {"fg": "yellow"},
+    "user": {"fg": "magenta"},
+    "query": {"fg": "cyan"},
+    "ack": {"dim": True},
+    "answer": {"fg": "cyan"},
+    "gap": {"fg": "yellow", "bold": True},
+    "log": {"dim": True},
+    # the status of a member
+    "alive": {"fg": "green"},
+    "leaving": {"fg": "yellow"},
+    "left": {"dim": True},
+    "failed": {"fg": "red", "bold": True},
+    # the rest
+    "time": {"dim": True},
+    "heading": {"bold": True},
+    "hint": {"dim": True},
+    "error": {"fg": "red", "bold": True},
+}
+
+# Values of ``TERM`` for terminals without control sequences.
+_DUMB_TERMINALS = ("", "dumb", "unknown")
+
+CLEAR_SCREEN = "\x1b[2J"
+_CLEAR_REST_OF_LINE = "\x1b[K"
+_CLEAR_REST_OF_SCREEN = "\x1b[J"
+_CURSOR_HOME = "\x1b[H"
+_WRAP_OFF = "\x1b[?7l"
+_WRAP_ON = "\x1b[?7h"
+
+_DEFAULT_SIZE = os.terminal_size((80, 24))
+_ELLIPSIS = "..."
+COLUMN_GAP = "  "
+
+# Turns the narrow symbol before it into an emoji, which is wide.
+_EMOJI_SELECTOR = "\N{VARIATION SELECTOR-16}"
+
+# Like accents, these merge with the character before them: parts of Korean syllables, skin tones.
+_MERGING = ("HANGUL JUNGSEONG", "HANGUL JONGSEONG", "EMOJI MODIFIER")
+
+
+class Styled(NamedTuple):
+    """Text with its style, which is a key of `STYLES`."""
+
+    text: str
+    style: str
+
+
+#: A cell of a table.
+Cell: TypeAlias = str | Styled
+
+
+def is_terminal(stream: IO[str] | None) -> bool:
+    """Return whether *stream* is a terminal."""
+    try:
+        return stream is not None and stream.isatty()
+    except ValueError:  # it is closed
+        return False
+
+
+class Console:
+    """
+    Formats text for a stream, which may be a terminal.
+
+    :param stream: the stream. None means plain text.
+    :param environ: the environment variables. None means those of the process.
+    :ivar is_terminal: whether the stream is a terminal.
+    :ivar can_redraw: whether the terminal supports `format_screen`, according to ``TERM``.
+    :ivar has_colors: whether to use colors. ``NO_COLOR`` turns them off.
+    """
+
+    def __init__(self, stream: IO[str] | None, environ: Mapping[str, str] | None = None) -> None:
+        if environ is None:
+            environ = os.environ
+        self._stream = stream
+        self.is_terminal = is_terminal(stream)
+        self.can_redraw = self.is_terminal and environ.get("TERM", "") not in _DUMB_TERMINALS
+        self.has_colors = self.can_redraw and not environ.get("NO_COLOR")
+
+    @property
+    def size(self) -> os.terminal_size:
+        """The current size of the terminal. Without one, it is 80 by 24."""
+        if self._stream is None:
+            return _DEFAULT_SIZE
+        try:
+            size = os.get_terminal_size(self._stream.fileno())
+        except (OSError, ValueError):
+            return _DEFAULT_SIZE
+        if size.columns == 0 or size.lines == 0:
+            return _DEFAULT_SIZE
+        return size
+
+    def styled(self, text: str, style: str) -> str:
+        """
+        Return *text* in a style. Control characters are escaped.
+
+        :param style: a key of `STYLES`. With any other value, the text stays plain.
+        """
+        text = printable(text)
+        if text and self.has_colors and style in STYLES:
+            return click.style(text, **STYLES[style])
+        return text
+
+    def format_cell(self, cell: Cell, width: int = 0) -> str:
+        """Return the text of a cell in its style, padded with spaces to *width* columns."""
+        text = cell_text(cell)
+        padding = " " * (width - display_width(text))
+        if isinstance(cell, Styled):
+            text = self.styled(text, cell.style)
+        return text + padding
+
+    def format_table(
+        self, rows: Iterable[Sequence[Cell]], header: Sequence[str] = (), *, truncate: bool = False
+    ) -> list[str]:
+        """
+        Return a line for every row, with aligned columns.
+
+        :param rows: the rows, which can differ in length.
+        :param header: the names of the columns. Empty means no header.
+        :param truncate: whether to shorten the last cell of rows that are wider than the terminal.
+        """
+        table = [list(row) for row in rows]
+        if header:
+            table.insert(0, [Styled(name, "heading") for name in header])
+
+        widths = []
+        for column in zip_longest(*table, fillvalue=""):
+            widths.append(max(display_width(cell_text(cell)) for cell in column))
+
+        if truncate and self.is_terminal:
+            used = sum(width + len(COLUMN_GAP) for width in widths[:-1])
+            available = max(self.size.columns - used, 0)
+            for row in table:
+                row[-1] = _truncate(row[-1], available)
+
+        lines = []
+        for row in table:
+            cells = map(self.format_cell, row, widths)
+            lines.append(COLUMN_GAP.join(cells).rstrip())
+        return lines
+
+    def format_screen(self, lines: Sequence[str]) -> str:
+        """
+        Return the characters that replace the content of the terminal with *lines*.
+
+        Lines that do not fit on the screen are left out, and long lines are cut.
+        """
+        height = self.size.lines - 1  # the cursor needs the last line
+        if len(lines) > height:
+            visible = height - 1
+            hint = self.styled(f"and {len(lines) - visible} more", "hint")
+            lines = [*lines[:visible], hint]
+
+        content = "".join(f"{line}{_CLEAR_REST_OF_LINE}\r\n" for line in lines)
+        return _WRAP_OFF + _CURSOR_HOME + content + _CLEAR_REST_OF_SCREEN + _WRAP_ON
+
+
+def cell_text(cell: Cell) -> str:
+    """Return the text of a cell without its style. Control characters are escaped."""
+    if isinstance(cell, Styled):
+        return printable(cell.text)
+    return printable(cell)
+
+
+def display_width(text: str) -> int:
+    """Return how many columns *text* takes. A Chinese character takes two."""
+    if text.isascii():
+        return len(text)
+
+    widths: list[int] = []
+    for character in text:
+        if character == _EMOJI_SELECTOR and widths:
+            widths[-1] = 2
+        else:
+            widths.append(_character_width(character))
+    return sum(widths)
+
+
+def _character_width(character: str) -> int:
+    is_mark = unicodedata.category(character).startswith("M")
+    if is_mark or unicodedata.name(character, "").startswith(_MERGING):
+        return 0
+    if unicodedata.east_asian_width(character) in ("W", "F"):  # wide or full-width
+        return 2
+    return 1
+
+
+def _truncate(cell: Cell, width: int) -> Cell:
+    """Shorten a cell to *width* columns, and mark the cut with an ellipsis."""
+    text = cell_text(cell)
+    if display_width(text) <= width:
+        return cell
+
+    ellipsis = _ELLIPSIS[:width]
+    available = width - len(ellipsis)
+    text = text[:available]
+    while display_width(text) > available:  # because of wide characters
+        text = text[:-1]
+
+    if isinstance(cell, Styled):
+        return Styled(text + ellipsis, cell.style)
+    return text + ellipsis

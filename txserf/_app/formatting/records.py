@@ -1,0 +1,197 @@
+"""Format a record as a line of text or JSON."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from datetime import datetime, timezone
+from typing import Any, TypeAlias
+
+from twisted.logger import formatTime
+
+from txserf._app.formatting.console import (
+    COLUMN_GAP,
+    Cell,
+    Console,
+    Styled,
+    cell_text,
+    display_width,
+)
+from txserf._app.formatting.members import member_row
+from txserf._core.rpc import codec
+from txserf._core.rpc.model import (
+    Ack,
+    Answer,
+    Event,
+    Gap,
+    LogLine,
+    Member,
+    MemberEvent,
+    QueryEvent,
+    UserEvent,
+)
+from txserf._support.text import printable
+
+#: A record that can be shown.
+Record: TypeAlias = "Member | Event | Gap | LogLine | Answer"
+
+#: A function that formats a record as a line.
+Format = Callable[[Record], str]
+
+# Column widths on a terminal. The column of names grows with the names that it has shown.
+_KIND_WIDTH = 13
+_MIN_NAME_WIDTH = 8
+_MAX_NAME_WIDTH = 24
+
+
+def line_format(name: str, console: Console, now: Callable[[], float]) -> Format:
+    """
+    Return the function that formats records, together with the current time.
+
+    :param name: ``text`` or ``json``.
+    :param console: where the lines are shown. On a terminal, text has columns.
+    :param now: returns the time in seconds since 1970.
+    """
+    if name == "json":
+        return lambda record: as_json(record, now())
+    if console.is_terminal:
+        return ColumnFormatter(console, now)
+    return lambda record: f"{formatTime(now())} {as_text(record)}"
+
+
+def as_text(record: Record) -> str:
+    """Return a record as plain text. Control characters are escaped."""
+    match record:
+        case Member():
+            columns = " ".join(cell_text(cell) for cell in member_row(record))
+            return f"member {columns}".rstrip()
+        case UserEvent() | QueryEvent():
+            name = printable(record.name)
+            payload = printable(_payload(record))
+            return f"{record.type} {name} ltime={record.ltime} {payload}".rstrip()
+        case MemberEvent():
+            names = " ".join(printable(member.name) for member in record.members)
+            return f"{record.type} {names}"
+        case Answer(error=str(reason)):
+            return f"error {printable(record.node)} {printable(reason)}".rstrip()
+        case Answer():
+            return f"answer {printable(record.node)} {printable(_payload(record))}".rstrip()
+        case Gap():
+            return f"gap of {_duration(record)}: events may have been missed"
+        case LogLine():
+            return f"log {printable(record.line)}"
+
+
+class ColumnFormatter:
+    """
+    Formats records in colored columns for a terminal.
+
+    :param now: returns the time in seconds since 1970.
+    """
+
+    def __init__(self, console: Console, now: Callable[[], float]) -> None:
+        self._console = console
+        self._now = now
+        self._name_width = _MIN_NAME_WIDTH
+
+    def __call__(self, record: Record) -> str:
+        """Return the line of a record."""
+        kind, name, details = _columns(record)
+        if details:
+            needed = min(display_width(printable(name)), _MAX_NAME_WIDTH)
+            self._name_width = max(self._name_width, needed)
+
+        cells = [
+            self._console.styled(formatTime(self._now(), "%H:%M:%S"), "time"),
+            self._console.format_cell(Styled(kind, kind), _KIND_WIDTH),
+            self._console.format_cell(name, self._name_width),
+        ]
+        cells += [self._console.format_cell(cell) for cell in details if cell]
+        return COLUMN_GAP.join(cells).rstrip()
+
+
+def _columns(record: Record) -> tuple[str, str, Sequence[Cell]]:
+    """Return the kind, the name and the details of a record."""
+    match record:
+        case Member():
+            return "member", record.name, member_row(record)[1:]
+        case UserEvent() | QueryEvent():
+            ltime = Styled(f"LTime {record.ltime}", "hint")
+            return record.type, record.name, [_payload(record), ltime]
+        case MemberEvent(members=(member,)):
+            row = member_row(member)
+            return record.type, member.name, [row.address, row.tags]
+        case MemberEvent():
+            names = " ".join(member.name for member in record.members)
+            return record.type, names, []
+        case Answer(error=str(reason)):
+            return "error", record.node, [reason]
+        case Answer():
+            return "answer", record.node, [_payload(record)]
+        case Gap():
+            return "gap", _duration(record), ["events may have been missed"]
+        case LogLine():
+            text = record.text
+            if record.subsystem:
+                text = f"{record.subsystem}: {text}"
+            return "log", record.level, [text]
+
+
+def _payload(record: UserEvent | QueryEvent | Answer) -> str:
+    return codec.readable(record.payload)
+
+
+def _duration(gap: Gap) -> str:
+    return f"{gap.resumed_at - gap.lost_at:.3f} s"
+
+
+def as_json(record: Record, at: float | None = None) -> str:
+    """
+    Return a record as a JSON object in ASCII. Its ``type`` is the kind of record.
+
+    :param at: when the record arrived, in seconds since 1970. It becomes the field ``time``
+        (ISO 8601, UTC), unless the record has its own time. None leaves the field out.
+    """
+    return json.dumps(record_fields(record, at))
+
+
+def record_fields(record: Record | Ack, at: float | None = None) -> dict[str, Any]:
+    """Return the fields of the JSON object that `as_json` returns."""
+    fields = _as_dict(record)
+    if at is not None and fields.get("time") is None:
+        fields["time"] = iso_date(at)
+    return fields
+
+
+def iso_date(at: float) -> str:
+    """Return a time in seconds since 1970 as an ISO 8601 date."""
+    return datetime.fromtimestamp(at, timezone.utc).isoformat(timespec="microseconds")
+
+
+def _as_dict(record: Record | Ack) -> dict[str, Any]:
+    match record:
+        case Member():
+            return {"type": "member", **record.as_dict()}
+        case Ack():
+            return {"type": "ack", "node": codec.readable(record.node)}
+        case Answer(error=str(reason)):
+            return {"type": "error", "node": codec.readable(record.node), "error": reason}
+        case Answer():
+            return {
+                "type": "answer",
+                "node": codec.readable(record.node),
+                "payload": _payload(record),
+            }
+        case LogLine():
+            time = None
+            if record.time is not None:
+                time = record.time.isoformat()
+            return {
+                "type": "log",
+                "level": record.level,
+                "subsystem": record.subsystem,
+                "text": record.text,
+                "time": time,
+            }
+        case _:
+            return record.as_dict()

@@ -1,0 +1,1 @@
+"""The service that ``txserf run`` and ``twistd txserf`` run. ``tap`` puts it together."""

@@ -1,0 +1,65 @@
+"""Choose the destination and the format of the log."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from twisted.logger import (
+    FileLogObserver,
+    FilteringLogObserver,
+    ILogObserver,
+    LogLevel,
+    LogLevelFilterPredicate,
+    textFileLogObserver,
+)
+from twisted.python.util import spewer
+
+from txserf._app.formatting.console import is_terminal
+from txserf._app.service import json_log
+from txserf._app.service.options import Options
+from txserf._support.output import BackgroundWriter
+
+
+def log_observer_factory(
+    options: Options, stdout: BackgroundWriter
+) -> Callable[[], ILogObserver] | None:
+    """
+    Return a function that creates the log observer, or None for the default.
+
+    :param stdout: standard output. Only ``--logfile=-`` logs to it, so that the log does not mix
+        with the events.
+    """
+    twistd = options.twistd
+    in_foreground = twistd.get("nodaemon")
+    console: Any = None
+    if twistd.get("logfile") == "-":
+        if not in_foreground:
+            return None  # twistd refuses this
+        console = stdout
+    elif in_foreground and not twistd.get("logfile"):
+        console = BackgroundWriter(sys.stderr)
+    if console is not None and sys.gettrace() is spewer:
+        # With --spew, the thread of a BackgroundWriter would log its own calls forever.
+        console = sys.stderr
+
+    if options.config.log_format == "json":
+        if console is None:
+            return partial(json_log.file_observer, twistd.get("logfile") or "twistd.log")
+        return partial(FileLogObserver, console, json_log.format_line)
+    if console is None or twistd.get("syslog") or twistd.get("logger"):
+        return None
+
+    is_demo = options.config.embedded is not None and not options.config.embedded_quiet
+    if is_demo and console is not stdout and is_terminal(sys.stderr):
+        return partial(_make_warning_observer, console)
+    return partial(textFileLogObserver, console)
+
+
+def _make_warning_observer(console: Any) -> ILogObserver:
+    # The demo and the log share one terminal, where ordinary log lines would hide the events.
+    predicate = LogLevelFilterPredicate(LogLevel.warn)
+    observer: ILogObserver = FilteringLogObserver(textFileLogObserver(console), [predicate])
+    return observer

@@ -1,0 +1,137 @@
+"""The options of ``txserf run``, ``twistd txserf`` and ``twist txserf``."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+from twisted.application.app import ServerOptions
+from twisted.internet.interfaces import IStreamServerEndpoint
+from twisted.python.usage import UsageError
+
+from txserf._app.config.loader import Config, ConfigLoader
+from txserf._app.config.settings import SETTINGS, ConfigError
+from txserf._support.reactors import reactor_or_global
+from txserf._support.tracebacks import hides_arguments
+
+_HELP = (
+    "Run scripts and Python functions when events arrive. "
+    "'txserf run' does the same in the foreground."
+)
+
+_IGNORED = "twistd would ignore it; add txserf to your application instead"
+
+# The options of twistd that cannot work, and why.
+_UNSUPPORTED_OPTIONS = {
+    "chroot": "it hides the shell, modules and files; use a container or systemd's RootDirectory=",
+    "euid": "scripts would run as root; use --uid alone",
+    "python": _IGNORED,
+    "source": _IGNORED,
+    "encrypted": _IGNORED,
+}
+
+
+class Options:
+    """
+    The options of the service, from `txserf._app.config.settings.SETTINGS`.
+
+    :param parent: the options of ``twistd`` or ``twist``, which set this attribute themselves.
+    :param is_demo: whether this is ``txserf demo``, which prints its steps instead of all events.
+    :ivar config: the configuration that is in use. A reload replaces it.
+    :ivar loader: loads the configuration.
+    :ivar http: the endpoint for ``--http``, or None.
+    """
+
+    def __init__(self, parent: Mapping[str, Any] | None = None, *, is_demo: bool = False) -> None:
+        self.parent = parent
+        self.is_demo = is_demo
+
+    @property
+    def twistd(self) -> Mapping[str, Any]:
+        """The options of ``twistd txserf`` before the word ``txserf``. They are empty elsewhere."""
+        if isinstance(self.parent, ServerOptions):
+            return self.parent
+        return {}
+
+    @property
+    def owns_process(self) -> bool:
+        """Whether the process runs only txserf, and not somebody's application."""
+        # The class of twist's options is private.
+        is_twist = self.parent is not None and "fileLogObserverFactory" in self.parent
+        return is_twist or bool(self.twistd)
+
+    @hides_arguments
+    def parseOptions(self, arguments: Sequence[str]) -> None:
+        """
+        Read a command line.
+
+        :raises UsageError: for a mistake. If txserf owns the process, it exits with one line.
+        """
+        parameters: list[click.Parameter] = [setting.to_click_option() for setting in SETTINGS]
+        command = click.Command("txserf", params=parameters, help=_HELP)
+        try:
+            context = command.make_context("twistd txserf", list(arguments))
+            self.load(context.params)
+            return
+        except click.exceptions.Exit:  # after --help
+            raise SystemExit from None
+        except click.UsageError as error:
+            reason = error.format_message()
+        except ConfigError as error:
+            reason = str(error)
+
+        if self.owns_process:
+            raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")
+        raise UsageError(reason)
+
+    @hides_arguments
+    def load(self, arguments: Mapping[str, Any]) -> None:
+        """
+        Load the configuration, and check everything.
+
+        :param arguments: the command line, as click returns it.
+        :raises ConfigError: for a mistake.
+        """
+        self._check_twistd()
+        rundir = self.twistd.get("rundir", ".")
+        self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
+        self.config: Config = self.loader.load()
+        self._check_log_format()
+        self.http = self._parse_http_endpoint()
+        if self.owns_process and self.config.app is not None:
+            sys.path.insert(0, os.getcwd())  # for the modules that handlers import later
+
+    def check_access(self) -> None:
+        """Raise `ConfigError` if a file is inaccessible after a change of user or directory."""
+        changes_user = self.twistd.get("uid") is not None or self.twistd.get("gid") is not None
+        changes_directory = self.twistd.get("rundir", ".") != "."
+        if changes_user or changes_directory:
+            self.loader.reload(self.config)
+
+    def _check_twistd(self) -> None:
+        for name, reason in _UNSUPPORTED_OPTIONS.items():
+            if self.twistd.get(name):
+                raise ConfigError(f"twistd's --{name} is not supported, because {reason}")
+        if self.twistd.get("file", "twistd.tap") != "twistd.tap":
+            raise ConfigError(f"twistd's --file is not supported, because {_IGNORED}")
+
+    def _check_log_format(self) -> None:
+        if self.config.log_format != "json":
+            return
+        if not self.owns_process:
+            raise ConfigError("--log-format cannot change the log of your application; remove it")
+        if not self.twistd:
+            raise ConfigError("twist writes the log itself; run: twist --log-format=json txserf")
+        for name in ("syslog", "logger"):
+            if self.twistd.get(name):
+                raise ConfigError(f"use either --log-format json or twistd's --{name}, not both")
+
+    def _parse_http_endpoint(self) -> IStreamServerEndpoint | None:
+        if self.config.http is None:
+            return None
+        from txserf._app.web import service  # here, because only --http needs it
+
+        return service.parse_endpoint(reactor_or_global(), self.config.http)

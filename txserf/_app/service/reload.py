@@ -1,0 +1,105 @@
+"""Reload options and handlers on SIGHUP, without interrupting the connection."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+from twisted.application.service import Service
+from twisted.internet.interfaces import IReactorFromThreads
+
+from txserf._app.config.loader import Config
+from txserf._app.config.settings import ConfigError
+from txserf._app.service.options import Options
+from txserf._app.service.templates import TemplateService
+from txserf._cluster.handlers.service import RouterService
+from txserf._support.log import Logger
+from txserf._support.reactors import reactor_or_global
+from txserf.errors import InvalidRequest
+
+_log = Logger(namespace="txserf.service")
+
+
+class Reloader(Service):
+    """
+    A service that reads the options again on SIGHUP.
+
+    If the service was started on a terminal, SIGHUP can also mean that this terminal was closed.
+    The service then stops.
+
+    :param options: the options. Their command line stays as it is.
+    :param service: receives the new handlers and limits.
+    :param templates: receives the new templates.
+    :param reporting: returns a context manager in which a reload runs. It sees the exception of a
+        reload that fails.
+    :param reactor: the reactor, or None for the global one.
+    """
+
+    def __init__(
+        self,
+        options: Options,
+        service: RouterService,
+        templates: TemplateService,
+        reporting: Callable[[], AbstractContextManager[None]] = nullcontext,
+        reactor: IReactorFromThreads | None = None,
+    ) -> None:
+        self._options = options
+        self._router_service = service
+        self._templates = templates
+        self._reporting = reporting
+        self._reactor = reactor_or_global(reactor)
+        self._previous_handler: Any = None
+        self._had_terminal = False
+
+    def startService(self) -> None:
+        """Install the signal handler."""
+        super().startService()
+        self._previous_handler = signal.signal(signal.SIGHUP, self._signal_received)
+        uses_nohup = self._previous_handler is signal.SIG_IGN
+        self._had_terminal = _has_terminal() and not uses_nohup
+
+    def stopService(self) -> None:
+        """Restore the previous signal handler."""
+        super().stopService()
+        signal.signal(signal.SIGHUP, self._previous_handler or signal.SIG_DFL)
+
+    def _signal_received(self, *_: object) -> None:
+        if self._had_terminal and not _has_terminal():
+            os.kill(os.getpid(), signal.SIGTERM)
+        else:
+            self._reactor.callFromThread(self.reload)
+
+    def reload(self) -> None:
+        """Use the new options. If they contain a mistake, log it and keep the old ones."""
+        try:
+            with self._reporting():
+                config = self._options.loader.reload(self._options.config)
+                self._templates.replace(config.template)  # fails if a source has just changed
+                self._apply(config)
+        except (ConfigError, InvalidRequest) as error:
+            _log.error("the reload failed and changed nothing: {reason}", reason=str(error))
+
+    def _apply(self, config: Config) -> None:
+        """Apply a configuration. Nothing here can fail, because the loader checked it."""
+        self._options.config = config
+        if config.hosts:
+            self._router_service.serf.replace_hosts(config.hosts)
+            self._templates.serf.replace_hosts(config.hosts)  # views may have their own connection
+
+        routes = config.router.routes()
+        self._router_service.handler_timeout = config.handler_timeout or None
+        self._router_service.replace(routes)
+        self._router_service.concurrency = config.concurrency  # last, because it starts handlers
+
+        for warning in config.warnings:
+            _log.warn("{warning}", warning=warning)
+        if config.app is not None:
+            _log.info("new Python code in {app} needs a restart", app=config.app)
+        _log.info("reloaded: handling {types}", types=str(routes))
+
+
+def _has_terminal() -> bool:
+    return any(os.isatty(descriptor) for descriptor in (0, 1, 2))

@@ -1,0 +1,110 @@
+"""Report the state of the service to systemd, as described in ``sd_notify(3)``."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from twisted.application.internet import TimerService
+from twisted.application.service import MultiService
+
+from txserf._core.serf.serf import Serf
+
+
+class SystemdNotifier(MultiService):
+    """
+    A service that reports the start, reloads and the stop to systemd.
+
+    It also reports to the watchdog that the reactor still runs. Without systemd, it does nothing.
+
+    :param serf: the connection.
+    :param unready: returns the reason why events may be missed at the moment, or None.
+    """
+
+    def __init__(self, serf: Serf, unready: Callable[[], str | None]) -> None:
+        super().__init__()
+        self._serf = serf
+        self._unready = unready
+        self._last_report = ""
+        self._was_ready = False
+        self._reload_failed = False
+
+        # Remove these variables, so that scripts cannot send reports for this process.
+        address = os.environ.pop("NOTIFY_SOCKET", "")
+        watchdog_usec = int(os.environ.pop("WATCHDOG_USEC", "0"))
+        os.environ.pop("WATCHDOG_PID", None)
+
+        if address.startswith("@"):  # an abstract socket
+            address = "\0" + address[1:]
+        self._address = address
+
+        if address:
+            self._add_timer(1.0, self._report)
+        if watchdog_usec:
+            watchdog_timeout = watchdog_usec / 1e6
+            self._add_timer(watchdog_timeout / 2, lambda: self._send("WATCHDOG=1"))
+
+    def _add_timer(self, interval: float, function: Callable[[], object]) -> None:
+        timer = TimerService(interval, function)
+        timer.clock = self._serf.clock
+        timer.setServiceParent(self)
+
+    def stopService(self) -> object:
+        """Report the stop, after which systemd's watchdog expects no messages."""
+        self._send("STOPPING=1")
+        return super().stopService()
+
+    @contextmanager
+    def reloading(self) -> Iterator[None]:
+        """
+        Report the start and the end of a reload, unless the service has never been ready.
+
+        After an exception, the status says that the reload has failed, until another one succeeds.
+        """
+        if self._was_ready:
+            self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
+        try:
+            yield
+        except Exception:
+            self._reload_failed = True
+            self._report()
+            raise
+        else:
+            if self._reload_failed:
+                self._reload_failed = False
+                self._report()
+        finally:
+            if self._was_ready:
+                self._send("READY=1")
+
+    def _report(self) -> None:
+        reason = self._unready()
+        host = self._serf.connected_host
+        if reason is None and host is not None:
+            report = f"READY=1\nSTATUS=connected to {host.label}"
+            self._was_ready = True
+        else:
+            report = f"STATUS={reason}"
+        if self._reload_failed:
+            # Without the reason, because every user of the machine can read the status.
+            report += "; the last reload failed and changed nothing, see the log"
+
+        if report == self._last_report:
+            return
+        if self._send(report):
+            self._last_report = report
+
+    def _send(self, message: str) -> bool:
+        """Send a message without waiting, and return whether this succeeded."""
+        if not self._address:
+            return False
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.setblocking(False)
+            try:
+                sender.sendto(message.encode(), self._address)
+            except OSError:
+                return False
+        return True

@@ -1,0 +1,229 @@
+"""Create the service that ``txserf run`` and ``twistd txserf`` run."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from twisted.application.service import IService, Service
+from twisted.internet.defer import Deferred
+
+from txserf._app.config.agents import MAX_RECONNECT_DELAY
+from txserf._app.config.loader import Config
+from txserf._app.formatting.console import Console
+from txserf._app.formatting.records import line_format
+from txserf._app.service.event_printer import EventPrinter
+from txserf._app.service.lifecycle import MainService, SequentialMultiService
+from txserf._app.service.log_observer import log_observer_factory
+from txserf._app.service.options import Options
+from txserf._app.service.reload import Reloader
+from txserf._app.service.signals import ForcedExitService
+from txserf._app.service.systemd import SystemdNotifier
+from txserf._app.service.templates import TemplateService
+from txserf._cluster.handlers.service import RouterService
+from txserf._core.connection.hosts import Host
+from txserf._core.serf.serf import Serf
+from txserf._support.log import Logger
+from txserf._support.output import BackgroundWriter
+from txserf._support.reactors import time_of_day
+from txserf._support.tracebacks import hides_arguments
+from txserf.errors import reason_text
+
+# These modules are imported late, because only --embedded and --http need them.
+if TYPE_CHECKING:
+    from txserf._app.web.app import WebApp
+    from txserf._app.web.metrics import HandlerMetrics
+    from txserf._app.web.service import WebService
+    from txserf.embedded import EmbeddedCluster
+
+_log = Logger(namespace="txserf.service")
+
+_FailureCallback = Callable[[BaseException], object]
+
+
+class _CloseOnStop(Service):
+    """Closes a `Serf` without starting it, so that it only connects if somebody uses it."""
+
+    def __init__(self, serf: Serf) -> None:
+        self._serf = serf
+
+    def stopService(self) -> Deferred[None]:
+        super().stopService()
+        return self._serf.close()
+
+
+@hides_arguments
+def makeService(options: Options) -> IService:
+    """
+    Return the service for these options. Its children stop in reverse order.
+
+    In your own application, the service changes nothing global. It leaves the signals, the log,
+    the reactor, systemd and the exit code to you.
+    """
+    stdout = BackgroundWriter(sys.__stdout__)
+    service: SequentialMultiService
+    if options.owns_process:
+        service = MainService(log_observer_factory(options, stdout), options.check_access)
+    else:
+        service = SequentialMultiService()
+
+    uses_debugger = options.twistd.get("debug")  # Ctrl-C then opens the debugger
+    if options.owns_process and not uses_debugger:
+        ForcedExitService().setServiceParent(service)
+
+    write = partial(_write_line, stdout, service.fail)
+    for child in _make_children(options, write, service.fail):
+        child.setServiceParent(service)
+    return service
+
+
+def _make_children(
+    options: Options, write: Callable[[str], object], on_failure: _FailureCallback
+) -> list[Service]:
+    """Return the services in the order in which they start."""
+    config = options.config
+    cluster = _make_cluster(config)
+    serf = _make_serf(config, cluster)
+    children: list[Service] = [serf]
+
+    view_serf = serf
+    if len(config.hosts) > 1:
+        # Views leave an isolated agent, but handlers stay for the events that it delivers later.
+        view_serf = _make_serf(config, cluster)
+        children.append(_CloseOnStop(view_serf))
+
+    metrics = _make_handler_metrics(config)
+    router_service = _bind_router(config, serf, metrics, on_failure)
+    templates = TemplateService(view_serf, config.template, config.resync or "auto")
+
+    web = None
+    if options.http is not None:
+        from txserf._app.web.service import WebService
+
+        app = _make_web_app(options, view_serf, router_service, metrics, templates)
+        web = WebService(options.http, app.site, on_failure)
+        children += [app.monitor, web]
+
+    # Handlers stop first, because a template's reload command may hang.
+    children += [templates, router_service]
+    if not (config.handler or config.app or config.template or options.is_demo):
+        children.append(_make_event_printer(config, view_serf, write))
+    if cluster is not None:
+        children.insert(0, _make_demo(options, cluster, write, on_failure, web))
+
+    if options.owns_process:
+        notifier = SystemdNotifier(serf, lambda: router_service.unready)
+        if hasattr(signal, "SIGHUP"):
+            children.append(Reloader(options, router_service, templates, notifier.reloading))
+        children.append(notifier)
+    return children
+
+
+def _make_cluster(config: Config) -> EmbeddedCluster | None:
+    if config.embedded is None:
+        return None
+
+    from txserf._app.service.demo import make_cluster
+
+    return make_cluster(config.embedded)
+
+
+def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
+    if cluster is None:
+        serf = Serf(config.hosts)
+    elif config.embedded_port is None:
+        serf = Serf(cluster.endpoints())
+    else:  # scripts then receive an address that they can use
+        ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
+        serf = Serf([Host("127.0.0.1", port, "") for port in ports])
+    serf.set_backoff(MAX_RECONNECT_DELAY)
+    return serf
+
+
+def _bind_router(
+    config: Config, serf: Serf, metrics: HandlerMetrics | None, on_failure: _FailureCallback
+) -> RouterService:
+    service = config.router.bind(
+        serf,
+        any_node=config.any_node or config.embedded is not None,
+        report_status=config.report_status,
+        concurrency=config.concurrency,
+        timeout=config.handler_timeout or None,
+        drain=config.drain_timeout,
+        resync=config.resync or "auto",
+        state=config.state,
+        observer=metrics,
+    )
+    service.failed = on_failure
+    return service
+
+
+def _make_event_printer(config: Config, serf: Serf, write: Callable[[str], object]) -> EventPrinter:
+    console = Console(sys.__stdout__)
+    now = partial(time_of_day, serf.clock)
+    return EventPrinter(serf, write, line_format("text", console, now), config.resync or "auto")
+
+
+def _write_line(output: BackgroundWriter, on_failure: _FailureCallback, line: str) -> None:
+    try:
+        output.write(f"{line}\n")
+    except OSError as error:  # nobody reads the output anymore
+        _log.error("cannot write the output: {reason}", reason=reason_text(error))
+        on_failure(error)
+
+
+def _make_handler_metrics(config: Config) -> HandlerMetrics | None:
+    if config.http is None:
+        return None
+    try:
+        from txserf._app.web.metrics import HandlerMetrics
+    except ImportError:  # /metrics then explains what is missing
+        return None
+    return HandlerMetrics()
+
+
+def _make_web_app(
+    options: Options,
+    view_serf: Serf,
+    router_service: RouterService,
+    handler_metrics: HandlerMetrics | None,
+    templates: TemplateService,
+) -> WebApp:
+    from txserf._app.web.app import WebApp
+
+    make_metrics = None
+    if handler_metrics is not None:
+        from txserf._app.web.metrics import Metrics
+
+        make_metrics = partial(Metrics, router_service, handler_metrics)
+    return WebApp(
+        view_serf,
+        resync=options.config.resync or "auto",
+        unready=lambda: router_service.unready or templates.unready,
+        make_metrics=make_metrics,
+        token=lambda: options.config.http_token,
+        allowed_hosts=lambda: options.config.http_allowed_host,
+    )
+
+
+def _make_demo(
+    options: Options,
+    cluster: EmbeddedCluster,
+    write: Callable[[str], object],
+    on_failure: _FailureCallback,
+    web: WebService | None,
+) -> Service:
+    from txserf._app.service.demo import Demo
+
+    return Demo(
+        cluster,
+        port=options.config.embedded_port,
+        is_quiet=options.config.embedded_quiet,
+        narrate=options.is_demo,
+        write=write,
+        page=lambda: None if web is None else web.address,
+        on_failure=on_failure,
+    )

@@ -1,0 +1,88 @@
+"""Run the templates of the option ``--template``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Literal
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.python.failure import Failure
+
+from txserf._app.config.templates import TemplateConfig
+from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.templates.template import Template
+from txserf._core.serf.serf import Serf
+from txserf._support.log import Logger
+
+_log = Logger(namespace="txserf.service")
+
+
+class TemplateService(Service):
+    """
+    A service that runs templates, which share one live view.
+
+    :param serf: the connection.
+    :param configs: the arguments for each template. Without templates, the view does not run.
+    :param resync: see `ClusterView`.
+    """
+
+    def __init__(
+        self,
+        serf: Serf,
+        configs: Iterable[TemplateConfig],
+        resync: float | Literal["auto"] = "auto",
+    ) -> None:
+        self.serf = serf
+        self._view = ClusterView(serf, resync=resync)
+        self._configured = [config.make_template(self._view) for config in configs]
+        self._active: list[Template] = []
+        self._lock = DeferredLock()  # so that restarts do not overlap
+
+    @property
+    def unready(self) -> str | None:
+        """The reason why a file is not kept up to date, or None."""
+        if any(template.error is not None for template in self._active):
+            return "a template has failed; see the log"  # everybody can read /health
+        return None
+
+    def startService(self) -> None:
+        """Start the templates."""
+        super().startService()
+        self._restart().addErrback(self._restart_failed)
+
+    def stopService(self) -> Deferred[None]:
+        """Stop the templates. The Deferred fires when none of their commands is running."""
+        super().stopService()
+        return self._restart()
+
+    def replace(self, configs: Iterable[TemplateConfig]) -> None:
+        """
+        Run these templates instead of the current ones.
+
+        :raises InvalidRequest: if a source cannot be read or compiled. Nothing changes then.
+        """
+        self._configured = [config.make_template(self._view) for config in configs]
+        if self.running:
+            self._restart().addErrback(self._restart_failed)
+
+    def _restart_failed(self, failure: Failure) -> None:
+        _log.failure("cannot start the templates", failure)
+
+    def _restart(self) -> Deferred[None]:
+        return self._lock.run(self._stop_and_start)
+
+    async def _stop_and_start(self) -> None:
+        """Stop all templates. If the service is running, start the current ones."""
+        stopping = [template.stopService() for template in self._active]
+        self._active.clear()
+        for stopped in stopping:
+            await stopped
+
+        if self.running:
+            for template in self._configured:
+                template.startService()
+                self._active.append(template)
+
+        if not self._active and self._view.running:
+            await self._view.stopService()

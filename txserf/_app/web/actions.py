@@ -1,0 +1,151 @@
+"""The HTTP paths that change the cluster."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Literal
+
+import attrs
+from msgspec import UNSET, Struct, UnsetType
+from twisted.internet.defer import CancelledError
+from twisted.web import http
+from twisted.web.server import Request
+
+from txserf._app.formatting.records import record_fields
+from txserf._app.web.cluster_monitor import ClusterMonitor
+from txserf._app.web.messages import HTTPError, client_address, parse_body
+from txserf._app.web.selector import select_members
+from txserf._app.web.sse import SSEBroadcaster, SSESubscriber, encode_sse
+from txserf._core.rpc import codec
+from txserf._core.rpc.model import MemberStatus
+from txserf._core.serf.query import Query
+from txserf._support.log import Logger
+from txserf._support.reactors import time_of_day
+from txserf.errors import SerfError, reason_text
+
+_log = Logger(namespace="txserf.service")
+
+
+class EventBody(Struct, frozen=True, forbid_unknown_fields=True):
+    name: str
+    payload: str = ""
+    coalesce: bool = False
+
+
+class QueryBody(Struct, frozen=True, forbid_unknown_fields=True):
+    name: str
+    payload: str = ""
+    nodes: list[str] | UnsetType = UNSET  # null is refused, because it may be an unset variable
+    tags: dict[str, str] = {}
+    acks: bool = True
+    timeout: float | None = None
+    relay_factor: int = 0
+    expect: int | Literal["all"] | None = None
+
+
+class ForceLeaveBody(Struct, frozen=True, forbid_unknown_fields=True):
+    node: str
+    prune: bool = False
+
+
+class Actions:
+    """The handlers of POST requests. The caller has checked the token."""
+
+    def __init__(self, monitor: ClusterMonitor, broadcaster: SSEBroadcaster) -> None:
+        self._monitor = monitor
+        self._broadcaster = broadcaster
+
+    async def event(self, request: Request) -> object:
+        body = parse_body(request, EventBody)
+        payload = _encode_payload(body.payload)
+        with _audit_log(request, body.name):
+            await self._monitor.serf.event(body.name, payload, coalesce=body.coalesce)
+        return {}
+
+    async def force_leave(self, request: Request) -> object:
+        body = parse_body(request, ForceLeaveBody)
+        with _audit_log(request, body.node):
+            members = select_members(self._monitor, {"name": [re.escape(body.node)]})
+            if not members:
+                raise HTTPError(http.NOT_FOUND, f"there is no member {body.node!r}")
+            if members[0].status == MemberStatus.ALIVE:
+                reason = f"{body.node!r} is alive and would join again; stop its agent first"
+                raise HTTPError(http.CONFLICT, reason)
+            await self._monitor.serf.force_leave(members[0].name, prune=body.prune)
+        return {}
+
+    async def query(self, request: Request) -> None:
+        body = parse_body(request, QueryBody)
+        payload = _encode_payload(body.payload)
+        nodes = None
+        if body.nodes is not UNSET:
+            nodes = body.nodes
+
+        with _audit_log(request, body.name):
+            query = self._monitor.serf.query(
+                body.name,
+                payload,
+                nodes=nodes,
+                tags=body.tags,
+                acks=body.acks,
+                timeout=body.timeout,
+                relay_factor=body.relay_factor,
+                expect=body.expect,
+            )
+            if query.error is not None:  # it was not sent, which the HTTP status can still say
+                await query
+            with self._broadcaster.subscribe(request) as subscriber:
+                try:
+                    await self._send_answers(query, payload, subscriber)
+                except CancelledError:
+                    query.cancel()
+                    subscriber.write(encode_sse({"error": "txserf is stopping"}, "error"))
+                    raise
+                except SerfError as error:
+                    subscriber.write(encode_sse({"error": reason_text(error)}, "error"))
+                    raise
+
+    async def _send_answers(self, query: Query, payload: bytes, subscriber: SSESubscriber) -> None:
+        with self._monitor.history.record_query(query.name, payload) as recorder:
+            async for response in query:
+                now = time_of_day(self._monitor.serf.clock)
+                subscriber.write(encode_sse(record_fields(response, now)))
+                recorder.add_response(response)
+            result = await query
+            recorder.add_missing(result.missing)
+
+        responses = {node: codec.readable(answer) for node, answer in result.responses.items()}
+        fields = {**attrs.asdict(result), "responses": responses}
+        subscriber.write(encode_sse(fields, "result"))
+
+
+def _encode_payload(text: str) -> bytes:
+    try:
+        return text.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        reason = r"payload must be text; write other bytes as \udc80 to \udcff"
+        raise HTTPError(http.BAD_REQUEST, reason) from None
+
+
+@contextmanager
+def _audit_log(request: Request, target: str) -> Iterator[None]:
+    """Log an action, with the client's address and the result."""
+    outcome = "done"
+    try:
+        yield
+    except CancelledError:
+        outcome = "interrupted"
+        raise
+    except Exception as error:
+        outcome = reason_text(error)
+        raise
+    finally:
+        _log.info(
+            "{peer} requested {action} {target!r}: {outcome}",
+            peer=client_address(request),
+            action=request.path[1:].decode(),
+            target=target,
+            outcome=outcome,
+        )

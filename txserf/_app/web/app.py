@@ -1,0 +1,60 @@
+"""Put the parts of ``--http`` together. Start here to see how an event reaches the page."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Literal
+
+from txserf._app.web.actions import Actions
+from txserf._app.web.api import APIResource
+from txserf._app.web.cluster_monitor import ClusterMonitor
+from txserf._app.web.history import History
+from txserf._app.web.security import AccessControl
+from txserf._app.web.server import LimitedSite
+from txserf._app.web.sse import SSEBroadcaster
+from txserf._core.serf.serf import Serf
+from txserf._support.reactors import time_of_day
+
+if TYPE_CHECKING:  # prometheus_client is optional
+    from txserf._app.web.metrics import Metrics
+
+
+class WebApp:
+    """
+    The API, the metrics and the page of one cluster.
+
+    The monitor receives an event, the history records it, and the broadcaster sends it to clients.
+
+    :param serf: the connection. Its owner starts and stops it.
+    :param resync: see `ClusterView`.
+    :param unready: returns the reason why handlers may miss events at the moment, or None.
+    :param make_metrics: creates the metrics. None means that ``prometheus_client`` is missing.
+    :param token: see `AccessControl`.
+    :param allowed_hosts: see `AccessControl`.
+    :ivar monitor: the service that follows the cluster, for you to start.
+    :ivar site: the HTTP server, for you to listen with.
+    """
+
+    def __init__(
+        self,
+        serf: Serf,
+        *,
+        resync: float | Literal["auto"] = "auto",
+        unready: Callable[[], str | None] = lambda: None,
+        make_metrics: Callable[[ClusterMonitor], Metrics] | None = None,
+        token: Callable[[], bytes | None] = lambda: None,
+        allowed_hosts: Callable[[], Iterable[str]] = lambda: (),
+    ) -> None:
+        access = AccessControl(token, allowed_hosts)
+        self.broadcaster = SSEBroadcaster(access, serf.clock)
+        history = History(partial(time_of_day, serf.clock), on_record=self.broadcaster.publish)
+        self.monitor = ClusterMonitor(serf, history, resync)
+
+        metrics = None
+        if make_metrics is not None:
+            metrics = make_metrics(self.monitor)
+
+        actions = Actions(self.monitor, self.broadcaster)
+        root = APIResource(self.monitor, access, self.broadcaster, actions, unready, metrics)
+        self.site = LimitedSite(root, access, serf.clock, on_close=root.close)

@@ -1,0 +1,149 @@
+"""The members and events that all clients of ``--http`` share."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Literal
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+
+from txserf._app.web.history import History
+from txserf._cluster.membership.coordinates import CoordinateCache
+from txserf._cluster.membership.isolation import detect_isolation
+from txserf._cluster.membership.tracker import MemberTracker, member_events
+from txserf._cluster.membership.view import ClusterView
+from txserf._core.rpc.model import EVENT_TYPES, Event, Gap
+from txserf._core.serf.durable_stream import DurableStream
+from txserf._core.serf.serf import Serf
+from txserf._core.serf.watcher import Snapshot, Subscriber
+from txserf._support.reactors import time_of_day
+
+
+class ClusterMonitor(Service):
+    """
+    A service that shares one live view and one stream among all clients.
+
+    :param serf: the connection. Its owner starts and stops it.
+    :param history: records the events and changes.
+    :param resync: see `ClusterView`.
+    :ivar view: the members.
+    :ivar stream: the user events and queries.
+    :ivar has_members: whether the members have been read at least once.
+    :ivar coordinates: the coordinates of members.
+    :ivar node: the name of the agent's own node, or None while it is unknown.
+    :ivar version: a number that grows with every change of a member.
+    :ivar event_counts: the number of events, for every event type.
+    :ivar gaps: the number of gaps in the stream.
+    :ivar started_at: when the service started, in seconds of the reactor's clock.
+    """
+
+    def __init__(
+        self, serf: Serf, history: History, resync: float | Literal["auto"] = "auto"
+    ) -> None:
+        self.serf = serf
+        self.view = ClusterView(serf, resync=resync)
+        self.stream = DurableStream(serf, self._event_received, pins_agent=False)
+        self.has_members = False
+        self.coordinates = CoordinateCache(serf)
+        self.history = history
+        self.node: str | None = None
+        self.version = 0
+        self.event_counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
+        self.gaps = 0
+        self._isolation = detect_isolation(serf)
+        self._tracker = MemberTracker()
+        self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
+
+    def startService(self) -> None:
+        """Start to follow the cluster."""
+        super().startService()
+        self.started_at = self.serf.clock.seconds()
+        self._since = self.started_at
+        self.stream.follow("user,query")
+        self.view.startService()  # first, so that it has every change before clients learn of it
+        self.serf.watcher.subscribe(self._subscriber)
+
+    def stopService(self) -> Deferred[None]:
+        """Stop following the cluster."""
+        super().stopService()
+        self.stream.stop()
+        self.serf.watcher.unsubscribe(self._subscriber)
+        return self.view.stopService()
+
+    # -- the state
+
+    @property
+    def unready(self) -> str | None:
+        """The reason why events may be missed at the moment, or None."""
+        if self.serf.why_disconnected is not None:
+            return self.serf.why_disconnected
+        if not self.running:
+            return "not running"
+        if not self.stream.is_active:
+            return "not subscribed"
+        if not self.has_members:
+            return "the members are not read yet"
+        return None
+
+    @property
+    def since(self) -> float:
+        """
+        The time of the last change of state, in seconds of the reactor's clock.
+
+        While the agent is connected, this is when events began to arrive. While it is unreachable,
+        this is when it last answered. Before the first connection, it is the start of the service.
+        """
+        stream = self.stream.current
+        if stream is not None and stream.lost_at is not None:
+            return stream.lost_at
+        return self._since
+
+    @property
+    def agent(self) -> str | None:
+        """The connected agent without its RPC key, or None while no agent is connected."""
+        host = self.serf.connected_host
+        if host is None:
+            return None
+        return host.label
+
+    def isolations(self) -> list[tuple[int, int | None]]:
+        """Return the start and the end of the latest isolations, in milliseconds since 1970."""
+        periods = []
+        for period in self._isolation.periods:
+            # The start is rounded down, so that it is before the sample of the first failure.
+            start = int(time_of_day(self.serf.clock, period.start)) * 1000
+            end = None
+            if period.end is not None:
+                end = int(time_of_day(self.serf.clock, period.end) * 1000)
+            periods.append((start, end))
+        return periods
+
+    def count_by_status(self) -> Counter[str]:
+        """Return the number of members for every status that occurs."""
+        return +self.history.by_status  # the plus removes zeros
+
+    # -- events
+
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        self.node = snapshot.stats.get("agent", {}).get("name")
+        changes = self._tracker.update(snapshot)
+        self.version += len(changes)
+        for change in changes:
+            self.history.record_change(change.old, change.new)
+
+        if self.has_members:
+            for event in member_events(changes):
+                self._event_received(event)
+        else:  # the first members are not news
+            self.has_members = True
+            self._since = self.serf.clock.seconds()
+            self.history.start()
+
+    def _event_received(self, event: Event | Gap) -> None:
+        if isinstance(event, Gap):
+            self.gaps += 1
+            self._since = event.resumed_at
+        else:
+            self.event_counts[event.type] += 1
+        self.history.record_event(event)

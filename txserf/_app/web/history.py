@@ -1,0 +1,270 @@
+"""
+The recent events of the cluster, for the paths of ``--http``.
+
+When the web page opens, it reads ``/members``, ``/history`` and ``/state``. Then it applies the
+records of ``/events``:
+
+- ``/members``, ``/history`` and ``/state`` contain times in milliseconds since 1970. ``/events``
+  and ``/health`` contain ISO 8601 dates, which other programs rely on.
+- Every record has a higher id than the one before, even after a restart of txserf.
+- A record with a known id replaces the earlier record. txserf sends its own queries again while
+  answers arrive, until they are ``done``. Queries from other programs have no ``asked``.
+- Only clients with the token receive ``answers`` and ``errors``.
+- ``members`` contains names in ``/history``. In ``/events``, it contains members without ``last``.
+- ``last.before`` is null for a new member.
+- Member events are the differences between two member lists, also after a gap. Only the status
+  ``leaving`` causes no event.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from txserf._app.formatting.records import iso_date, record_fields
+from txserf._core.rpc import codec
+from txserf._core.rpc.model import (
+    Ack,
+    Answer,
+    Event,
+    Gap,
+    Member,
+    MemberEvent,
+    MemberStatus,
+    QueryEvent,
+)
+
+# The limit is per type, so that many restarts do not displace the deploy that caused them.
+_RECORDS_PER_TYPE = 300
+
+_SAMPLE_INTERVAL_MS = 5000
+_SAMPLES_PER_DAY = 24 * 3_600_000 // _SAMPLE_INTERVAL_MS
+
+#: An event, a gap or a query, ready to be encoded as JSON.
+Record = dict[str, Any]
+
+
+def without_answers(record: Record) -> Record:
+    """Return what a client without the token may see of a record."""
+    return {field: value for field, value in record.items() if field not in ("answers", "errors")}
+
+
+class Sample(NamedTuple):
+    """The numbers of members at a time, which is in milliseconds since 1970."""
+
+    time: int
+    alive: int
+    failed: int
+
+    @property
+    def interval_end(self) -> int:
+        """The time at which the next sampling interval starts."""
+        return (self.time // _SAMPLE_INTERVAL_MS + 1) * _SAMPLE_INTERVAL_MS
+
+    def is_worse_than(self, other: Sample) -> bool:
+        if self.failed == other.failed:
+            return self.alive < other.alive
+        return self.failed > other.failed
+
+
+class History:
+    """
+    The last events and changes, and the number of members over time.
+
+    :param now: returns the time in seconds since 1970.
+    :param on_record: called with every new record, and with a query's record when it changes.
+    :ivar began: when `start` was called, in milliseconds since 1970.
+    :ivar last_changes: the last change of every member that has changed since then, by name.
+    :ivar by_status: the number of members by status.
+    """
+
+    def __init__(self, now: Callable[[], float], on_record: Callable[[Record], None]) -> None:
+        self.began: int | None = None
+        self.last_changes: dict[str, dict[str, Any]] = {}
+        self.by_status: Counter[str] = Counter()
+        self._now = now
+        self._on_record = on_record
+        self._last_id = 0
+        self._records: dict[str, deque[Record]] = {}  # by type
+        self._samples: deque[Sample] = deque(maxlen=_SAMPLES_PER_DAY)
+        self._own_queries: list[tuple[str, bytes]] = []  # their names and payloads
+
+    def _now_ms(self) -> int:
+        return int(self._now() * 1000)
+
+    # -- records
+
+    @property
+    def records(self) -> list[Record]:
+        """The last records of every type, the oldest first."""
+        records = itertools.chain(*self._records.values())
+        return sorted(records, key=lambda record: record["id"])
+
+    def record_event(self, event: Event | Gap) -> None:
+        """Store and publish an event or a gap."""
+        if isinstance(event, QueryEvent) and (event.name, event.payload) in self._own_queries:
+            return  # record_query has already recorded it
+
+        now = self._now()
+        record = {**record_fields(event, now), "id": self._next_id()}
+
+        stored = {**record, "time": int(now * 1000)}
+        if isinstance(event, MemberEvent):
+            stored["members"] = [member["name"] for member in record["members"]]
+        self._store(stored)
+        self._on_record(record)
+
+    @contextmanager
+    def record_query(self, name: str, payload: bytes) -> Iterator[QueryRecorder]:
+        """Record a query of txserf itself. Send it inside the ``with`` block."""
+        now = self._now()
+        record = {
+            "type": "query",
+            "id": self._next_id(),
+            "name": name,
+            "payload": codec.readable(payload),
+            "time": int(now * 1000),
+        }
+        recorder = QueryRecorder(record, iso_date(now), self._on_record)
+        recorder.publish(done=False)
+        self._store(record)
+
+        self._own_queries.append((name, payload))
+        try:
+            yield recorder
+        finally:
+            self._own_queries.remove((name, payload))
+            recorder.publish(done=True)
+
+    def _next_id(self) -> int:
+        """Return the time in milliseconds, or more, so that ids also grow after a restart."""
+        self._last_id = max(self._last_id + 1, self._now_ms())
+        return self._last_id
+
+    def _store(self, record: Record) -> None:
+        record_type = record["type"]
+        if record_type not in self._records:
+            self._records[record_type] = deque(maxlen=_RECORDS_PER_TYPE)
+        self._records[record_type].append(record)
+
+    # -- members
+
+    def start(self) -> None:
+        """Record all later changes. Call this when all members are known."""
+        self.began = self._now_ms()
+        self._samples.append(self._current_sample(self.began))
+
+    def record_change(self, old: Member | None, new: Member | None) -> None:
+        """Record a change of a member. Before `start`, only count the member."""
+        now = self._now_ms()
+        self._close_interval(now)
+
+        old_status = None
+        if old is not None:
+            old_status = str(old.status)
+            self.by_status[old_status] -= 1
+            self.last_changes.pop(old.name, None)
+        if new is not None:
+            self.by_status[str(new.status)] += 1
+
+        if self.began is None:
+            return
+        if new is not None:
+            event_type = _event_type(old_status, new.status)
+            self.last_changes[new.name] = {"type": event_type, "time": now, "before": old_status}
+        self._add_sample(now)
+
+    @property
+    def samples(self) -> list[Sample]:
+        """The worst sample of every interval with changes."""
+        self._close_interval(self._now_ms())
+        return list(self._samples)
+
+    def _current_sample(self, time: int) -> Sample:
+        return Sample(time, self.by_status["alive"], self.by_status["failed"])
+
+    def _add_sample(self, time: int) -> None:
+        sample = self._current_sample(time)
+        last = self._samples[-1]
+        if time < last.interval_end:
+            if sample.is_worse_than(last):
+                self._samples[-1] = sample
+        elif sample.alive != last.alive or sample.failed != last.failed:
+            self._samples.append(sample)
+
+    def _close_interval(self, now: int) -> None:
+        """Add the final numbers of the last interval, because its sample has the worst ones."""
+        if not self._samples:
+            return
+        end = self._samples[-1].interval_end
+        if end <= now:
+            self._add_sample(end)
+
+
+class QueryRecorder:
+    """
+    The acks and answers of a query that txserf has sent.
+
+    :param record: the query's record in the history, which is updated in place.
+    :param date: when the query was sent, in ISO 8601.
+    :param on_record: called with the updated record.
+    """
+
+    def __init__(self, record: Record, date: str, on_record: Callable[[Record], None]) -> None:
+        self._record = record
+        self._date = date
+        self._on_record = on_record
+        self._nodes_by_answer: dict[str, list[str]] = {}
+        self._nodes_by_error: dict[str, list[str]] = {}
+        self._asked: dict[str, None] = {}  # an ordered set
+        self._updates = 0
+        self._published_updates = 0
+
+    def add_response(self, response: Ack | Answer) -> None:
+        """Add an ack or an answer. A node that has only sent an ack counts as missing."""
+        self._asked[response.node] = None
+        match response:
+            case Answer(error=str(reason)):
+                self._nodes_by_error.setdefault(reason, []).append(response.node)
+            case Answer():
+                answer = codec.readable(response.payload)
+                self._nodes_by_answer.setdefault(answer, []).append(response.node)
+        self._publish_throttled()
+
+    def add_missing(self, nodes: list[str]) -> None:
+        """Add the nodes that never answered."""
+        self._asked.update(dict.fromkeys(nodes))
+        self._publish_throttled()
+
+    def publish(self, done: bool) -> None:
+        """Update the record, and publish it."""
+        failed = list(itertools.chain(*self._nodes_by_error.values()))
+        answered = set(failed).union(*self._nodes_by_answer.values())
+        self._record["asked"] = len(self._asked)
+        self._record["answers"] = self._nodes_by_answer
+        self._record["errors"] = self._nodes_by_error
+        self._record["failed"] = failed
+        self._record["missing"] = [node for node in self._asked if node not in answered]
+        self._record["done"] = done
+        self._on_record({**self._record, "time": self._date})
+
+    def _publish_throttled(self) -> None:
+        # Wait for 10 % more updates, because a record for each of 2,000 answers would need 80 MB.
+        self._updates += 1
+        if self._updates > 1.1 * self._published_updates:
+            self._published_updates = self._updates
+            self.publish(done=False)
+
+
+def _event_type(old_status: str | None, new_status: str) -> str:
+    """Return the type of the member event that corresponds to a change."""
+    if new_status == old_status:
+        return "member-update"
+    if new_status == MemberStatus.FAILED:
+        return "member-failed"
+    if new_status in (MemberStatus.LEAVING, MemberStatus.LEFT):
+        return "member-leave"
+    return "member-join"

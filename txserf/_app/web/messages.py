@@ -1,0 +1,137 @@
+"""Parse HTTP requests, and send responses."""
+
+from __future__ import annotations
+
+import json
+from typing import TypeVar
+from urllib.parse import parse_qsl
+
+import msgspec
+from twisted.python.failure import Failure
+from twisted.web import http
+from twisted.web.server import Request
+
+from txserf._core.rpc.arguments import did_you_mean
+from txserf._support.log import Logger
+from txserf.errors import InvalidRequest, RequestTimeout, RpcError, SerfError, reason_text
+
+_log = Logger(namespace="txserf.service")
+
+#: The largest body of a request in bytes.
+BODY_LIMIT = 1 << 16
+
+#: The highest number of parameters in a request, and of filters for events.
+PARAMETERS_LIMIT = 32
+
+# The HTTP status for errors of a call to the agent. The first match counts.
+_STATUSES = {
+    InvalidRequest: http.BAD_REQUEST,
+    UnicodeEncodeError: http.BAD_REQUEST,
+    RpcError: http.BAD_GATEWAY,
+    RequestTimeout: http.GATEWAY_TIMEOUT,
+    SerfError: http.SERVICE_UNAVAILABLE,
+}
+
+_Body = TypeVar("_Body", bound=msgspec.Struct)
+
+
+class HTTPError(Exception):
+    """
+    An error response. The text tells the client why the request failed.
+
+    :ivar status: the HTTP status.
+    :ivar headers: additional headers.
+    """
+
+    def __init__(self, status: int, text: str, **headers: str) -> None:
+        super().__init__(text)
+        self.status = status
+        self.headers = headers
+
+
+def parse_parameters(request: Request, *known: str) -> dict[str, list[str]]:
+    """Return the values of every parameter. ``tag.NAME`` allows any name after the dot."""
+    query = request.uri.partition(b"?")[2].decode("ascii", "surrogateescape")
+    try:
+        pairs = parse_qsl(
+            query,
+            keep_blank_values=True,
+            strict_parsing=bool(query),
+            errors="surrogateescape",
+            max_num_fields=PARAMETERS_LIMIT,
+        )
+    except ValueError:
+        reason = f"invalid parameters; use NAME=VALUE&NAME=VALUE, and at most {PARAMETERS_LIMIT}"
+        raise HTTPError(http.BAD_REQUEST, reason) from None
+
+    parameters: dict[str, list[str]] = {}
+    for name, value in pairs:
+        is_tag = name.startswith("tag.") and "tag.NAME" in known
+        if name not in known and not is_tag:
+            raise HTTPError(http.BAD_REQUEST, f"there is no parameter {name!r}{_hint(name, known)}")
+        parameters.setdefault(name, []).append(value)
+    return parameters
+
+
+def _hint(name: str, known: tuple[str, ...]) -> str:
+    if not known:
+        return "; this path has none"
+    return did_you_mean(name, known) or f"; use {', '.join(known)}"
+
+
+def parse_body(request: Request, body_type: type[_Body]) -> _Body:
+    """Return the JSON body of a request that has no parameters."""
+    parse_parameters(request)
+    assert request.content is not None
+    body = request.content.read()
+    if len(body) > BODY_LIMIT:
+        reason = f"the body is larger than {BODY_LIMIT} bytes"
+        raise HTTPError(http.REQUEST_ENTITY_TOO_LARGE, reason)
+    try:
+        # msgspec's own parser refuses "\udcff", which is how clients write a byte of a payload.
+        return msgspec.convert(json.loads(body), body_type)
+    except msgspec.ValidationError as error:
+        reason = f"invalid body: {error}; the fields are {', '.join(body_type.__struct_fields__)}"
+        raise HTTPError(http.BAD_REQUEST, reason) from None
+    except (ValueError, RecursionError):
+        raise HTTPError(http.BAD_REQUEST, "the body is not JSON") from None
+
+
+def client_address(request: Request) -> str:
+    peer = request.getClientAddress()
+    return str(getattr(peer, "host", peer))  # UNIX sockets have no host
+
+
+def encode_json(value: object) -> bytes:
+    """Return JSON in ASCII, because some names are not valid in UTF-8."""
+    return json.dumps(value).encode("ascii") + b"\n"
+
+
+def send_response(request: Request, body: object) -> None:
+    """Send bytes unchanged, and other values as JSON."""
+    if not isinstance(body, bytes):
+        body = encode_json(body)
+    if request.code != http.NOT_MODIFIED:
+        request.setHeader("content-length", str(len(body)))
+    request.write(body)
+    request.finish()
+
+
+def send_error(request: Request, failure: Failure) -> None:
+    """Send the response to a failed request."""
+    error = _as_http_error(request, failure)
+    request.setResponseCode(error.status)
+    for name, value in error.headers.items():
+        request.setHeader(name.replace("_", "-"), value)
+    send_response(request, {"error": str(error)})
+
+
+def _as_http_error(request: Request, failure: Failure) -> HTTPError:
+    error = failure.value
+    if isinstance(error, HTTPError):
+        return error
+    for error_type, status in _STATUSES.items():
+        if isinstance(error, error_type):
+            return HTTPError(status, reason_text(failure))
+    _log.failure("the request to {path} failed", failure, path=request.path)
+    return HTTPError(http.INTERNAL_SERVER_ERROR, "internal error; see the log of txserf")

@@ -1,0 +1,228 @@
+"""
+The metrics of ``twistd txserf`` for Prometheus.
+
+This module needs ``prometheus_client``, which you install with ``pip install prometheus_client``.
+Labels never contain text from the network.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+from prometheus_client import CollectorRegistry, Counter, Histogram
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+
+from txserf._app.web.cluster_monitor import ClusterMonitor
+from txserf._cluster.handlers.observer import Observer, Outcome
+from txserf._cluster.handlers.service import RouterService
+from txserf._core.rpc.model import MemberStatus
+
+
+@attrs.frozen
+class MetricSpec:
+    """A metric: its kind as Prometheus calls it, and the names of its labels."""
+
+    name: str
+    kind: str
+    help: str
+    labels: tuple[str, ...] = ()
+
+
+CONNECTED = MetricSpec("txserf_connected", "gauge", "Whether txserf is connected to an agent.")
+CONNECTIONS = MetricSpec(
+    "txserf_connections_total",
+    "counter",
+    "Connections to agents since the start.",
+)
+FAILOVERS = MetricSpec(
+    "txserf_failovers_total",
+    "counter",
+    "Switches to another agent after a connection was lost.",
+)
+GAPS = MetricSpec(
+    "txserf_gaps_total",
+    "counter",
+    "Interruptions of the event stream, during which events may have been missed.",
+)
+EVENTS = MetricSpec(
+    "txserf_events_total",
+    "counter",
+    "Events that arrived and have a handler.",
+    ("type",),
+)
+DUPLICATES = MetricSpec(
+    "txserf_duplicates_total",
+    "counter",
+    "Events that arrived again and were not handled again.",
+    ("type",),
+)
+DROPPED = MetricSpec(
+    "txserf_dropped_total",
+    "counter",
+    "Events that were discarded because the queue was full or the service stopped.",
+)
+UNREADABLE = MetricSpec(
+    "txserf_unreadable_total",
+    "counter",
+    "Events that txserf could not read and skipped.",
+)
+QUEUED = MetricSpec("txserf_queued", "gauge", "Events that are waiting for their handlers.")
+WORKING = MetricSpec("txserf_working", "gauge", "Events whose handlers are running.")
+DURATION = MetricSpec(
+    "txserf_handler_seconds",
+    "histogram",
+    "Duration of handlers in seconds.",
+    ("handler",),
+)
+RESULTS = MetricSpec(
+    "txserf_handler_results_total",
+    "counter",
+    "Finished handlers by result: ok, failed, timeout or cancelled.",
+    ("handler", "result"),
+)
+AGENT_UP = MetricSpec("serf_agent_up", "gauge", "Whether the agent is connected and sends events.")
+MEMBERS = MetricSpec(
+    "serf_members",
+    "gauge",
+    "Members by status, as the agent sees them.",
+    ("status",),
+)
+SERF_EVENTS = MetricSpec(
+    "serf_events_total",
+    "counter",
+    "Events that the agent reported, by type.",
+    ("type",),
+)
+
+METRICS = (
+    AGENT_UP,
+    MEMBERS,
+    SERF_EVENTS,
+    CONNECTED,
+    CONNECTIONS,
+    FAILOVERS,
+    GAPS,
+    EVENTS,
+    DUPLICATES,
+    DROPPED,
+    UNREADABLE,
+    QUEUED,
+    WORKING,
+    DURATION,
+    RESULTS,
+)
+
+# The limits of the buckets for the duration of handlers, in seconds. A deploy can take minutes.
+_DURATION_BUCKETS = (0.01, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800)
+
+
+def _register_counter(spec: MetricSpec, registry: CollectorRegistry) -> Counter:
+    return Counter(spec.name, spec.help, spec.labels, registry=registry)
+
+
+class HandlerMetrics(Observer):
+    """
+    The metrics that are counted while a router handles events.
+
+    :ivar registry: contains these metrics.
+    """
+
+    def __init__(self) -> None:
+        self.registry = CollectorRegistry()
+        self._gaps = _register_counter(GAPS, self.registry)
+        self._events = _register_counter(EVENTS, self.registry)
+        self._duplicates = _register_counter(DUPLICATES, self.registry)
+        self._results = _register_counter(RESULTS, self.registry)
+        self._seconds = Histogram(
+            DURATION.name,
+            DURATION.help,
+            DURATION.labels,
+            registry=self.registry,
+            buckets=_DURATION_BUCKETS,
+        )
+
+    def arrived(self, type: str) -> None:
+        self._events.labels(type).inc()
+
+    def duplicate(self, type: str) -> None:
+        self._duplicates.labels(type).inc()
+
+    def resumed(self) -> None:
+        self._gaps.inc()
+
+    def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
+        self._seconds.labels(handler).observe(duration)
+        self._results.labels(handler, outcome.value).inc()
+
+
+class Metrics(Collector):
+    """
+    All metrics of one daemon. Most of them are read when Prometheus asks.
+
+    :param service: the router's service.
+    :param handler_metrics: the observer of that service.
+    :param monitor: the members and events of the cluster.
+    """
+
+    def __init__(
+        self, service: RouterService, handler_metrics: HandlerMetrics, monitor: ClusterMonitor
+    ) -> None:
+        self._service = service
+        self._monitor = monitor
+        self._registry = handler_metrics.registry
+        self._registry.register(self)
+
+    def exposition(self, accept: str) -> tuple[bytes, str]:
+        """
+        Return all metrics, and their content type.
+
+        :param accept: the ``Accept`` header, which chooses the format. An invalid one is ignored.
+        """
+        try:
+            encoder, content_type = choose_encoder(accept)
+        except (ValueError, TypeError):  # a version such as a.b, or one with 5,000 digits
+            encoder, content_type = choose_encoder("")
+        return encoder(self._registry), content_type
+
+    def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
+        """Return the metrics of the cluster, the connection and the service."""
+        yield _gauge_family(AGENT_UP, self._monitor.unready is None)
+        if self._monitor.has_members:
+            yield self._members_by_status()
+        yield self._events_by_type()
+
+        serf = self._service.serf
+        yield _gauge_family(CONNECTED, serf.why_disconnected is None)
+        yield _counter_family(CONNECTIONS, serf.connections)
+        yield _counter_family(FAILOVERS, serf.failovers)
+
+        yield _counter_family(DROPPED, self._service.dropped)
+        yield _counter_family(UNREADABLE, self._service.unreadable)
+        yield _gauge_family(QUEUED, self._service.queued)
+        yield _gauge_family(WORKING, self._service.working)
+
+    def _members_by_status(self) -> GaugeMetricFamily:
+        counts = self._monitor.count_by_status()
+        family = GaugeMetricFamily(MEMBERS.name, MEMBERS.help, labels=MEMBERS.labels)
+        for status in MemberStatus:
+            family.add_metric([str(status)], counts.pop(str(status), 0))
+        if counts:  # a later Serf release may have another status
+            family.add_metric(["other"], counts.total())
+        return family
+
+    def _events_by_type(self) -> CounterMetricFamily:
+        family = CounterMetricFamily(SERF_EVENTS.name, SERF_EVENTS.help, labels=SERF_EVENTS.labels)
+        for event_type, count in self._monitor.event_counts.items():
+            family.add_metric([event_type], count)
+        return family
+
+
+def _gauge_family(spec: MetricSpec, value: float) -> GaugeMetricFamily:
+    return GaugeMetricFamily(spec.name, spec.help, value)
+
+
+def _counter_family(spec: MetricSpec, value: float) -> CounterMetricFamily:
+    return CounterMetricFamily(spec.name, spec.help, value)

@@ -1,0 +1,75 @@
+"""Select members by the patterns of an HTTP client, which may not cost more than the whole list."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+
+from twisted.web import http
+
+from txserf._app.web.cluster_monitor import ClusterMonitor
+from txserf._app.web.messages import PARAMETERS_LIMIT, HTTPError
+from txserf._core.rpc import codec
+from txserf._core.rpc.model import Member, MemberStatus
+
+#: The parameters that select members.
+SELECTORS = ("status", "name", "tag.NAME")
+
+# The patterns that a client may send. Others, such as "(a+)+", could block the process.
+_TEXT = r"(?:[^\\*+?(){}\[\]|^$]|\\\W)*"
+_WILDCARD = rf"\.([*+])({_TEXT})"
+_SAFE_PATTERN = re.compile(rf"{_TEXT}(?:{_WILDCARD})?(?:\|{_TEXT}(?:{_WILDCARD})?)*")
+
+# Python caches 512 compiled patterns of any length, and each character takes about 14 bytes.
+_CACHEABLE_LENGTH = 1024
+
+
+def select_members(
+    monitor: ClusterMonitor, parameters: Mapping[str, Collection[str]]
+) -> list[Member]:
+    """Return the members that match one pattern of every parameter."""
+    if not monitor.has_members:
+        reason = f"the members are not known yet: {monitor.unready}"
+        raise HTTPError(http.SERVICE_UNAVAILABLE, reason, retry_after="1")
+
+    patterns = {key: _safe_pattern(key, "|".join(values)) for key, values in parameters.items()}
+    if any(len(pattern) > _CACHEABLE_LENGTH for pattern in patterns.values()):
+        re.purge()
+
+    name = re.compile(patterns.pop("name", ".*"), re.DOTALL)
+    status = patterns.pop("status", ".*")
+    if not any(re.fullmatch(status, known) for known in MemberStatus):
+        raise HTTPError(http.BAD_REQUEST, f"unknown status; use {', '.join(MemberStatus)}")
+    tags = {key.removeprefix("tag."): pattern for key, pattern in patterns.items()}
+
+    members = monitor.view.select(status=status, tags=tags)
+    return [member for member in members if name.fullmatch(codec.readable(member.name))]
+
+
+def _safe_pattern(parameter: str, pattern: str) -> str:
+    too_many_parts = pattern.count("|") >= PARAMETERS_LIMIT
+    if too_many_parts or not _SAFE_PATTERN.fullmatch(pattern):
+        reason = (
+            f"{parameter}: this pattern is too complex; "
+            "use plain text, '|' and '.', and '.*' once in each part"
+        )
+        raise HTTPError(http.BAD_REQUEST, reason)
+    return re.sub(_WILDCARD, _without_backtracking, pattern)
+
+
+def _without_backtracking(wildcard: re.Match[str]) -> str:
+    """
+    Return an equal pattern for ``.*`` and the text after it, up to the end of the value.
+
+    ``.*`` alone would try that text at every position: 1,000 long, hostile tags took 30 s.
+    """
+    quantifier, suffix = wildcard.groups()
+    unescaped_suffix = re.sub(r"\\(.)", r"\1", suffix, flags=re.DOTALL)
+    min_length = len(unescaped_suffix)
+    if quantifier == "+":
+        min_length += 1
+
+    # A lookahead with a backreference acts as an atomic group, which Python 3.10 does not have.
+    group = f"_{wildcard.start()}"
+    skip_to_end = rf"(?=(?P<{group}>.{{{min_length},}}))(?P={group})"
+    return rf"{skip_to_end}(?<={suffix})"

@@ -1,0 +1,101 @@
+"""The service that listens on the endpoint of ``--http``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.application.service import Service
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
+from twisted.internet.endpoints import serverFromString
+from twisted.internet.interfaces import IListeningPort, IStreamServerEndpoint
+from twisted.python.failure import Failure
+
+from txserf._app.config.settings import ConfigError
+from txserf._app.web.server import LimitedSite
+from txserf._core.connection.hosts import address_label, port_number
+from txserf._support.log import Logger
+
+_log = Logger(namespace="txserf.service")
+
+
+def parse_endpoint(reactor: object, text: str) -> IStreamServerEndpoint:
+    """
+    Return the endpoint for the value of ``--http``.
+
+    :param text: a port of 127.0.0.1, or a server endpoint such as ``unix:/run/txserf.http``.
+    :raises ConfigError: for any other text.
+    """
+    if text.isdecimal():
+        if port_number(text) is None:
+            raise ConfigError(f"--http must be a port from 1 to 65535, not {text}")
+        text = f"tcp:{text}:interface=127.0.0.1"
+    try:
+        endpoint: IStreamServerEndpoint = serverFromString(reactor, text)
+    except Exception as error:  # a plugin can raise anything
+        raise ConfigError(f"--http: {text!r} is not a server endpoint: {error}") from None
+    return endpoint
+
+
+class WebService(Service):
+    """
+    A service that serves a site, and listens before ``twistd`` drops privileges.
+
+    :param failed: called with the reason if it cannot listen.
+    :ivar address: such as ``http://127.0.0.1:9100/``, or None until the service listens.
+    """
+
+    def __init__(
+        self,
+        endpoint: IStreamServerEndpoint,
+        site: LimitedSite,
+        failed: Callable[[BaseException], object],
+    ) -> None:
+        self._endpoint = endpoint
+        self._site = site
+        self._failed = failed
+        self._listening: Deferred[Any] | None = None
+        self.address: str | None = None
+
+    def privilegedStartService(self) -> None:
+        super().privilegedStartService()
+        self._listening = maybeDeferred(self._endpoint.listen, self._site)
+        self._listening.addCallbacks(self._listen_succeeded, self._listen_failed)
+
+    def startService(self) -> None:
+        """Start to listen, unless `privilegedStartService` was called."""
+        super().startService()
+        if self._listening is None:
+            self.privilegedStartService()
+
+    def stopService(self) -> Deferred[None]:
+        """Stop listening, and close all connections."""
+        super().stopService()
+        listening = self._listening
+        self._listening = None
+        assert listening is not None
+
+        listening.cancel()
+        self._site.close()
+        return listening.addCallback(_stop_listening)
+
+    def _listen_succeeded(self, port: IListeningPort) -> IListeningPort:
+        host: Any = port.getHost()
+        if hasattr(host, "port"):
+            self.address = f"http://{address_label(host.host, host.port)}/"
+        else:
+            self.address = str(host)
+        _log.info("serving the cluster on {address}", address=self.address)
+        return port
+
+    def _listen_failed(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            _log.error("--http: {reason}", reason=failure.getErrorMessage())
+            assert failure.value is not None
+            self._failed(failure.value)
+
+
+def _stop_listening(port: IListeningPort | None) -> Deferred[None] | None:
+    if port is None:  # listening has failed or was cancelled
+        return None
+    return port.stopListening()

@@ -1,0 +1,212 @@
+"""Send server-sent events to many HTTP clients."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import LoopingCall
+from twisted.web import http
+from twisted.web.server import Request
+
+from txserf._app.formatting.records import record_fields
+from txserf._app.web.history import Record, without_answers
+from txserf._app.web.messages import HTTPError, client_address
+from txserf._app.web.security import AccessControl
+from txserf._app.web.server import LimitedChannel
+from txserf._core.rpc.filters import EventFilter
+from txserf._core.rpc.model import Gap
+from txserf._support.log import Logger
+from txserf._support.reactors import time_of_day
+
+_log = Logger(namespace="txserf.service")
+
+#: The highest number of clients that read events.
+SUBSCRIBERS_LIMIT = 500
+
+#: The most bytes of events that wait for a slow client, or for clients that reconnect.
+BACKLOG_LIMIT = 1 << 20
+
+# Seconds between two comments, which tell a client that the connection is alive.
+_KEEPALIVE_INTERVAL = 15.0
+
+
+def encode_sse(data: object, event_type: str = "message") -> bytes:
+    """Return a server-sent event."""
+    text = f"data: {json.dumps(data)}\n\n"
+    if event_type != "message":
+        text = f"event: {event_type}\n{text}"
+    return text.encode("ascii")
+
+
+def _encode_record(record: Record, event_id: int) -> bytes:
+    id_line = f"id: {event_id}\n".encode()
+    if record["type"] == "gap":
+        return id_line + encode_sse(record, "gap")
+    return id_line + encode_sse(record)
+
+
+@attrs.frozen
+class _EncodedEvent:
+    """
+    A record of the history, ready to be sent.
+
+    :ivar public: the event for everybody.
+    :ivar private: the event for clients with the token, or nothing if it is the same.
+    """
+
+    id: int
+    type: str
+    name: str | None
+    public: bytes
+    private: bytes
+
+    @property
+    def size(self) -> int:
+        return len(self.public) + len(self.private)
+
+
+class SSESubscriber:
+    """
+    A client that reads server-sent events, and is disconnected if it is too slow.
+
+    :param filters: select the events of the cluster that it receives.
+    """
+
+    def __init__(
+        self,
+        request: Request,
+        filters: Iterable[EventFilter],
+        clock: IReactorTime,
+    ) -> None:
+        assert isinstance(request.channel, LimitedChannel)
+        self.request = request
+        self._channel = request.channel
+        self._filters = {(event_filter.type, event_filter.name) for event_filter in filters}
+        request.setHeader("content-type", "text/event-stream; charset=utf-8")
+        request.setHeader("x-accel-buffering", "no")  # otherwise nginx delays events
+        # The first comment tells the client that it will receive all later events.
+        self._keepalive = LoopingCall(self.write, b":\n\n")
+        self._keepalive.clock = clock
+        self._keepalive.start(_KEEPALIVE_INTERVAL)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the client was disconnected because it was too slow."""
+        return self._channel.is_aborted and self._channel.buffered > 0
+
+    def matches(self, event_type: str, name: str | None) -> bool:
+        # A lookup, so that a client cannot make every event expensive by sending many filters.
+        matching_filters = [("*", None), (event_type, None), (event_type, name)]
+        return not self._filters.isdisjoint(matching_filters)
+
+    def write(self, data: bytes) -> None:
+        """Write an event, unless the client is too slow. A single event may exceed the limit."""
+        if self._channel.is_aborted:
+            return
+        if self._channel.buffered > BACKLOG_LIMIT:
+            self._channel.abort()
+        else:
+            self.request.write(data)
+
+    def finish(self) -> None:
+        """End the response if the client is still connected."""
+        self._keepalive.stop()
+        if self.is_cut_off:
+            address = client_address(self.request)
+            _log.warn("disconnected {address}, because it reads events too slowly", address=address)
+        if self.request.channel is not None:
+            self.request.finish()
+
+
+class SSEBroadcaster:
+    """
+    All subscribers, and the last events for those that reconnect.
+
+    :ivar cut_off: how many subscribers were disconnected because they were too far behind.
+    """
+
+    def __init__(self, access: AccessControl, clock: IReactorTime) -> None:
+        self.subscribers: list[SSESubscriber] = []
+        self.cut_off = 0
+        self._access = access
+        self._clock = clock
+        self._backlog: deque[_EncodedEvent] = deque()
+        self._backlog_size = 0
+        self._last_id = int(time_of_day(clock) * 1000)
+        self._last_discarded_id = self._last_id
+
+    def check_capacity(self, request: Request) -> None:
+        """Refuse a request if there are too many subscribers."""
+        if len(self.subscribers) >= SUBSCRIBERS_LIMIT:
+            request.channel.persistent = False
+            reason = f"there are already {SUBSCRIBERS_LIMIT} readers; try again later"
+            raise HTTPError(http.SERVICE_UNAVAILABLE, reason, connection="close")
+
+    @contextmanager
+    def subscribe(
+        self,
+        request: Request,
+        filters: Iterable[EventFilter] = (),
+    ) -> Iterator[SSESubscriber]:
+        """Send server-sent events until the end of the block."""
+        subscriber = SSESubscriber(request, filters, self._clock)
+        self.subscribers.append(subscriber)
+        try:
+            yield subscriber
+        finally:
+            self.subscribers.remove(subscriber)
+            if subscriber.is_cut_off:
+                self.cut_off += 1
+            subscriber.finish()
+
+    def publish(self, record: Record) -> None:
+        """Send a record of the history to the subscribers whose filters match it."""
+        # All records of a query have the same id, but each event needs one of its own.
+        self._last_id = max(record["id"], self._last_id + 1)
+        public = _encode_record(without_answers(record), self._last_id)
+        private = b""
+        if "answers" in record:
+            private = _encode_record(record, self._last_id)
+        event = _EncodedEvent(self._last_id, record["type"], record.get("name"), public, private)
+
+        self._backlog.append(event)
+        self._backlog_size += event.size
+        while self._backlog_size > BACKLOG_LIMIT:
+            discarded = self._backlog.popleft()
+            self._backlog_size -= discarded.size
+            self._last_discarded_id = discarded.id
+
+        for subscriber in list(self.subscribers):
+            data = self._data_for(subscriber, event)
+            if data:
+                subscriber.write(data)
+
+    def replay(self, subscriber: SSESubscriber) -> None:
+        """Send the events after a client's ``Last-Event-ID``, or a gap if some were discarded."""
+        header = subscriber.request.getHeader(b"last-event-id") or b""
+        if not re.fullmatch(rb"\d{1,20}", header):
+            return
+
+        seen_id = int(header)
+        if self._last_discarded_id <= seen_id <= self._last_id:
+            missed = [event for event in self._backlog if event.id > seen_id]
+            subscriber.write(b"".join(self._data_for(subscriber, event) for event in missed))
+        else:
+            now = time_of_day(self._clock)
+            gap = Gap(min(seen_id / 1000, now), now)
+            record = {**record_fields(gap, now), "id": self._last_id}
+            subscriber.write(_encode_record(record, self._last_id))
+
+    def _data_for(self, subscriber: SSESubscriber, event: _EncodedEvent) -> bytes:
+        if not subscriber.matches(event.type, event.name):
+            return b""
+        # The token is checked for every event, because a reload can revoke it.
+        if event.private and self._access.is_authorized(subscriber.request):
+            return event.private
+        return event.public

@@ -1,0 +1,283 @@
+"""`ServiceEndpoint`: connects to a member that is alive."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import NoReturn, TypeVar
+from weakref import WeakKeyDictionary
+
+from twisted.internet import error
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
+from zope.interface import implementer
+
+from txserf import constant
+from txserf._cluster.membership.matching import MemberMatcher, TagMatch
+from txserf._cluster.membership.view import ClusterView
+from txserf._core.connection.hosts import Host, port_number
+from txserf._core.rpc.model import Member
+from txserf._support.log import Logger
+from txserf._support.text import encodable
+from txserf.errors import (
+    ConnectError,
+    InvalidRequest,
+    NoMember,
+    SerfError,
+    failures_text,
+    reason_text,
+)
+
+T = TypeVar("T")
+
+_log = Logger(namespace="txserf.cluster")
+
+_POLICIES = ("random", "round-robin", "nearest")
+
+_MAX_PORT = 65535
+
+# Seconds for which a member is tried last after a failure, like nginx's fail_timeout.
+_FAIL_TIMEOUT = 10.0
+
+# For each view and port (or its tag): until when a member is tried last. Endpoints share this,
+# because many programs create a new endpoint for every connection.
+_avoided_members: WeakKeyDictionary[ClusterView, dict[object, dict[str, float]]] = (
+    WeakKeyDictionary()
+)
+
+
+@implementer(IStreamClientEndpoint)
+class ServiceEndpoint:
+    """
+    An endpoint that connects to a member that is alive and has the given tags.
+
+    ::
+
+        endpoint = txserf.ServiceEndpoint(view, port=8080, role="web")
+        protocol = await endpoint.connect(factory)
+
+    It is an ``IStreamClientEndpoint``, so you can use it wherever Twisted accepts a client
+    endpoint.
+
+    :param view: the view that contains the members. The first ``connect()`` starts it.
+    :param port: the port to connect to. Give either *port* or *port_tag*.
+    :param port_tag: the tag that contains a member's port.
+    :param policy: how a member is chosen. ``random``: at random. ``round-robin``: the next one in
+        the order of names, beginning at a random one. ``nearest``: the one with the shortest
+        estimated round trip from the agent (`ClusterView.nearest`). Members with an unknown
+        distance come last, in random order. While the agent is unreachable, all distances are
+        unknown.
+    :param tags: as for `ClusterView.select`, like *more_tags*.
+    :raises InvalidRequest: for an invalid argument.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        *,
+        port: int | None = None,
+        port_tag: str | None = None,
+        policy: str = "random",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> None:
+        if not isinstance(view, ClusterView):
+            raise InvalidRequest(
+                f"ServiceEndpoint: view must be a txserf.ClusterView, not {type(view)}"
+            )
+        _check_port(port, port_tag)
+        if policy not in _POLICIES:
+            raise InvalidRequest(
+                f"ServiceEndpoint: policy must be one of {', '.join(_POLICIES)}, not {policy!r}"
+            )
+        MemberMatcher("ServiceEndpoint", "alive", tags, more_tags)  # only to check the tags
+
+        self._view = view
+        self._port = port
+        self._port_tag = port_tag
+        self._policy = policy
+        self._tags = {**tags, **more_tags}
+        self._last_chosen: str | None = None  # a member's name, for round-robin
+        avoided_by_port = _avoided_members.setdefault(view, {})
+        self._avoid_until = avoided_by_port.setdefault(port or port_tag, {})
+
+    def __repr__(self) -> str:
+        return f"<ServiceEndpoint: {self._describe_tags()}>"
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        """
+        Connect to a member, or to the next one if that fails.
+
+        It first waits until the view is ready. It tries every member at most once, for
+        ``constant.CONNECT_TIMEOUT`` seconds. After a failed attempt, that member is tried last for
+        ten seconds.
+
+        :returns: a Deferred of the protocol, which you can cancel. It fails with `NoMember` if no
+            member is alive and has the tags, and with `ConnectError` if none of them could be
+            reached. A stopped view fails it with `Disconnected`. An exception in *protocolFactory*
+            also fails it, without trying the next member.
+        """
+
+        def connect_to(name: str, host: Host) -> Deferred[IProtocol]:
+            endpoint = host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
+            return endpoint.connect(protocolFactory)
+
+        return self.try_members(connect_to)
+
+    def try_members(self, attempt: Callable[[str, Host], Deferred[T]]) -> Deferred[T]:
+        """
+        Call *attempt* with the name and host of each member until it connects. Return its result.
+
+        :meta private:
+        """
+        return Deferred.fromCoroutine(self._try_members(attempt))
+
+    async def _try_members(self, attempt: Callable[[str, Host], Deferred[T]]) -> T:
+        await self._view.when_ready()
+        for name in tuple(self._avoid_until):
+            if name not in self._view.members:
+                del self._avoid_until[name]
+
+        by_distance: list[str] = []
+        if self._policy == "nearest":
+            by_distance = await self._names_by_distance()
+
+        failures: list[tuple[str, BaseException]] = []
+        for member in self._candidates(by_distance):
+            label = member.name
+            try:
+                host = self._host_of(member)
+                label += f" ({host.label})"
+                with self._recording_failure(member.name):
+                    return await attempt(member.name, host)
+            except (error.ConnectError, OSError) as reason:
+                failures.append((encodable(label), reason))
+
+        if failures:
+            reasons = failures_text(failures)
+            text = f"cannot connect to any member with {self._describe_tags()}: {reasons}"
+            raise ConnectError(text, failures=tuple(failures))
+
+        text = f"no member is alive and has {self._describe_tags()}"
+        if self._view.stale:
+            text += "; this may be out of date, because the agent is unreachable"
+        raise NoMember(text)
+
+    def _candidates(self, by_distance: list[str]) -> Iterator[Member]:
+        """Yield every matching member once, in the order in which they should be tried."""
+        tried: set[str] = set()
+        while True:
+            # Select again every time, because members can fail and join during an attempt.
+            matching = self._view.select(tags=self._tags)
+            untried = [member for member in matching if member.name not in tried]
+            if not untried:
+                return
+
+            preferred = self._healthy(untried) or untried
+            member = self._choose(preferred, by_distance)
+            tried.add(member.name)
+            yield member
+
+    def _healthy(self, members: list[Member]) -> list[Member]:
+        """Return the members without a recent failure."""
+        now = self._view.serf.clock.seconds()
+        return [member for member in members if self._avoid_until.get(member.name, now) <= now]
+
+    @contextmanager
+    def _recording_failure(self, name: str) -> Iterator[None]:
+        """Avoid a member if the block fails, and stop avoiding it if the block succeeds."""
+        if name in self._avoid_until:
+            self._avoid(name)  # Only one caller has to wait to find out whether it is back.
+        try:
+            yield
+        except Exception:  # Cancelling counts, because the caller's timeout may be the shorter one.
+            self._avoid(name)
+            raise
+        self._avoid_until.pop(name, None)
+
+    def _avoid(self, name: str) -> None:
+        self._avoid_until[name] = self._view.serf.clock.seconds() + _FAIL_TIMEOUT
+
+    async def _names_by_distance(self) -> list[str]:
+        """Return the names of the members with a known distance, the nearest first."""
+        if self._view.stale:  # nearest() would wait for an agent
+            return []
+        try:
+            distances = await self._view.nearest(tags=self._tags)
+        except SerfError as reason:
+            _log.warn(
+                "choosing a member at random, not the nearest: {reason}", reason=reason_text(reason)
+            )
+            return []
+        return [member.name for member, _ in distances]
+
+    def _choose(self, members: list[Member], by_distance: list[str]) -> Member:
+        """
+        Return the member to connect to next.
+
+        :param members: at least one, in the order of names.
+        :param by_distance: the names of those with a known distance, the nearest first.
+        """
+        if self._policy == "round-robin":
+            if self._last_chosen is None:  # a program may create an endpoint for every connection
+                chosen = random.choice(members)
+            else:
+                following = (member for member in members if member.name > self._last_chosen)
+                chosen = next(following, members[0])
+            self._last_chosen = chosen.name
+            return chosen
+
+        if by_distance:
+            by_name = {member.name: member for member in members}
+            for name in by_distance:
+                if name in by_name:
+                    return by_name[name]
+        return random.choice(members)
+
+    def _host_of(self, member: Member) -> Host:
+        """Return a member's address and port. Raise `ConnectError` if one of them is unknown."""
+        if member.address is None:
+            _reject(member, "its address is unknown")
+        return Host(str(member.address), self._port_of(member))
+
+    def _port_of(self, member: Member) -> int:
+        if self._port_tag is None:
+            assert self._port is not None
+            return self._port
+
+        value = member.tags.get(self._port_tag)
+        if value is None:
+            _reject(member, f"it has no tag {self._port_tag!r}, which should contain its port")
+        port = port_number(value)
+        if port is None:
+            _reject(member, f"its tag {self._port_tag!r} is not a port number: {value!r}")
+        return port
+
+    def _describe_tags(self) -> str:
+        """Return the tags that a member must have, as text."""
+        parts = []
+        for tag, criterion in self._tags.items():
+            if isinstance(criterion, str):
+                parts.append(f"{tag}={criterion!r}")
+            else:
+                parts.append(tag)
+        return encodable(", ".join(parts)) or "any tags"
+
+
+def _check_port(port: object, port_tag: object) -> None:
+    if (port is None) == (port_tag is None):
+        raise InvalidRequest("ServiceEndpoint: give either port or port_tag")
+
+    if port is None:
+        if not isinstance(port_tag, str):
+            raise InvalidRequest(f"ServiceEndpoint: port_tag must be str, not {port_tag!r}")
+    elif type(port) is not int or not 0 < port <= _MAX_PORT:
+        raise InvalidRequest(
+            f"ServiceEndpoint: port must be an int from 1 to {_MAX_PORT}, not {port!r}"
+        )
+
+
+def _reject(member: Member, reason: str) -> NoReturn:
+    _log.warn("cannot connect to member {name}: {reason}", name=member.name, reason=reason)
+    raise ConnectError(reason)

@@ -1,0 +1,185 @@
+"""
+Recognizes user events that were already handled, also after a restart.
+
+Agents replay user events after a failover or when they rejoin their cluster. But a restarted
+cluster counts LTimes from 1 again, so that a new event can look exactly like an old one.
+
+The rule: an event is forgotten when, for a minute, every member that may know it has been alive or
+has left, and the agent's event clock has still not passed its LTime. If the agent is the only such
+member, nobody can replay anything, so every event is new.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from txserf._cluster.handlers.state_file import EventKey, StateFile, event_line, members_line
+from txserf._core.rpc.codec import as_bytes
+from txserf._core.rpc.model import Member, MemberStatus, UserEvent
+from txserf._core.serf.serf import Serf
+from txserf._core.serf.watcher import Snapshot
+from txserf._support.log import Logger
+from txserf.errors import SerfError, reason_text
+
+_log = Logger(namespace="txserf.handlers")
+
+# Agents replay the events of 512 LTimes, and several events can have the same LTime.
+_MAX_EVENTS = 2048
+
+# Seconds in which an agent learns the event clock of its cluster. Agents compare it every 30 s.
+_SYNC_PERIOD = 60.0
+
+# Seconds for which a repeated event waits for the member list.
+_MEMBERS_TIMEOUT = 2.0
+
+
+class Deduplicator:
+    """
+    The last 2,048 user events, and the members that could replay them.
+
+    :param path: the state file, or None to remember them only in memory.
+    """
+
+    def __init__(self, serf: Serf, path: Path | None) -> None:
+        self._serf = serf
+        self._path = path
+        self._file: StateFile | None = None
+        # From the oldest to the newest. The value says whether the handlers have finished.
+        self._events: dict[EventKey, bool] = {}
+        self._members: set[int] = set()  # checksums of their names
+        self._unconfirmed: set[EventKey] = set()  # the agent's event clock has not passed these
+        self._connection: object = None
+        self._all_alive_since: float | None = None
+
+    def open(self) -> None:
+        """Lock and read the state file. Raise `SerfError` if it cannot be used."""
+        if self._path is None:
+            return
+        try:
+            self._file = StateFile(self._path)
+            keys, members = self._file.read()
+        except OSError as error:
+            reason = error.strerror or error
+            raise SerfError(f"cannot use the state file {self._path}: {reason}") from None
+        self._events.update(dict.fromkeys(keys[-_MAX_EVENTS:], True))
+        self._members |= members
+        self._connection = None
+
+    def close(self) -> None:
+        """Release the state file."""
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+    # -- remembering
+
+    async def is_duplicate(self, event: UserEvent) -> bool:
+        """Return whether to skip this event. If the agent cannot be asked, skip a repetition."""
+        if EventKey.from_event(event) not in self._events:
+            return False
+        if len(self._members) <= 1:
+            # The agent may have joined a cluster since the last snapshot.
+            try:
+                self._update_members(await self._serf.members(timeout=_MEMBERS_TIMEOUT))
+            except SerfError:
+                return True
+        return len(self._members) > 1
+
+    def mark_started(self, event: UserEvent) -> None:
+        """Remember an event whose handlers are starting."""
+        self._events[EventKey.from_event(event)] = False
+        while len(self._events) > _MAX_EVENTS:
+            oldest = next(iter(self._events))
+            del self._events[oldest]
+
+    def mark_finished(self, event: UserEvent) -> None:
+        """Save an event immediately, so that even a killed process does not repeat it."""
+        key = EventKey.from_event(event)
+        if key in self._events:
+            self._events[key] = True
+            self._save(event_line(key))
+
+    def discard(self, event: UserEvent) -> None:
+        """Forget an event whose handlers were cancelled, so that it can be repeated."""
+        self._events.pop(EventKey.from_event(event), None)
+
+    def _update_members(self, members: Sequence[Member]) -> None:
+        """Remember these members, except for those that have left."""
+        left = _checksums(member for member in members if member.status == MemberStatus.LEFT)
+        self._set_members((self._members | _checksums(members)) - left)
+
+    # -- forgetting
+
+    @property
+    def needs_polling(self) -> bool:
+        """Whether events may have to be forgotten, which needs frequent calls of `expire`."""
+        return bool(self._unconfirmed)
+
+    def expire(self, snapshot: Snapshot) -> None:
+        """Forget the events that a restarted cluster cannot replay. See the module's docstring."""
+        if snapshot.connection is not self._connection:  # the agent may have been restarted
+            self._connection = snapshot.connection
+            self._unconfirmed = set(self._events)
+            self._all_alive_since = None
+
+        event_clock = snapshot.stats.get("serf", {}).get("event_time", "")
+        if event_clock.isdecimal():
+            self._expire(snapshot, int(event_clock))
+
+    def _expire(self, snapshot: Snapshot, event_clock: int) -> None:
+        """*event_clock* is the LTime that the agent will give to its next event."""
+        members = snapshot.members
+        now = self._serf.clock.seconds()
+        self._unconfirmed = {key for key in self._unconfirmed if key.ltime >= event_clock}
+
+        # A machine that is gone for good must not count as a missing member forever.
+        in_sync = not self._unconfirmed and snapshot.uptime >= _SYNC_PERIOD
+        is_single_node = len(members) == len(self._members) == 1
+        if in_sync or is_single_node:
+            self._set_members(self._members & _checksums(members))
+        self._update_members(members)
+
+        alive = _checksums(member for member in members if member.status == MemberStatus.ALIVE)
+        if not self._members.issubset(alive):
+            self._all_alive_since = None
+        elif self._all_alive_since is None:
+            self._all_alive_since = now
+        elif self._unconfirmed and now >= self._all_alive_since + _SYNC_PERIOD:
+            _log.warn(
+                "all agents were restarted: events from LTime {ltime} on count as new again",
+                ltime=event_clock,
+            )
+            for key in self._unconfirmed:
+                self._events.pop(key, None)
+            self._unconfirmed.clear()
+            self._save()
+
+    # -- saving
+
+    def _set_members(self, members: set[int]) -> None:
+        if members != self._members:
+            self._members = members
+            self._save(members_line(members))
+
+    def _save(self, new_line: bytes | None = None) -> None:
+        """Append a line to the state file, or else write the whole state."""
+        if self._file is None:
+            return
+        try:
+            if new_line is None or self._file.needs_rewrite():
+                lines = [event_line(key) for key, finished in self._events.items() if finished]
+                self._file.rewrite([members_line(self._members), *lines])
+            else:
+                self._file.append(new_line)
+        except OSError as error:
+            _log.error(
+                "cannot save handled events in {path}: {reason}",
+                path=str(self._path),
+                reason=reason_text(error),
+            )
+
+
+def _checksums(members: Iterable[Member]) -> set[int]:
+    return {zlib.crc32(as_bytes(member.name)) for member in members}

@@ -1,0 +1,230 @@
+"""Queues events, and runs their handlers within the concurrency limit."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from txserf._cluster.handlers.deduplication import Deduplicator
+from txserf._cluster.handlers.event_queue import EventQueue
+from txserf._cluster.handlers.handler import Context, Handler
+from txserf._cluster.handlers.observer import Observer, Outcome, notify
+from txserf._cluster.handlers.responses import ResponseFailed, send_status
+from txserf._cluster.handlers.routes import Routes
+from txserf._cluster.handlers.task import HandlerTask, describe
+from txserf._core.connection.protocol import CLOSE_TIMEOUT
+from txserf._core.rpc.model import Event, QueryEvent, UserEvent
+from txserf._support.log import Logger
+
+_log = Logger(namespace="txserf.handlers")
+
+_OUTCOMES_BY_SEVERITY = list(Outcome)
+
+_T = TypeVar("_T")
+
+
+class Dispatcher:
+    """
+    Passes events to their handlers. See `Router.bind` for the limits.
+
+    :param on_progress: called whenever `queued` or `in_progress` may have decreased.
+    """
+
+    def __init__(
+        self,
+        routes: Routes,
+        context: Context,
+        deduplicator: Deduplicator,
+        *,
+        concurrency: int,
+        timeout: float | None,
+        buffer: int,
+        report_status: bool,
+        observer: Observer,
+        on_progress: Callable[[], None],
+    ) -> None:
+        self.routes = routes
+        self.concurrency = concurrency
+        self.timeout = timeout
+        self.observer = observer
+        self._report_status = report_status
+        self._context = context
+        self._deduplicator = deduplicator
+        self._on_progress = on_progress
+
+        self._event_queue = EventQueue(buffer)
+        # Queries have a queue for every set of handlers, so that "load" does not wait for "deploy".
+        self._query_queues: dict[Hashable, EventQueue] = defaultdict(partial(EventQueue, buffer))
+        # Several of these queues can share a handler, to which the concurrency limit still applies.
+        self._running_queries: Counter[Hashable] = Counter()
+        self._blocked_queries: dict[Hashable, deque[Deferred[None]]] = defaultdict(deque)
+
+        self._tasks: set[HandlerTask] = set()
+        self._waiting: set[Deferred[Any]] = set()  # what events wait for before a handler starts
+
+    @property
+    def _queues(self) -> list[EventQueue]:
+        return [self._event_queue, *self._query_queues.values()]
+
+    @property
+    def queued(self) -> int:
+        return sum(len(queue) for queue in self._queues)
+
+    @property
+    def in_progress(self) -> int:
+        return sum(queue.in_progress for queue in self._queues)
+
+    @property
+    def dropped(self) -> int:
+        return sum(queue.dropped for queue in self._queues)
+
+    def dispatch(self, event: Event, is_existing: bool) -> None:
+        """Queue an event, and start its handlers if the concurrency limit allows it."""
+        candidates = self.routes.candidates(event)
+        if not candidates:
+            return
+
+        if isinstance(event, QueryEvent):
+            keys = tuple(handler.key for handler in candidates)
+            queue = self._query_queues[keys]
+        else:
+            queue = self._event_queue
+        queue.put(event, is_existing)
+        self._process_queue(queue)
+
+    def process_queues(self) -> None:
+        """Start the handlers of as many waiting events as the concurrency limit allows."""
+        for queue in self._queues:
+            self._process_queue(queue)
+
+    def abort(self) -> None:
+        """Drop all waiting events, and cancel the running handlers."""
+        for queue in self._queues:
+            queue.drop_all()
+        for deferred in list(self._waiting):
+            deferred.cancel()
+        for task in list(self._tasks):
+            task.cancel(Outcome.CANCELLED)
+
+    def _process_queue(self, queue: EventQueue) -> None:
+        if queue.is_starting:
+            return  # a handler has ended inside the loop below, which continues anyway
+
+        queue.is_starting = True
+        try:
+            while queue and queue.in_progress < self.concurrency:
+                event, is_existing = queue.get()
+                # A reload may have replaced the routes while the event waited.
+                handlers = self.routes.handlers(event, is_existing)
+                if handlers:
+                    Deferred.fromCoroutine(self._handle(event, handlers, queue))
+        finally:
+            queue.is_starting = False
+        self._on_progress()
+
+    async def _handle(self, event: Event, handlers: Sequence[Handler], queue: EventQueue) -> None:
+        queue.in_progress += 1
+        try:
+            if isinstance(event, UserEvent):
+                await self._run_unless_duplicate(event, handlers)
+            else:
+                await self._run_handlers(event, handlers)
+        except CancelledError:
+            queue.dropped += 1
+            _log.error("time ran out while stopping; dropped {event}", event=describe(event))
+        queue.in_progress -= 1
+        self._process_queue(queue)
+
+    async def _run_unless_duplicate(self, event: UserEvent, handlers: Sequence[Handler]) -> None:
+        is_duplicate = Deferred.fromCoroutine(self._deduplicator.is_duplicate(event))
+        if await self._wait_unless_aborted(is_duplicate):
+            notify(self.observer.duplicate, event.type)
+            _log.warn(
+                "{event} was already handled and is skipped; if it is new, change its payload",
+                event=describe(event),
+            )
+            return
+
+        self._deduplicator.mark_started(event)
+        await self._run_handlers(event, handlers)
+
+    async def _run_handlers(self, event: Event, handlers: Sequence[Handler]) -> None:
+        """Run the handlers of an event, one after the other, and record the worst result."""
+        notify(self.observer.arrived, event.type)
+        started_at = self._context.clock.seconds()
+
+        result = Outcome.OK
+        tasks = []
+        for handler in handlers:
+            task = HandlerTask(handler, event, self._context, respond=not self._report_status)
+            tasks.append(task)
+            if isinstance(event, QueryEvent):
+                outcome = await self._run_query_handler(task)
+            else:
+                outcome = await self._run_handler(task)
+            result = max(result, outcome, key=_OUTCOMES_BY_SEVERITY.index)
+            if outcome is Outcome.CANCELLED:
+                break
+
+        if isinstance(event, QueryEvent) and self._report_status:
+            sent = Deferred.fromCoroutine(_report_status(event, tasks))
+            if result is Outcome.CANCELLED:  # `abort` has been called, and will not end this wait
+                sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
+            await self._wait_unless_aborted(sent)
+        elif isinstance(event, UserEvent):
+            if result is Outcome.CANCELLED:
+                self._deduplicator.discard(event)
+            else:
+                self._deduplicator.mark_finished(event)
+        _log.info(
+            "{event} handled in {duration:.6f} s: {result}",
+            event=describe(event),
+            type=event.type,
+            duration=self._context.clock.seconds() - started_at,
+            result=result.value,
+        )
+
+    async def _run_query_handler(self, task: HandlerTask) -> Outcome:
+        """Run a handler as soon as it is handling fewer queries than *concurrency*."""
+        handler = task.handler
+        blocked = self._blocked_queries[handler.key]
+        if self._running_queries[handler.key] >= self.concurrency:
+            slot_is_free: Deferred[None] = Deferred(canceller=blocked.remove)
+            blocked.append(slot_is_free)
+            await self._wait_unless_aborted(slot_is_free)
+
+        self._running_queries[handler.key] += 1
+        outcome = await self._run_handler(task)
+        self._running_queries[handler.key] -= 1
+
+        if blocked:
+            blocked.popleft().callback(None)
+        return outcome
+
+    async def _run_handler(self, task: HandlerTask) -> Outcome:
+        self._tasks.add(task)
+        outcome, duration = await task.run(self.timeout)
+        self._tasks.remove(task)
+        notify(self.observer.ended, task.event.type, task.handler.label, outcome, duration)
+        return outcome
+
+    async def _wait_unless_aborted(self, deferred: Deferred[_T]) -> _T:
+        self._waiting.add(deferred)
+        try:
+            return await deferred
+        finally:
+            self._waiting.remove(deferred)
+
+
+async def _report_status(query: QueryEvent, tasks: Sequence[HandlerTask]) -> None:
+    statuses = [status for task in tasks if (status := task.status()) is not None]
+    if not statuses:
+        return
+    try:
+        await send_status(query, statuses)
+    except ResponseFailed as error:
+        _log.error("{event}: {reason}", event=describe(query), reason=str(error))

@@ -1,0 +1,66 @@
+"""The queue in which events wait for their handlers."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from txserf._cluster.handlers.task import describe
+from txserf._core.rpc.model import Event
+from txserf._support.log import Logger
+
+_log = Logger(namespace="txserf.handlers")
+
+
+class EventQueue:
+    """
+    A queue of events that are handled in order. When it is full, the oldest event is dropped.
+
+    :param max_size: how many events may wait.
+    :ivar dropped: how many events were dropped.
+    :ivar in_progress: how many events are being handled.
+    :ivar is_starting: whether the handlers of an event are being started.
+    """
+
+    def __init__(self, max_size: int) -> None:
+        self.dropped = 0
+        self.in_progress = 0
+        self.is_starting = False
+        self._max_size = max_size
+        self._events: deque[tuple[Event, bool]] = deque()
+        self._overflow_logged = False
+
+    def __len__(self) -> int:
+        return len(self._events)
+
+    def put(self, event: Event, is_existing: bool) -> None:
+        """Add an event at the end of the queue. See `Routes.handlers` for *is_existing*."""
+        self._events.append((event, is_existing))
+        if len(self._events) > self._max_size:
+            self._drop_oldest()
+
+    def get(self) -> tuple[Event, bool]:
+        """Remove and return the oldest event."""
+        self._overflow_logged = False
+        return self._events.popleft()
+
+    def drop_all(self) -> None:
+        """Drop all events, because the drain timeout has expired."""
+        count = len(self._events)
+        if count:
+            self.dropped += count
+            _log.error("time ran out while stopping; events dropped: {count}", count=count)
+            self._events.clear()
+
+    def _drop_oldest(self) -> None:
+        event, _ = self._events.popleft()
+        self.dropped += 1
+
+        # Log only once until the queue moves again, so that a flood cannot fill the log.
+        if not self._overflow_logged:
+            self._overflow_logged = True
+            _log.error(
+                "handlers are too slow: {count} events wait, "
+                "dropping the oldest ones, beginning with {event}",
+                event=describe(event),
+                count=self._max_size,
+            )

@@ -1,0 +1,157 @@
+"""The two kinds of handlers: Python functions and scripts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from functools import partial
+from inspect import isasyncgen, isawaitable, isgenerator, ismethod
+from typing import Protocol, cast
+
+import attrs
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from txserf._cluster.handlers.local_node import LocalNode
+from txserf._cluster.handlers.scripts import run_script
+from txserf._cluster.membership.matching import MemberMatcher
+from txserf._core.rpc.model import Event, MemberEvent, QueryEvent
+from txserf._support.log import Logger
+from txserf._support.reactors import IReactor
+from txserf._support.text import encodable
+
+_log = Logger(namespace="txserf.handlers")
+
+#: The types of a response to a query.
+RESPONSE_TYPES = (bytes, str)
+
+
+class Context(Protocol):
+    """What a handler may need in addition to its event."""
+
+    @property
+    def clock(self) -> IReactorTime:
+        """The reactor, or the clock of a test."""
+
+    def local_node(self) -> Deferred[LocalNode]:
+        """Return the name and tags of the agent's node."""
+
+
+@attrs.define(eq=False)
+class FunctionHandler:
+    """
+    A handler that is a Python function.
+
+    :ivar may_respond: whether the function may return an answer, because it handles queries.
+    :ivar matcher: which members of a member event the function receives. None: all.
+    :ivar wants_existing: whether it receives the members that exist at the start, as a join.
+    :ivar label: its name in logs and metrics.
+    """
+
+    function: Callable[..., object]
+    may_respond: bool = True
+    matcher: MemberMatcher | None = None
+    wants_existing: bool = False
+
+    label: str = attrs.field(init=False)
+    call: Callable[..., object] = attrs.field(init=False)  # the function, or a wrapper of it
+    _warned: bool = attrs.field(default=False, init=False, repr=False)
+
+    @call.default
+    def _default_call(self) -> Callable[..., object]:
+        return self.function
+
+    @label.default
+    def _default_label(self) -> str:
+        function = self.function
+        while isinstance(function, partial):
+            function = function.func
+        name = getattr(function, "__qualname__", None) or type(function).__qualname__
+        module = getattr(function, "__module__", None) or "?"
+        return f"{module}.{name}"
+
+    @property
+    def key(self) -> Hashable:
+        """The same for all handlers that run the same function."""
+        if ismethod(self.function):
+            return self.function  # every access creates another object, but they are equal
+        return id(self.function)
+
+    def accepts(self, event: Event) -> bool:
+        """Whether the function receives the event, which has to contain a member that matches."""
+        if self.matcher is None or not isinstance(event, MemberEvent):
+            return True
+        try:
+            return any(self.matcher.matches(member) for member in event.members)
+        except BaseException:  # in a predicate; `handle` then fails in the same way
+            return True
+
+    def handle(self, event: Event, context: Context) -> object:
+        if self.matcher is not None and isinstance(event, MemberEvent):
+            members = [member for member in event.members if self.matcher.matches(member)]
+            event = replace(event, members=tuple(members))
+
+        result = self.call(event)
+        if result is not None and not isinstance(event, QueryEvent) and not self._warned:
+            self._warn_about_result(result)
+        return result
+
+    def _warn_about_result(self, result: object) -> None:
+        """Log a warning, once, if a handler answers an event that is not a query."""
+        if isawaitable(result) or is_generator(result):
+            return
+        if self.may_respond and isinstance(result, RESPONSE_TYPES):
+            return
+
+        self._warned = True
+        _log.warn(
+            "{handler} returned {type}, which is ignored, because only queries have answers",
+            handler=self.label,
+            type=type(result).__name__,
+        )
+
+
+def is_generator(result: object) -> bool:
+    """Whether a function returned a generator, so that its code did not run."""
+    return isgenerator(result) or isasyncgen(result)
+
+
+@attrs.frozen
+class ScriptHandler:
+    """
+    A handler that is a script.
+
+    :ivar command: a shell command.
+    :ivar rpc_auth: whether the script may see the RPC key. See `Router.add_script`.
+    """
+
+    command: str
+    rpc_auth: bool = False
+    wants_existing = True
+
+    @property
+    def key(self) -> Hashable:
+        return self.command
+
+    @property
+    def label(self) -> str:
+        return encodable(self.command)
+
+    def accepts(self, event: Event) -> bool:
+        return True
+
+    def handle(self, event: Event, context: Context) -> Deferred[bytes | None]:
+        def spawn(node: LocalNode) -> Deferred[bytes]:
+            reactor = cast(IReactor, context.clock)  # a test's Clock cannot run scripts
+            return run_script(reactor, self.command, event, node, rpc_auth=self.rpc_auth)
+
+        def to_response(output: bytes) -> bytes | None:
+            # As in Serf, a script without output does not answer.
+            if output and isinstance(event, QueryEvent):
+                return output
+            return None
+
+        return context.local_node().addCallback(spawn).addCallback(to_response)
+
+
+Handler = FunctionHandler | ScriptHandler

@@ -1,0 +1,62 @@
+"""Reports about events and the outcomes of their handlers, for example for metrics."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import ParamSpec
+
+from twisted.python.failure import Failure
+
+from txserf._support.log import Logger
+
+_log = Logger(namespace="txserf.handlers")
+
+_P = ParamSpec("_P")
+
+
+class Outcome(str, enum.Enum):
+    """The result of a handler, from best to worst. An event has that of its worst handler."""
+
+    OK = "ok"
+    FAILED = "failed"
+    TIMEOUT = "timeout"
+    CANCELLED = "cancelled"
+
+
+class Observer:
+    """
+    Receives reports about events and handlers. Override the methods that you need.
+
+    The methods of this class do nothing. An exception in a method is logged.
+    """
+
+    def arrived(self, type: str) -> None:
+        """
+        Called when the handlers of an event start.
+
+        :param type: the ``type`` of the event, such as ``user`` or ``member-join``.
+        """
+
+    def duplicate(self, type: str) -> None:
+        """Called when an event is skipped because it was already handled."""
+
+    def resumed(self) -> None:
+        """Called when events may be missing, because the stream was interrupted."""
+
+    def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
+        """
+        Called when a handler has ended.
+
+        :param type: the ``type`` of the event.
+        :param handler: the full name of a function, or the shell command of a script.
+        :param duration: the duration in seconds.
+        """
+
+
+def notify(method: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> None:
+    """Call a method of an observer, and log its exceptions."""
+    try:
+        method(*args, **kwargs)
+    except BaseException:
+        _log.failure("an observer failed", Failure())

@@ -1,0 +1,94 @@
+"""Answers to queries: how they are shortened, and which one reports the status of a node."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import attrs
+
+from txserf._core.rpc.codec import as_bytes
+from txserf._core.rpc.model import ERROR_PREFIX, QueryEvent
+from txserf._support.processes import tail
+from txserf.errors import SerfError, reason_text
+
+# The limit is a setting of the agent, which only this refusal reveals.
+_TOO_LONG = re.compile(r"response exceeds limit of (\d+) bytes")
+
+# The agent has sent this answer directly, but a relayed copy needs about 50 bytes more. It still
+# accepts a shorter answer and relays that. The node that asked keeps the first one to arrive.
+_TOO_LONG_TO_RELAY = "relayed response exceeds limit"
+
+# Bytes that each new attempt leaves free. The limit includes about 41 bytes and the node's name.
+_HEADROOM = 80
+
+
+class ResponseFailed(SerfError):
+    """The answer to a query could not be sent, for example because it was not the first one."""
+
+
+@attrs.frozen
+class Response:
+    """
+    The answer of a handler, in two parts.
+
+    :ivar fixed: the first part, which is never shortened.
+    :ivar output: the output of a script. If it is too long, only its end is sent.
+    """
+
+    fixed: bytes = b""
+    output: bytes = b""
+
+    @classmethod
+    def error(cls, reason: str, output: bytes = b"") -> Response:
+        """Return the answer that reports a failure."""
+        output = output.strip()
+        if output:
+            reason += ": "
+        return cls(ERROR_PREFIX + as_bytes(reason), output)
+
+    @classmethod
+    def of_script(cls, output: bytes) -> Response:
+        """Return the answer of a script. If it reports a failure itself, a cut keeps that."""
+        if output.startswith(ERROR_PREFIX):
+            return cls(ERROR_PREFIX, output.removeprefix(ERROR_PREFIX))
+        return cls(output=output)
+
+    async def send(self, query: QueryEvent) -> None:
+        """Answer *query*, or raise `ResponseFailed`."""
+        size = len(self.output)
+        while True:
+            try:
+                await query.respond(self.fixed + tail(self.output, size))
+                return
+            except SerfError as error:
+                if size == 0 and _TOO_LONG_TO_RELAY in str(error):
+                    return
+                too_long = _TOO_LONG.search(str(error))
+                if too_long is None or size == 0:
+                    raise ResponseFailed(f"not answered: {reason_text(error)}") from None
+            available = int(too_long[1]) - len(self.fixed)
+            size = max(min(size, available) - _HEADROOM, 0)
+
+
+#: The status of a script that has succeeded without output.
+OK = Response(b"ok")
+
+
+async def send_status(query: QueryEvent, responses: Sequence[Response]) -> None:
+    """
+    Send one answer for all handlers of a query, because an agent accepts only one.
+
+    This is the first failure, or else the first answer, or else `OK`.
+
+    :raises ResponseFailed: if that answer was not sent.
+    """
+    errors = [response for response in responses if response.fixed.startswith(ERROR_PREFIX)]
+    answers = [response for response in responses if response is not OK]
+    status = [*errors, *answers, OK][0]
+    try:
+        await status.send(query)
+    except ResponseFailed as error:
+        if _TOO_LONG.search(str(error)):
+            await Response.error("the answer is too long").send(query)
+        raise

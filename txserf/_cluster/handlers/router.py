@@ -1,0 +1,345 @@
+"""`Router`: calls functions and runs scripts when events or queries arrive."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+from typing import Any, Generic, Literal, Protocol, cast, overload
+
+from msgspec import UNSET, UnsetType
+from typing_extensions import TypeVar
+
+from txserf import constant
+from txserf._cluster.handlers.handler import FunctionHandler, ScriptHandler
+from txserf._cluster.handlers.observer import Observer
+from txserf._cluster.handlers.routes import Route, Routes
+from txserf._cluster.handlers.scripts import parse_spec
+from txserf._cluster.handlers.service import RouterService
+from txserf._cluster.membership.matching import MemberMatcher, TagMatch
+from txserf._core.connection.state import NotStarted
+from txserf._core.rpc.arguments import check_positive_int, check_positive_seconds
+from txserf._core.rpc.filters import EventFilter
+from txserf._core.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
+from txserf._core.serf.serf import Serf
+from txserf._support.processes import require_posix
+from txserf.errors import InvalidRequest
+
+T = TypeVar("T", default=Any)
+
+# What handlers may return. Only a query has an answer, so the value of an awaitable does not matter
+# for other events.
+_EventResult = Awaitable[object] | None
+_Response = bytes | str | None
+_QueryResult = _Response | Awaitable[_Response]
+
+UserHandler = TypeVar("UserHandler", bound=Callable[[UserEvent], _EventResult])
+QueryHandler = TypeVar("QueryHandler", bound=Callable[[QueryEvent], _QueryResult])
+MemberHandler = TypeVar("MemberHandler", bound=Callable[[MemberEvent], _EventResult])
+AnyHandler = TypeVar("AnyHandler", bound=Callable[[Event], _QueryResult])
+_F = TypeVar("_F", bound=Callable[..., object])
+_Query = TypeVar("_Query", bound=QueryEvent)
+_Result = TypeVar("_Result", bound=_QueryResult)
+
+_WILDCARDS = frozenset("*?[")
+
+
+class _QueryDecorator(Protocol):
+    """Also accepts functions for the subclasses of `QueryEvent` in ``aio`` and ``blocking``."""
+
+    @overload
+    def __call__(self, function: QueryHandler, /) -> QueryHandler: ...
+    @overload
+    def __call__(self, function: Callable[[_Query], _Result], /) -> Callable[[_Query], _Result]: ...
+
+
+class Router(Generic[T]):
+    """
+    Your functions and scripts that handle events and answer queries.
+
+    ::
+
+        router = txserf.Router()
+
+        @router.user_event("deploy")
+        async def deploy(event): ...
+
+        service = router.bind(serf)
+
+    A function receives a `UserEvent`, `QueryEvent` or `MemberEvent`. It may be a coroutine
+    function, or return an awaitable such as a Deferred.
+
+    If an event has several handlers, they run one after the other, in the order in which you added
+    them. If one fails, the error is logged, and the next one runs.
+    """
+
+    def __init__(self) -> None:
+        self._routes: list[Route] = []
+        self._included: list[Router] = []
+        self._serf: T | None = None
+
+    def __repr__(self) -> str:
+        return f"<Router: {len(self._routes)} handlers>"
+
+    @property
+    def serf(self) -> T:
+        """
+        The connection to the agent, with which a handler can set tags, send events and ask other
+        nodes.
+
+        `bind` sets it, also for the routers that this one includes. Before that, it raises
+        `Disconnected`. With several hosts, ``set_tags()``, ``join()`` and ``leave()`` act on
+        whichever agent is connected.
+
+        It has the style of the `Serf` that runs the router. To tell a type checker which one that
+        is, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
+        """
+        if self._serf is None:
+            raise NotStarted(
+                "the router has no connection yet; call router.bind(serf), or use 'txserf run'"
+            )
+        return self._serf
+
+    @serf.setter
+    def serf(self, serf: T) -> None:
+        self._serf = serf
+        for router in self._included:
+            router.serf = serf
+
+    def user_event(self, *names: str) -> Callable[[UserHandler], UserHandler]:
+        """
+        Decorate a function that handles user events.
+
+        The function returns None or an awaitable. Any other value is ignored, and logged once as a
+        warning.
+
+        :param names: the names of the events, which may contain the wildcards ``*``, ``?`` and
+            ``[...]``. Write ``[*]`` for a star. Without names, the function handles all user
+            events.
+        :raises InvalidRequest: if a name is not text. The decorator raises it if the function is
+            not callable, or is a generator function.
+        """
+        return self._make_decorator("user_event", "user", names)
+
+    def query(self, *names: str) -> _QueryDecorator:
+        """
+        Decorate a function that answers queries.
+
+        The function returns the answer, or an awaitable of it: bytes, text (sent as UTF-8), or None
+        for no answer. An answer can have about 980 bytes. An agent sends only the first answer to a
+        query.
+
+        :param names: the names of the queries, as for `user_event`.
+        :raises InvalidRequest: as for `user_event`.
+        """
+        return self._make_decorator("query", "query", names)
+
+    def member_event(
+        self, *kinds: str, tags: Mapping[str, TagMatch] | None = None, existing: bool = False
+    ) -> Callable[[MemberHandler], MemberHandler]:
+        """
+        Decorate a function that handles member events.
+
+        The function returns None or an awaitable, as for `user_event`. The events are the
+        differences between two member lists, which the router reads every second. So a join and an
+        update within that time are one join.
+
+        :param kinds: ``join``, ``leave``, ``failed``, ``update`` or ``reap``. Without kinds, the
+            function handles all.
+        :param tags: handle only members with these tags, as for `ClusterView.select`. The event
+            then contains only the members that match. If none match, the function is not called.
+        :param existing: whether the function receives all live members as one ``join`` at the
+            start, as scripts do.
+        :raises InvalidRequest: for an invalid kind or tag, for *existing* without ``join``,
+            and otherwise as for `user_event`.
+        """
+        matcher = None
+        if tags is not None:
+            matcher = MemberMatcher("member_event", None, tags)
+
+        kinds = kinds or tuple(MEMBER_KINDS)
+        for kind in kinds:
+            if kind not in MEMBER_KINDS:
+                choices = ", ".join(MEMBER_KINDS)
+                raise InvalidRequest(
+                    f"member_event: {kind!r} is not a kind of member event; use {choices}"
+                )
+        if existing and "join" not in kinds:
+            raise InvalidRequest("member_event: existing members arrive as a join; add 'join'")
+
+        def decorate(function: MemberHandler) -> MemberHandler:
+            handler = _make_handler("member_event", function, may_respond=False, matcher=matcher)
+            handler.wants_existing = existing
+            for kind in dict.fromkeys(kinds):
+                self._routes.append(Route(EventFilter(f"member-{kind}"), handler))
+            return function
+
+        return decorate
+
+    @overload
+    def any(self) -> Callable[[AnyHandler], AnyHandler]: ...
+    @overload
+    def any(self, function: AnyHandler) -> AnyHandler: ...
+    def any(
+        self, function: AnyHandler | None = None
+    ) -> AnyHandler | Callable[[AnyHandler], AnyHandler]:
+        """
+        Decorate a function that handles all events and queries.
+
+        You can write ``@router.any`` or ``@router.any()``. The function may answer queries, as for
+        `query`.
+        """
+        if function is None:
+            return self.any
+        handler = _make_handler("any", function, may_respond=True)
+        self._routes.append(Route(EventFilter("*"), handler))
+        return function
+
+    def add_script(self, spec: str, *, rpc_auth: bool = False) -> None:
+        """
+        Add a script, in the syntax of ``serf agent -event-handler``.
+
+        :param spec: ``SCRIPT``, or ``FILTER=SCRIPT`` such as
+            ``user:deploy,member-failed=./deploy.sh``. The script is a shell command. It runs once
+            for each element of the filter that matches.
+        :param rpc_auth: whether the script receives the RPC key in ``$SERF_RPC_AUTH``. The
+            agent's address is always in ``$SERF_RPC_ADDR``.
+        :raises InvalidRequest: if the filter contains an unknown event type, or the script is
+            missing.
+        """
+        try:
+            require_posix()
+            filters, command = parse_spec(spec)
+        except InvalidRequest as error:
+            raise InvalidRequest(f"handler {spec!r}: {error}") from None
+        for event_filter in filters:
+            self._routes.append(Route(event_filter, ScriptHandler(command, rpc_auth)))
+
+    def include(self, other: Router) -> None:
+        """Add all handlers of another router, in the same order."""
+        self._routes.extend(other.routes())
+        self._included.append(other)
+        if self._serf is not None:
+            other.serf = self._serf
+
+    @property
+    def scripts(self) -> list[str]:
+        """The shell commands of all scripts."""
+        handlers = [route.handler for route in self._routes]
+        commands = [handler.command for handler in handlers if isinstance(handler, ScriptHandler)]
+        return list(dict.fromkeys(commands))
+
+    def routes(self) -> Routes:
+        """Return the current handlers, for ``RouterService.replace()``."""
+        return Routes(self._routes)
+
+    def bind(
+        self,
+        serf: Serf,
+        *,
+        any_node: bool = False,
+        report_status: bool = False,
+        concurrency: int = 1,
+        timeout: float | UnsetType | None = UNSET,
+        drain: float | UnsetType = UNSET,
+        buffer: int | UnsetType = UNSET,
+        resync: float | Literal["auto"] = "auto",
+        state: str | os.PathLike[str] | None = None,
+        observer: Observer | None = None,
+    ) -> RouterService:
+        """
+        Return a service that runs these handlers for the events of a cluster.
+
+        If you add handlers later, call its ``replace(router.routes())``.
+
+        :param serf: the connection to the agent. If it is not running yet, the service starts it,
+            but never closes it.
+        :param any_node: allow scripts and query handlers although *serf* has several hosts. See
+            :ref:`any-node`.
+        :param report_status: answer a query with ``txserf-error: REASON`` if a handler fails, and
+            with ``ok`` if a script succeeds without output. See :ref:`report-status`.
+        :param concurrency: how many events may be handled at the same time. With 1, they are
+            handled in order. Queries do not wait for events. For each handler of queries, this is
+            the number of queries at the same time.
+        :param timeout: seconds for each handler. After that it is cancelled, and a script is
+            killed. None: no limit. The default is `constant.HANDLER_TIMEOUT`.
+        :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
+            The default is `constant.DRAIN_TIMEOUT`.
+        :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in
+            ``dropped``. The default is `constant.STREAM_BUFFER`.
+        :param resync: seconds after which all members are read again, as for `ClusterView`.
+        :param state: a file in which handled events are remembered, so that they are recognized
+            after a restart. ``startService()`` locks it, and raises `SerfError` if it is in use or
+            not writable.
+        :param observer: receives reports about events and handlers, for example for metrics.
+        :raises InvalidRequest: for an invalid argument, or if the handlers need *any_node*.
+        """
+        if not isinstance(serf, Serf):
+            raise InvalidRequest(
+                "bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)"
+            )
+        if timeout is UNSET:
+            timeout = constant.HANDLER_TIMEOUT
+        if drain is UNSET:
+            drain = constant.DRAIN_TIMEOUT
+        if buffer is UNSET:
+            buffer = constant.STREAM_BUFFER
+        if resync != "auto":
+            resync = check_positive_seconds(resync, "resync")
+        if timeout is not None:
+            timeout = check_positive_seconds(timeout, "timeout")
+        if state is not None:
+            state = Path(state)
+
+        service = RouterService(
+            serf,
+            self.routes(),
+            any_node=any_node,
+            report_status=report_status,
+            concurrency=check_positive_int(concurrency, "concurrency"),
+            timeout=timeout,
+            drain=check_positive_seconds(drain, "drain"),
+            buffer=check_positive_int(buffer, "buffer"),
+            resync=resync,
+            state=state,
+            observer=observer or Observer(),
+        )
+        self.serf = cast(T, serf)
+        return service
+
+    def _make_decorator(self, method: str, type: str, names: tuple[str, ...]) -> Callable[[_F], _F]:
+        for name in names:
+            if not isinstance(name, str):
+                raise InvalidRequest(
+                    f"{method}: each name must be str, not {name!r}; write @router.{method}('name')"
+                )
+
+        def decorate(function: _F) -> _F:
+            is_query = type == "query"
+            handler = _make_handler(method, function, may_respond=is_query)
+            if not names:
+                self._routes.append(Route(EventFilter(type), handler))
+            for name in names:
+                has_wildcards = not _WILDCARDS.isdisjoint(name)
+                self._routes.append(Route(EventFilter(type, name), handler, has_wildcards))
+            return function
+
+        return decorate
+
+
+def _make_handler(
+    method: str,
+    function: Callable[..., object],
+    *,
+    may_respond: bool,
+    matcher: MemberMatcher | None = None,
+) -> FunctionHandler:
+    if not callable(function):
+        raise InvalidRequest(f"{method}: a handler must be callable, not {function!r}")
+    handler = FunctionHandler(function, may_respond, matcher)
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise InvalidRequest(
+            f"{method}: {handler.label} is a generator function; use 'await', not 'yield'"
+        )
+    return handler

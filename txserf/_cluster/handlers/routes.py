@@ -1,0 +1,128 @@
+"""Finds the handlers of an event."""
+
+from __future__ import annotations
+
+import copy
+import fnmatch
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+import attrs
+
+from txserf._cluster.handlers.handler import FunctionHandler, Handler, ScriptHandler
+from txserf._core.connection.hosts import Host, may_switch_nodes, several_hosts_error
+from txserf._core.rpc.filters import EventFilter
+from txserf._core.rpc.model import Event, MemberEvent
+
+
+@attrs.frozen
+class Route:
+    """
+    A handler and the events that it handles.
+
+    :ivar filter: selects the events.
+    :ivar has_wildcards: whether the name in *filter* contains wildcards.
+    """
+
+    filter: EventFilter
+    handler: Handler
+    has_wildcards: bool = False
+
+    @property
+    def exact_name(self) -> str | None:
+        """The name by which an agent can select the events, or None if its filters cannot."""
+        name = self.filter.name
+        if not name or self.has_wildcards or "," in name or not name.isprintable():
+            return None
+        return name
+
+    def matches(self, type: str, name: str | None) -> bool:
+        """Whether the handler is for this event type and name (None for member events)."""
+        if self.filter.name is None or not self.has_wildcards:
+            return self.filter.matches(type, name)
+        if type != self.filter.type or name is None:
+            return False
+        return fnmatch.fnmatchcase(name, self.filter.name)
+
+    def __str__(self) -> str:
+        if self.filter.name is None:
+            return self.filter.type
+        return f"{self.filter.type}:{self.filter.name}"
+
+
+class Routes:
+    """All routes of a router, in order."""
+
+    def __init__(self, routes: Iterable[Route]) -> None:
+        self._routes = tuple(routes)
+
+    def __str__(self) -> str:
+        unique_filters = dict.fromkeys(str(route) for route in self._routes)
+        return ",".join(unique_filters) or "nothing"
+
+    def __iter__(self) -> Iterator[Route]:
+        return iter(self._routes)
+
+    @property
+    def has_event_handlers(self) -> bool:
+        """Whether any handler receives user or member events."""
+        return any(route.filter.type != "query" for route in self._routes)
+
+    @property
+    def stream_filter(self) -> str:
+        """The filter that selects the user events and queries of these routes. It may be empty."""
+        elements = []
+        for type in ("user", "query"):
+            names = {route.exact_name for route in self if route.filter.type in (type, "*")}
+            if None in names:
+                elements.append(type)
+            else:
+                elements += sorted(f"{type}:{name}" for name in names)
+        return ",".join(elements)
+
+    def require_one_node(self, hosts: Sequence[Host]) -> None:
+        """Raise `InvalidRequest` if a script or query handler could run for another node."""
+        if not may_switch_nodes(hosts):
+            return
+        for route in self._routes:
+            if isinstance(route.handler, ScriptHandler):
+                raise several_hosts_error(f"the script {route.handler.label!r}")
+            if route.filter.type in ("query", "*"):
+                raise several_hosts_error(f"the query handler {route.handler.label}")
+
+    def with_wrapper(
+        self, wrap: Callable[[Callable[..., object]], Callable[..., object]]
+    ) -> Routes:
+        """Return the same routes, with ``wrap(function)`` in place of every function."""
+        # Routes that share a handler must also share its copy, or the function would run twice.
+        copies = {id(route.handler): copy.copy(route.handler) for route in self._routes}
+        for handler in copies.values():
+            if isinstance(handler, FunctionHandler):
+                handler.call = wrap(handler.function)
+        return Routes(
+            attrs.evolve(route, handler=copies[id(route.handler)]) for route in self._routes
+        )
+
+    def handlers(self, event: Event, is_existing: bool = False) -> tuple[Handler, ...]:
+        """
+        Return the handlers of *event*, in the order in which they were added.
+
+        :param is_existing: whether it is the join of the members that exist at the start.
+        """
+        handlers = self.candidates(event)
+        if is_existing:
+            handlers = tuple(handler for handler in handlers if handler.wants_existing)
+        return tuple(handler for handler in handlers if handler.accepts(event))
+
+    def candidates(self, event: Event) -> tuple[Handler, ...]:
+        """Return the handlers for the type and name of *event*, for any members."""
+        name = None
+        if not isinstance(event, MemberEvent):
+            name = event.name
+
+        # A function runs once, even if several of its names match. A script can run several times,
+        # because it has a separate handler for each element of its filter.
+        handlers = {}
+        for route in self._routes:
+            if route.matches(event.type, name):
+                handlers[id(route.handler)] = route.handler
+        return tuple(handlers.values())

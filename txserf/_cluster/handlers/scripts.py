@@ -1,0 +1,190 @@
+"""
+Runs event handler scripts in the same way as ``serf agent -event-handler``.
+
+Scripts get the same environment and input as from Serf's agent, and their output has the same
+effect. Names and payloads of events are never part of a command line, because they are untrusted.
+Unlike the agent, txserf does not wait for programs that a script has started in the background.
+
+The rules are from Serf's files ``cmd/serf/command/agent/invoke.go`` and ``event_handler.go``.
+"""
+
+from __future__ import annotations
+
+import os
+import string
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from txserf._cluster.handlers.local_node import LocalNode
+from txserf._core.rpc.codec import as_bytes
+from txserf._core.rpc.filters import EventFilter, parse_filter
+from txserf._core.rpc.model import Event, Member, MemberEvent, QueryEvent, UserEvent
+from txserf._support import processes
+from txserf._support.processes import ScriptCancelled, ScriptFailed
+from txserf._support.reactors import IReactor
+from txserf.errors import InvalidRequest
+
+_VARIABLE_CHARACTERS = frozenset(string.ascii_uppercase + string.digits)
+_SHELL_CHARACTERS = frozenset("'\"\\$`;&|<>(){}*?[~=")
+
+
+def run_script(
+    reactor: IReactor, command: str, event: Event, node: LocalNode, *, rpc_auth: bool = False
+) -> Deferred[bytes]:
+    """
+    Run a script for an event.
+
+    :param command: a shell command.
+    :param rpc_auth: whether the script may see the RPC key. See `Router.add_script`.
+    :returns: a Deferred of the last 8,192 bytes of the output. It fires when the shell has exited,
+        and fails with `ScriptFailed` if the exit code is not 0. Cancelling it before that kills the
+        script and its process group.
+    :raises ScriptFailed: at the call, if the script cannot be started.
+    """
+    environment = processes.inherited_environment(rpc_auth)
+    environment |= environment_variables(event, node, rpc_auth=rpc_auth)
+    if environment.get(b"SERF_RPC_ADDR"):
+        # The command txserf would prefer this variable, and change the tags of another node.
+        environment.pop(b"TXSERF_CLUSTER", None)
+
+    finished = processes.run_shell(reactor, command, standard_input(event), environment)
+    rpc_key = environment.get(b"SERF_RPC_AUTH")
+    if node.agent is not None and node.agent.auth_key:
+        rpc_key = as_bytes(node.agent.auth_key)  # a script can also read it from its file
+    if rpc_key:
+        finished.addCallback(_hide_rpc_key, rpc_key)
+        finished.addErrback(_hide_rpc_key_in_failure, rpc_key)
+    return finished
+
+
+def _hide_rpc_key(output: bytes, rpc_key: bytes) -> bytes:
+    """The output is sent and logged, and ``set -x`` is enough to print the RPC key."""
+    return output.replace(rpc_key, b"***")
+
+
+def _hide_rpc_key_in_failure(failure: Failure, rpc_key: bytes) -> Failure:
+    error = failure.value
+    if isinstance(error, ScriptFailed | ScriptCancelled):
+        error.output = _hide_rpc_key(error.output, rpc_key)
+    return failure
+
+
+def environment_variables(
+    event: Event, node: LocalNode, *, rpc_auth: bool = False
+) -> dict[bytes, bytes]:
+    """
+    Return the environment variables that describe an event and the agent.
+
+    :param rpc_auth: whether to include the RPC key.
+    :raises ScriptFailed: if a value contains a NUL character, which is impossible in an environment
+        variable.
+    """
+    variables = {
+        "SERF_EVENT": event.type,
+        "SERF_SELF_NAME": node.name,
+        "SERF_SELF_ROLE": node.tags.get("role", ""),
+    }
+
+    agent = node.agent
+    if agent is not None and agent.endpoint is not None:
+        # Other programs cannot use the endpoint, and an inherited value names another agent.
+        variables["SERF_RPC_ADDR"] = ""
+    elif agent is not None:
+        variables["SERF_RPC_ADDR"] = agent.label
+        if rpc_auth and agent.auth_key is not None:
+            variables["SERF_RPC_AUTH"] = agent.auth_key
+    for tag, value in node.tags.items():
+        variables[_tag_variable(tag)] = value
+
+    if isinstance(event, UserEvent):
+        variables["SERF_USER_EVENT"] = event.name
+        variables["SERF_USER_LTIME"] = str(event.ltime)
+    elif isinstance(event, QueryEvent):
+        variables["SERF_QUERY_NAME"] = event.name
+        variables["SERF_QUERY_LTIME"] = str(event.ltime)
+
+    for name, value in variables.items():
+        if "\0" in value:
+            raise ScriptFailed(f"not started: {name} would contain a NUL character")
+    return {as_bytes(name): as_bytes(value) for name, value in variables.items()}
+
+
+def _tag_variable(tag: str) -> str:
+    # Like Go, convert each character separately: ß becomes an underscore, and not SS.
+    name = "SERF_TAG_"
+    for character in tag:
+        if character.upper() in _VARIABLE_CHARACTERS:
+            name += character.upper()
+        else:
+            name += "_"
+    return name
+
+
+def standard_input(event: Event) -> bytes:
+    """Return the input of a script: the payload, or a line for each member."""
+    if isinstance(event, MemberEvent):
+        return b"".join(_member_line(member) for member in event.members)
+    if event.payload and not event.payload.endswith(b"\n"):
+        return event.payload + b"\n"
+    return event.payload
+
+
+def _member_line(member: Member) -> bytes:
+    address = "<nil>"
+    if member.address is not None:
+        address = str(member.address)
+    role = member.tags.get("role", "")
+    tags = ",".join(f"{tag}={value}" for tag, value in member.tags.items())
+
+    fields = [_escape(member.name), address, _escape(role), _escape(tags)]
+    return as_bytes("\t".join(fields) + "\n")
+
+
+def _escape(text: str) -> str:
+    return text.replace("\t", "\\t").replace("\n", "\\n")
+
+
+def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
+    """
+    Split ``SCRIPT`` or ``FILTER=SCRIPT`` at the first ``=``.
+
+    :returns: the elements of the filter, and the script, which is a shell command.
+    :raises InvalidRequest: for an unknown event type or a missing script. The message does not
+        repeat *spec*.
+    """
+    if not isinstance(spec, str):
+        raise InvalidRequest(
+            f"it must be text such as 'user:deploy=./deploy.sh', not {type(spec).__name__}"
+        )
+
+    filters = ""
+    command = spec
+    if "=" in spec:
+        filters, command = spec.split("=", 1)
+
+    if not command.strip():
+        raise InvalidRequest("the script is missing; write FILTER=SCRIPT")
+    if "\0" in command:
+        raise InvalidRequest("the script contains a NUL character")
+    return parse_filter(filters or "*"), command
+
+
+def check_executable(command: str, directory: str = ".") -> None:
+    """
+    Check that a script can run, if its first word is a path.
+
+    :param command: a shell command, which is not blank.
+    :param directory: the working directory of the script.
+    :raises InvalidRequest: if the file is missing or not executable.
+    """
+    program = command.split()[0]
+    is_plain_path = "/" in program and _SHELL_CHARACTERS.isdisjoint(program)
+    if not is_plain_path:
+        return  # only a shell can interpret this
+
+    path = os.path.join(directory, program)
+    if not os.path.exists(path):
+        raise InvalidRequest(f"{program} does not exist")
+    if os.path.isdir(path) or not os.access(path, os.X_OK):
+        raise InvalidRequest(f"{program} is not executable")

@@ -1,0 +1,352 @@
+"""The service of a `Router`: it subscribes to events, and passes them to the dispatcher."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from pathlib import Path
+from typing import Literal
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from txserf._cluster.handlers.deduplication import Deduplicator
+from txserf._cluster.handlers.dispatcher import Dispatcher
+from txserf._cluster.handlers.local_node import LocalNode, LocalNodeCache
+from txserf._cluster.handlers.observer import Observer, notify
+from txserf._cluster.handlers.routes import Routes
+from txserf._cluster.membership.isolation import detect_isolation
+from txserf._cluster.membership.tracker import MemberTracker, member_events
+from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.state import SerfState
+from txserf._core.rpc.model import Event, Gap
+from txserf._core.serf.durable_stream import DurableStream
+from txserf._core.serf.serf import Serf
+from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
+from txserf._support.callbacks import close_at_exit
+from txserf._support.log import Logger
+from txserf._support.waiters import Waiters, shield
+from txserf.errors import Closed, Disconnected, SerfError, reason_text
+
+_log = Logger(namespace="txserf.handlers")
+
+
+class RouterService(Service):
+    """
+    Runs the handlers of a router for the events of a cluster. See `Router.bind`.
+
+    :ivar serf: the connection to the agent.
+    :ivar clock: the source of time. It is available after the start.
+    :ivar failed: called with the reason if every agent refuses the RPC key, or an agent refuses the
+        stream. The service continues if a later connection succeeds.
+    """
+
+    clock: IReactorTime
+
+    def __init__(
+        self,
+        serf: Serf,
+        routes: Routes,
+        *,
+        any_node: bool,
+        concurrency: int,
+        timeout: float | None,
+        drain: float,
+        buffer: int,
+        report_status: bool,
+        resync: float | Literal["auto"],
+        state: Path | None,
+        observer: Observer,
+    ) -> None:
+        self.serf = serf
+        self.failed: Callable[[BaseException], object] = lambda reason: None
+        self._any_node = any_node
+        self._check_routes(routes)
+        self._drain_timeout = drain
+        self._resync = resync
+        self._stream = DurableStream(serf, self._event_received, self._interrupted, pins_agent=True)
+        self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
+        self._connection: SerfProtocol | None = None  # of the last snapshot, until a stop or error
+        self._next_snapshot: Waiters[None] = Waiters()
+        self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
+        self._stopped: Deferred[None] = succeed(None)
+
+        self._deduplicator = Deduplicator(serf, state)
+        self._tracker = MemberTracker()
+        self._local_node = LocalNodeCache(serf)
+        self._dispatcher = Dispatcher(
+            routes,
+            context=self,
+            deduplicator=self._deduplicator,
+            concurrency=concurrency,
+            timeout=timeout,
+            buffer=buffer,
+            report_status=report_status,
+            observer=observer,
+            on_progress=self._check_drained,
+        )
+
+    def __repr__(self) -> str:
+        return f"<RouterService: {self._dispatcher.routes}>"
+
+    # -- receiving events
+
+    def startService(self) -> None:
+        """
+        Start to follow the events.
+
+        :raises SerfError: if the state file is in use, is not writable, or has other content.
+        """
+        if self.running:
+            return
+
+        if not self._is_draining:  # otherwise, the previous stop has not closed the file yet
+            self._deduplicator.open()
+        super().startService()
+        if self._is_draining:
+            # This ends the previous stop. Its events are still handled.
+            self._drained.callback(None)
+
+        self.clock = self.serf.clock
+        if not self.serf.running:
+            self.serf.startService()
+        self.serf.close_hooks.append(self._delay_close)
+
+        detect_isolation(self.serf)  # which switches to a better agent
+        self._tracker = MemberTracker()
+        self._subscribe()
+
+    def _subscribe(self) -> None:
+        self._stream.follow(self._dispatcher.routes.stream_filter)
+        self.serf.watcher.subscribe(self._subscriber)
+
+    def _interval(self) -> Resync:
+        """Return how often this service needs the members."""
+        routes = self._dispatcher.routes
+        may_fail_over = bool(routes.stream_filter) and len(self.serf.hosts) > 1
+        if not routes.has_event_handlers and not may_fail_over:
+            return math.inf
+        if self._deduplicator.needs_polling:
+            return "auto"
+        return self._resync
+
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        if snapshot.connection is not self._connection:
+            self._connection = snapshot.connection
+            _log.info("ready: handling events")
+        self._local_node.update(snapshot.stats)
+        self._deduplicator.expire(snapshot)
+
+        is_first = not self._tracker.members
+        for event in member_events(self._tracker.update(snapshot)):
+            if not is_first:
+                self._dispatch(event)
+            elif event.kind == "join":
+                self._dispatch(event, is_existing=True)
+        self._next_snapshot.fire(None)
+
+    def _event_received(self, event: Event | Gap) -> None:
+        if isinstance(event, Gap):
+            notify(self.observer.resumed)
+            _log.warn(
+                "the stream was interrupted for up to {seconds:.3f} s; events may be missing",
+                seconds=event.resumed_at - event.lost_at,
+            )
+        else:
+            self._dispatch(event)
+
+    def _dispatch(self, event: Event, *, is_existing: bool = False) -> None:
+        if self.running:
+            self._dispatcher.dispatch(event, is_existing)
+
+    def _interrupted(self, reason: SerfError) -> None:
+        self._connection = None
+        self._next_snapshot.fail(reason)
+        if not isinstance(reason, Closed):
+            _log.error("cannot follow the events: {reason}", reason=reason_text(reason))
+            self.failed(reason)
+
+    # -- stopping
+
+    def stopService(self) -> Deferred[None]:
+        """
+        Stop following the events, and finish those that have arrived.
+
+        After *drain* seconds (see `Router.bind`), running handlers are cancelled, and waiting
+        events are dropped. The `Serf` stays open.
+
+        :returns: a Deferred that fires when the service has stopped. Cancelling it does not affect
+            the service.
+        """
+        if self.running:
+            super().stopService()
+            self._drained = Deferred()
+            self._stopped = Deferred.fromCoroutine(self._drain_and_close())
+
+            self.serf.watcher.unsubscribe(self._subscriber)
+            self._stream.stop()
+            self._interrupted(Closed("the service of the router was stopped"))
+            self._dispatcher.process_queues()
+
+        return shield(self._stopped)
+
+    async def _drain_and_close(self) -> None:
+        timer = self.clock.callLater(self._drain_timeout, self._dispatcher.abort)
+        await self._drained
+        if timer.active():
+            timer.cancel()
+
+        self.serf.close_hooks.remove(self._delay_close)
+        if self.running:  # the service was started again in the meantime
+            return
+
+        self._deduplicator.close()
+
+    @property
+    def _is_draining(self) -> bool:
+        return not self._drained.called
+
+    def _check_drained(self) -> None:
+        if self._is_draining and not self.working and not self.queued:
+            self._drained.callback(None)
+
+    async def _delay_close(self) -> None:
+        """Keep the `Serf` open for the last handlers, if this service is stopped along with it."""
+        if self.running and self.working:
+            await deferLater(self.clock, 0)  # a MultiService stops all its services in one turn
+        if self._is_draining:
+            await shield(self._drained)
+
+    # -- `Serf.handling`
+
+    async def __aenter__(self) -> RouterService:
+        self.startService()
+        try:
+            await self.when_active()
+        except BaseException:
+            self.stopService()
+            raise
+        return self
+
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        await close_at_exit(self.stopService, exc_type)
+
+    # -- settings
+
+    def replace(self, routes: Routes) -> None:
+        """
+        Use other handlers from now on, also for the events that wait.
+
+        Events that both the old and the new handlers select are neither lost nor repeated. Others
+        arrive as soon as `when_active` fires.
+
+        :param routes: the new handlers, from ``router.routes()``.
+        :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
+        """
+        self._check_routes(routes)
+        if not self._dispatcher.routes.has_event_handlers:
+            self._tracker = MemberTracker()  # the service has not followed the members so far
+        self._dispatcher.routes = routes
+        if self.running:
+            self._subscribe()
+
+    def _check_routes(self, routes: Routes) -> None:
+        if not self._any_node:
+            routes.require_one_node(self.serf.hosts)
+
+    @property
+    def concurrency(self) -> int:
+        """The *concurrency* of `Router.bind`. You can change it."""
+        return self._dispatcher.concurrency
+
+    @concurrency.setter
+    def concurrency(self, concurrency: int) -> None:
+        self._dispatcher.concurrency = concurrency
+        self._dispatcher.process_queues()
+
+    @property
+    def handler_timeout(self) -> float | None:
+        """Seconds for each handler, or None for no limit. You can change it."""
+        return self._dispatcher.timeout
+
+    @handler_timeout.setter
+    def handler_timeout(self, timeout: float | None) -> None:
+        self._dispatcher.timeout = timeout
+
+    @property
+    def observer(self) -> Observer:
+        """The object that receives reports about events and handlers."""
+        return self._dispatcher.observer
+
+    @observer.setter
+    def observer(self, observer: Observer) -> None:
+        self._dispatcher.observer = observer
+
+    # -- status
+
+    @property
+    def queued(self) -> int:
+        """How many events wait for their handlers."""
+        return self._dispatcher.queued
+
+    @property
+    def working(self) -> int:
+        """How many events are being handled."""
+        return self._dispatcher.in_progress
+
+    @property
+    def dropped(self) -> int:
+        """How many events were dropped, because the queue was full or time ran out."""
+        return self._dispatcher.dropped
+
+    @property
+    def unreadable(self) -> int:
+        """How many events were skipped because txserf could not read them."""
+        if self._stream.current is None:
+            return 0
+        return self._stream.current.unreadable
+
+    @property
+    def unready(self) -> str | None:
+        """The reason why events may be missed at the moment, or None."""
+        if not self.running:
+            return "not running"
+        stream = self._stream.current
+        if stream is not None and stream.error is not None:
+            return reason_text(stream.error)
+        if self.serf.why_disconnected:
+            return self.serf.why_disconnected
+        if not self._stream.is_active or self._connection is None:
+            return "not subscribed"
+        return None
+
+    def local_node(self) -> Deferred[LocalNode]:
+        """Return the name and tags of the agent's node. See `LocalNodeCache.get`."""
+        return Deferred.fromCoroutine(self._local_node.get())
+
+    def when_active(self, timeout: float | None = None) -> Deferred[None]:
+        """
+        Wait until the service receives every event that is sent, and every change of a member.
+
+        :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
+            limit.
+        :returns: a Deferred, which you can cancel. It fails with `RequestTimeout` if no agent
+            answers in time, with `RpcError` if the agent refuses the stream, and with
+            `Disconnected` if the service is not running.
+        """
+        if not self.running:
+            message = "the service of the router is not running; call startService() first"
+            return fail(Disconnected(message))
+        if self.serf.state is SerfState.CLOSED:
+            return fail(Closed("the Serf of this router is closed"))
+
+        async def wait() -> None:
+            if self._connection is None or not self._connection.is_open:
+                await self._next_snapshot.wait()
+            if self._stream.current is not None:
+                await self._stream.current.when_active(math.inf)
+
+        waiting = Deferred.fromCoroutine(wait())
+        return self.serf.add_timeout(waiting, timeout, f"{self!r}: not subscribed")

@@ -1,0 +1,251 @@
+"""Runs a handler for an event, with a time limit."""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Callable, Coroutine, Generator
+from inspect import iscoroutine
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+from twisted.python.reflect import safe_str
+
+from txserf._cluster.handlers.handler import (
+    RESPONSE_TYPES,
+    Context,
+    Handler,
+    ScriptHandler,
+    is_generator,
+)
+from txserf._cluster.handlers.observer import Outcome
+from txserf._cluster.handlers.responses import OK, Response, ResponseFailed
+from txserf._core.rpc.codec import as_bytes
+from txserf._core.rpc.model import Event, MemberEvent, QueryEvent
+from txserf._support.callbacks import as_deferred
+from txserf._support.log import Logger
+from txserf._support.processes import ScriptCancelled, ScriptFailed, with_last_output
+from txserf.errors import SerfError, reason_text
+
+_log = Logger(namespace="txserf.handlers")
+
+# How many members of a member event are named in a log line.
+_MAX_LOGGED_MEMBERS = 5
+
+# Seconds for which a handler may block the reactor without a warning.
+_BLOCKING_THRESHOLD = 1.0
+
+
+class HandlerFailed(SerfError):
+    """A handler returned something invalid."""
+
+
+def describe(event: Event) -> str:
+    """Return text that identifies an event in the log, without its payload."""
+    if isinstance(event, MemberEvent):
+        names = [repr(member.name) for member in event.members[:_MAX_LOGGED_MEMBERS]]
+        omitted = len(event.members) - len(names)
+        if omitted:
+            names.append(f"{omitted} more")
+        return f"{event.type} of {', '.join(names)}"
+    return f"{event.type} {event.name!r} (LTime {event.ltime})"
+
+
+class HandlerTask:
+    """
+    A handler that runs for an event.
+
+    :param respond: whether to send the answer to a query. If not, the caller sends the `status`.
+    """
+
+    def __init__(self, handler: Handler, event: Event, context: Context, *, respond: bool) -> None:
+        self.handler = handler
+        self.event = event
+        self._context = context
+        self._respond = respond
+        self._response: Response | None = None
+        self._failure: Failure | None = None
+        self._cancel_outcome: Outcome | None = None
+        self._finished: Deferred[None] = Deferred()
+
+    async def run(self, timeout: float | None) -> tuple[Outcome, float]:
+        """
+        Run the handler, and log its errors.
+
+        :param timeout: cancel the handler after this many seconds. None: no limit.
+        :returns: the result, and the duration in seconds.
+        """
+        if isinstance(self.handler, ScriptHandler):
+            _log.info(
+                "{event}: starting {handler}",
+                event=describe(self.event),
+                handler=self.handler.label,
+            )
+
+        clock = self._context.clock
+        started_at = clock.seconds()
+        self._call = Deferred.fromCoroutine(self._call_handler())
+        self._call.addBoth(self._call_ended)
+        if not self._finished.called:
+            await self._wait(timeout)
+        duration = clock.seconds() - started_at
+
+        if self._cancel_outcome is not None:
+            self._log_cancellation(duration)
+            return self._cancel_outcome, duration
+        if self._failure is not None:
+            self._log_failure(self._failure, duration)
+            return Outcome.FAILED, duration
+        return Outcome.OK, duration
+
+    def cancel(self, outcome: Outcome) -> None:
+        """Cancel the handler. If it continues anyway, ignore its result."""
+        self._cancel_outcome = outcome
+        self._call.cancel()
+        if not self._finished.called:
+            self._finished.callback(None)
+
+    def status(self) -> Response | None:
+        """Return the answer that says how the handler has ended. A function may have none."""
+        if self._cancel_outcome is Outcome.TIMEOUT:
+            return Response.error("handler timeout", self._failed_output)
+        if self._cancel_outcome is not None:
+            return Response.error("cancelled, because txserf is stopping", self._failed_output)
+
+        if self._failure is not None:
+            error = self._failure.value
+            if isinstance(error, ScriptFailed | HandlerFailed):
+                return Response.error(str(error), self._failed_output)
+            return Response.error(type(error).__name__)  # its message may contain secrets
+
+        if self._response is None and isinstance(self.handler, ScriptHandler):
+            return OK
+        return self._response
+
+    @property
+    def _failed_output(self) -> bytes:
+        """The output of a script that has failed or was killed."""
+        if self._failure and isinstance(self._failure.value, ScriptFailed | ScriptCancelled):
+            return self._failure.value.output
+        return b""
+
+    async def _call_handler(self) -> None:
+        """Call the handler, wait for its result, and answer a query with it."""
+        clock = self._context.clock
+        started_at = clock.seconds()
+        result = self.handler.handle(self.event, self._context)
+        _warn_if_blocked(self.handler, clock.seconds() - started_at)
+
+        if iscoroutine(result):
+            result = _detect_blocking(result, self.handler, clock)
+        deferred = as_deferred(result)
+        if deferred is not None:
+            result = await deferred
+
+        if result is None or self._cancel_outcome is not None:
+            return
+        if isinstance(self.event, QueryEvent):
+            self._response = _as_response(self.handler, result)
+            if self._respond:
+                await self._response.send(self.event)
+        elif is_generator(result):
+            raise HandlerFailed("returned a generator, which did not run; use 'await', not 'yield'")
+
+    def _call_ended(self, result: object) -> None:
+        if self._finished.called:
+            return  # the handler was cancelled, but has continued until now
+        if isinstance(result, Failure):
+            self._failure = result
+        self._finished.callback(None)
+
+    async def _wait(self, timeout: float | None) -> None:
+        if timeout is None:
+            await self._finished
+            return
+
+        timer = self._context.clock.callLater(timeout, self.cancel, Outcome.TIMEOUT)
+        await self._finished
+        if timer.active():
+            timer.cancel()
+
+    def _log_cancellation(self, duration: float) -> None:
+        fields = self._log_fields(duration)
+        if self._cancel_outcome is Outcome.TIMEOUT:
+            what = "took too long and was cancelled"
+        else:
+            what = "was cancelled"
+
+        why = ""
+        if self._failure is not None:
+            reason = with_last_output(safe_str(self._failure.value), self._failed_output)
+            if reason:
+                why = f": {reason}"
+
+        message = "{event}: {handler} {what} after {duration:.3f} s{why}"
+        _log.error(message, what=what, why=why, **fields)
+
+    def _log_failure(self, failure: Failure, duration: float) -> None:
+        fields = self._log_fields(duration)
+        if isinstance(failure.value, ScriptFailed | ResponseFailed):
+            # None of the user's Python code has failed, so a traceback would not help.
+            reason = with_last_output(reason_text(failure), self._failed_output)
+            _log.error("{event}: {handler}: {reason}", reason=reason, **fields)
+        elif isinstance(failure.value, SerfError):
+            fields["reason"] = reason_text(failure)
+            _log.failure("{event}: {handler}: {reason}", failure, **fields)
+        else:
+            _log.failure("{event}: {handler} failed", failure, **fields)
+
+    def _log_fields(self, duration: float) -> dict[str, Any]:
+        return {
+            "event": describe(self.event),
+            "handler": self.handler.label,
+            "duration": duration,
+        }
+
+
+def _as_response(handler: Handler, result: object) -> Response:
+    if not isinstance(result, RESPONSE_TYPES):
+        type_name = type(result).__name__
+        raise HandlerFailed(f"returned {type_name}; an answer must be bytes, str or None")
+    if isinstance(handler, ScriptHandler):
+        return Response.of_script(as_bytes(result))
+    return Response(as_bytes(result))  # a part of it may be worse than nothing, as with JSON
+
+
+def _warn_if_blocked(handler: Handler, duration: float) -> None:
+    if duration > _BLOCKING_THRESHOLD:
+        _log.warn(
+            "{handler} blocked the reactor for {duration:.1f} s; "
+            "use deferToThread() for slow calls",
+            handler=handler.label,
+            duration=duration,
+        )
+
+
+@types.coroutine
+def _detect_blocking(
+    coroutine: Coroutine[Any, Any, Any], handler: Handler, clock: IReactorTime
+) -> Generator[Any, Any, Any]:
+    """Run a handler's coroutine, and check how long it blocks between two awaits."""
+    resume: Callable[[Any], Any] = coroutine.send
+    value: Any = None
+    while True:
+        started_at = clock.seconds()
+        try:
+            awaited = resume(value)
+        except StopIteration as stop:
+            return stop.value
+        finally:
+            _warn_if_blocked(handler, clock.seconds() - started_at)
+
+        try:
+            value = yield awaited
+            resume = coroutine.send
+        except GeneratorExit:  # nothing will ever resume the handler
+            coroutine.close()
+            raise
+        except BaseException as error:
+            value = error
+            resume = coroutine.throw

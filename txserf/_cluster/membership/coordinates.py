@@ -1,0 +1,122 @@
+"""The coordinates of members, for `ClusterView.nearest`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import attrs
+from twisted.internet.defer import FirstError, gatherResults
+
+from txserf._core.rpc import commands
+from txserf._core.rpc.model import Coordinate, Member
+from txserf._core.serf.serf import Serf
+from txserf._support.waiters import Waiters
+from txserf.errors import RpcError
+
+# Seconds for which a coordinate is cached. Coordinates change with every probe, but only a little.
+_TTL = 30.0
+
+# Seconds for which a missing coordinate is cached. A new member has one after its first probe,
+# about a second later.
+_NEGATIVE_TTL = 2.0
+
+# How many coordinates are requested at the same time. Other calls on the connection wait for them,
+# for a few milliseconds.
+_BATCH_SIZE = 256
+
+
+@attrs.frozen
+class _CacheEntry:
+    coordinate: Coordinate | None
+    requested_at: float
+
+    def is_fresh(self, now: float) -> bool:
+        age = now - self.requested_at
+        if self.coordinate is None:
+            return age < _NEGATIVE_TTL
+        return age < _TTL
+
+
+class CoordinateCache:
+    """The coordinates of members, which are requested from the agent when they are needed."""
+
+    def __init__(self, serf: Serf) -> None:
+        self._serf = serf
+        self._cache: dict[str, _CacheEntry] = {}
+        self._waiters: Waiters[None] | None = None  # None unless a fetch is under way
+
+    async def nearest(
+        self, node: str | None, members: Sequence[Member], within: float | None
+    ) -> list[tuple[Member, float]]:
+        """
+        Return members with their distance from a node in seconds, nearest first.
+
+        :param node: the name of the node. None: the agent's own.
+        :param within: the greatest distance, in seconds. None: no limit.
+        """
+        if node is None:
+            stats = await self._serf.stats()
+            node = stats["agent"]["name"]
+
+        names = [member.name for member in members]
+        coordinates = await self.fetch([node, *names])
+        origin = coordinates[node]
+        if origin is None:
+            message = f"the agent has no coordinate of {node!r}"
+            raise RpcError(command=commands.GET_COORDINATE.name, message=message)
+
+        distances: list[tuple[Member, float]] = []
+        for member in members:
+            coordinate = coordinates[member.name]
+            # An agent with another configuration may use another number of dimensions.
+            if coordinate is None or len(coordinate.vec) != len(origin.vec):
+                continue
+            distance = origin.distance_to(coordinate)
+            if within is None or distance <= within:
+                distances.append((member, distance))
+        return sorted(distances, key=_distance_then_name)
+
+    async def fetch(self, names: Iterable[str]) -> dict[str, Coordinate | None]:
+        """Return the coordinates by name, or None for a member without one."""
+        coordinates: dict[str, Coordinate | None] = dict.fromkeys(names)
+        valid_names = [name for name in coordinates if name]
+
+        # Concurrent callers take turns, to use each other's answers. With a DeferredLock, a hundred
+        # of them would overflow the stack.
+        while self._waiters is not None:
+            await self._waiters.wait()
+        waiters = self._waiters = Waiters()
+        try:
+            self._remove_expired()
+            missing = [name for name in valid_names if name not in self._cache]
+            for start in range(0, len(missing), _BATCH_SIZE):
+                await self._fetch_batch(missing[start : start + _BATCH_SIZE])
+
+            for name in valid_names:
+                coordinates[name] = self._cache[name].coordinate
+            return coordinates
+        finally:
+            self._waiters = None
+            waiters.fire(None)
+
+    def _remove_expired(self) -> None:
+        now = self._serf.clock.seconds()
+        self._cache = {name: entry for name, entry in self._cache.items() if entry.is_fresh(now)}
+
+    async def _fetch_batch(self, names: Sequence[str]) -> None:
+        now = self._serf.clock.seconds()
+        requests = [self._serf.coordinate(name) for name in names]
+        try:
+            coordinates = await gatherResults(requests, consumeErrors=True)
+        except FirstError as first:
+            error = first.subFailure.value
+            assert error is not None
+            raise error from None
+
+        for name, coordinate in zip(names, coordinates, strict=True):
+            self._cache[name] = _CacheEntry(coordinate, requested_at=now)
+
+
+def _distance_then_name(pair: tuple[Member, float]) -> tuple[float, str]:
+    member, distance = pair
+    return distance, member.name

@@ -1,0 +1,249 @@
+"""
+`IsolationDetector` notices that an agent is cut off from its cluster, and looks for a better one.
+
+Such an agent reports that its peers fail, one by one. ``docs/developing.rst`` has measurements.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+
+import attrs
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.rpc.model import Member, MemberStatus
+from txserf._core.serf.serf import Serf
+from txserf._core.serf.watcher import Snapshot, Stats
+from txserf._support.log import Logger
+from txserf.errors import ConnectionLost
+
+_log = Logger(namespace="txserf.cluster")
+
+# An agent's health score grows from 0 to 7 while its probes get no answer (Lifeguard's local
+# health multiplier). Below this score, a failure is believed without a ping.
+_UNHEALTHY_SCORE = 5
+
+# In a cluster of three, an agent fails its first peer so early that its score is still low.
+_UNHEALTHY_SCORE_WITH_ONE_PEER = 2
+
+# Seconds to wait after each attempt of a ping, while the snapshot is held back. There are several
+# attempts, because a ping goes to a few random peers. If many have died, it can miss the survivors.
+_PING_PAUSES = (0.25, 0.25, 0.25, 0.75)
+
+# Seconds for which the result of a ping is trusted, because every ping goes to the whole cluster.
+_PING_INTERVAL = 30.0
+
+# Seconds between two searches for a better agent.
+_SEARCH_INTERVAL = 5.0
+
+# The score rises at most this many seconds after a cut: two probe intervals of the wan profile.
+_SCORE_DELAY = 10.0
+
+# Seconds after which the last failure that an isolated agent has reported is believed.
+_CONFIRMATION_DELAY = 60.0
+
+
+def detect_isolation(serf: Serf) -> IsolationDetector:
+    """Check all snapshots of this `Serf` from now on, and return its only detector."""
+    if not isinstance(serf.watcher.checker, IsolationDetector):
+        serf.watcher.checker = IsolationDetector(serf)
+    return serf.watcher.checker
+
+
+@attrs.define
+class IsolationPeriod:
+    """An isolation, in seconds of the reactor's clock. *end* is None while it lasts."""
+
+    start: float
+    end: float | None = None
+
+
+class IsolationDetector:
+    """
+    Decides whether the failures that an agent reports are real.
+
+    :ivar isolated: whether the agent reaches none of its peers.
+    :ivar periods: the latest isolations. Each lasts as long as it has unconfirmed failures.
+    """
+
+    def __init__(self, serf: Serf) -> None:
+        self.isolated = False
+        self.periods: deque[IsolationPeriod] = deque(maxlen=20)
+        self._serf = serf
+        self._alive_count = 0  # includes the agent's own node
+        self._failed: set[str] = set()
+        self._unconfirmed: set[str] = set()  # reported as failed during an isolation
+        self._unconfirmed_until = 0.0
+        self._connection: SerfProtocol | None = None
+        self._pinged_at = -math.inf
+        self._acknowledged_at = -math.inf
+        self._searched_at = -math.inf
+        self._healthy_at = 0.0  # when the agent was last known to reach its cluster
+
+    @property
+    def has_unconfirmed_failures(self) -> bool:
+        """Whether members are probably listed as failed only because of an isolation."""
+        if self.isolated and self._alive_count > 1:
+            return True  # the agent has not failed its last peer yet
+        return bool(self._unconfirmed) and self._serf.clock.seconds() < self._unconfirmed_until
+
+    @property
+    def _standalone(self) -> bool:
+        """Whether the agent has no peers, as after a restart without a join."""
+        return self._alive_count == 1 and not self._failed
+
+    def _reset(self, connection: SerfProtocol) -> None:
+        """Forget the previous agent, because there is a new connection."""
+        self.isolated = False
+        self._connection = connection
+        self._failed = set()
+        self._acknowledged_at = -math.inf
+        self._searched_at = -math.inf
+        self._healthy_at = self._serf.clock.seconds()
+        self._update_periods()
+
+    async def check(self, snapshot: Snapshot) -> None:
+        """
+        Update the state from a snapshot of the members.
+
+        :raises ConnectionLost: if the connection has ended, as after a switch to a better agent.
+        """
+        connection, members, stats = snapshot.connection, snapshot.members, snapshot.stats
+        if connection is not self._connection:
+            self._reset(connection)
+        score = _health_score(stats)
+        if score == 0:
+            self._healthy_at = max(self._healthy_at, self._serf.clock.seconds() - _SCORE_DELAY)
+
+        alive_count = len(_names_with(MemberStatus.ALIVE, members))
+        failed = set(_names_with(MemberStatus.FAILED, members))
+        newly_failed = failed - self._failed
+        if alive_count <= 1:
+            # One of two nodes cannot tell a cut from a death, and a death is more probable.
+            isolated = len(failed) > 1
+        elif self.isolated and self._alive_count <= 1:  # in the previous snapshot
+            isolated = False  # a peer has returned, but the score needs some time to fall
+        elif (newly_failed or self.isolated) and score >= _unhealthy_score(alive_count):
+            isolated = await self._peers_are_silent(stats["agent"]["name"])
+        else:
+            isolated = False
+
+        if isolated and not self.isolated:
+            _log.warn("the agent reaches no other member; the failures it reports may not be real")
+        elif self.isolated and not isolated:
+            _log.info("the agent is no longer isolated")
+
+        self.isolated = isolated
+        self._alive_count = alive_count
+        self._failed = failed
+        self._update_unconfirmed(newly_failed)
+        self._update_periods()
+        await self._fail_over(connection)
+        if not connection.is_open:
+            raise ConnectionLost(f"left {connection.host}", host=connection.host)
+
+    def _update_unconfirmed(self, newly_failed: set[str]) -> None:
+        # An agent that was restarted during the cut knows nothing about the earlier failures.
+        if not self._standalone:
+            still_failed = self._failed - newly_failed
+            self._unconfirmed &= still_failed
+
+        if self.isolated and newly_failed:
+            self._unconfirmed |= newly_failed
+            self._unconfirmed_until = self._serf.clock.seconds() + _CONFIRMATION_DELAY
+
+    async def _peers_are_silent(self, own_name: str) -> bool:
+        """Return whether the agent reaches none of the peers that it still lists as alive."""
+        now = self._serf.clock.seconds()
+        if now < self._acknowledged_at + _PING_INTERVAL:
+            return False
+        if self.isolated and now < self._pinged_at + _PING_INTERVAL:
+            return True
+
+        self._pinged_at = now
+        if await self._ping_peers(own_name):
+            self._acknowledged_at = self._serf.clock.seconds()
+            return False
+        return True
+
+    async def _ping_peers(self, own_name: str) -> bool:
+        """Return whether any peer acknowledges the query that ``serf reachability`` sends."""
+        timeout = sum(_PING_PAUSES)
+        pauses = list(_PING_PAUSES)
+        if self.isolated:
+            pauses = [timeout]  # this only confirms what is known
+
+        nodes: set[str] = set()
+        failures: list[Failure] = []
+        for pause in pauses:
+            ping = self._serf.query("_serf_ping", timeout=timeout)
+            ping.on_item(lambda ack: nodes.add(ack.node))
+            ping.addErrback(failures.append)
+            await deferLater(self._serf.clock, pause)
+            if failures:
+                failures[0].raiseException()
+            if nodes - {own_name}:
+                return True
+        return False
+
+    def _update_periods(self) -> None:
+        now = self._serf.clock.seconds()
+        ongoing = bool(self.periods) and self.periods[-1].end is None
+        if self.isolated and not ongoing:
+            self.periods.append(IsolationPeriod(now))
+        elif ongoing and not self.isolated and not self.has_unconfirmed_failures:
+            self.periods[-1].end = now
+
+    async def _fail_over(self, connection: SerfProtocol) -> None:
+        """Leave an isolated or standalone agent if another one reaches its cluster."""
+        if not self.isolated and not self._standalone:
+            connection._multiplexer.isolated_since = None
+            return
+        if len(self._serf.hosts) == 1:
+            return
+
+        connection._multiplexer.isolated_since = self._healthy_at
+        if self.isolated and self._serf.pinned_by:
+            return  # A stream would lose the events that this agent catches up on later.
+        if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
+            return
+
+        others = await self._serf.stats_of_other_agents()
+        self._searched_at = self._serf.clock.seconds()
+        better_hosts = [host for host, stats in others if _reaches_cluster(stats)]
+        if not better_hosts:
+            return
+
+        await self._serf.when_safe_to_switch()
+        if self._standalone and connection.is_open:
+            members = await self._serf.members()
+            if len(_names_with(MemberStatus.ALIVE, members)) > 1:
+                return  # It has joined. Leaving would lose the events that it now replays.
+        if connection.is_open:
+            message = f"left {connection.host}, because it reaches no other member"
+            reason = ConnectionLost(message, host=connection.host)
+            self._serf.switch_to(better_hosts[0], reason)
+
+
+def _reaches_cluster(stats: Stats) -> bool:
+    counts = stats["serf"]
+    alive_count = int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
+    return alive_count > 1 and _health_score(stats) < _unhealthy_score(alive_count)
+
+
+def _names_with(status: MemberStatus, members: list[Member]) -> list[str]:
+    return [member.name for member in members if member.status is status]
+
+
+def _unhealthy_score(alive_count: int) -> int:
+    """Return the lowest score of an isolated agent that lists this many members as alive."""
+    if alive_count <= 2:
+        return _UNHEALTHY_SCORE_WITH_ONE_PEER
+    return _UNHEALTHY_SCORE
+
+
+def _health_score(stats: Stats) -> int:
+    return int(stats.get("serf", {}).get("health_score", 0))

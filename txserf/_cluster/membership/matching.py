@@ -1,0 +1,83 @@
+"""The status and tags by which callers select members."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from inspect import iscoroutinefunction
+
+from txserf._core.rpc.model import Member
+from txserf.errors import InvalidRequest
+
+#: A pattern that must match the whole value of a tag, or a predicate. A predicate receives the
+#: value, or None if the member does not have the tag.
+TagMatch = str | Callable[[str | None], object]
+
+
+class MemberMatcher:
+    """
+    The status and tags that a member must have.
+
+    :param caller: the name of the calling function, for error messages.
+    :param status: a pattern for the status, such as ``alive``. None: any.
+    :param tags: for each tag, a pattern or a predicate.
+    :param more_tags: more tags, from the keyword arguments of the caller.
+    :raises InvalidRequest: for an argument of another type, and for an invalid pattern.
+    :ivar patterns: the pattern for each tag that has one. The key None contains the status.
+    :ivar predicates: the predicate for each of the other tags.
+    """
+
+    def __init__(
+        self,
+        caller: str,
+        status: str | None,
+        tags: Mapping[str, TagMatch] | None,
+        more_tags: Mapping[str, TagMatch] | None = None,
+    ) -> None:
+        if status is not None and not isinstance(status, str):
+            raise InvalidRequest(f"{caller}: status must be str or None, not {status!r}")
+        if tags is not None and not isinstance(tags, Mapping):
+            raise InvalidRequest(f"{caller}: tags must be a mapping, not {tags!r}")
+
+        self.patterns: dict[str | None, re.Pattern[str]] = {}
+        self.predicates: dict[str, Callable[[str | None], object]] = {}
+        if status is not None:
+            # This turns an enum member into its value, whatever its own __str__ returns.
+            self.patterns[None] = _compile(f"{caller}: status", str.__str__(status))
+        for tag, criterion in {**(tags or {}), **(more_tags or {})}.items():
+            self._add_tag(caller, tag, criterion)
+
+    def _add_tag(self, caller: str, tag: str, criterion: TagMatch) -> None:
+        if not isinstance(tag, str):
+            raise InvalidRequest(f"{caller}: a tag must be str, not {tag!r}")
+
+        label = f"{caller}: tag {tag!r}"
+        if isinstance(criterion, str):
+            self.patterns[tag] = _compile(label, criterion)
+        elif not callable(criterion):
+            raise InvalidRequest(f"{label} must be str or a predicate, not {criterion!r}")
+        elif iscoroutinefunction(criterion):  # It returns a coroutine, which is always true.
+            raise InvalidRequest(f"{label} needs a normal function, not a coroutine function")
+        else:
+            self.predicates[tag] = criterion
+
+    def matches(self, member: Member) -> bool:
+        """Return whether a member has this status and these tags."""
+        return self.matches_patterns(member) and self.matches_predicates(member)
+
+    def matches_patterns(self, member: Member) -> bool:
+        for tag, pattern in self.patterns.items():
+            value = member.status if tag is None else member.get_tag(tag)
+            if value is None or not pattern.fullmatch(value):
+                return False
+        return True
+
+    def matches_predicates(self, member: Member) -> bool:
+        return all(predicate(member.get_tag(tag)) for tag, predicate in self.predicates.items())
+
+
+def _compile(label: str, text: str) -> re.Pattern[str]:
+    try:
+        return re.compile(text)
+    except (re.error, OverflowError, RecursionError) as error:
+        raise InvalidRequest(f"{label}: {text!r} is not a regular expression: {error}") from None

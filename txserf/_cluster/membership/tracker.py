@@ -1,0 +1,99 @@
+"""Turns snapshots of the member list into changes, and changes into member events."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from msgspec.structs import replace
+
+from txserf._cluster.membership.changes import Change
+from txserf._core.rpc.model import Member, MemberEvent, MemberStatus
+from txserf._core.serf.watcher import Snapshot
+
+#: The default seconds in which a restarted agent may not know all members yet.
+DEFAULT_GRACE = 60.0
+
+# The event that leads to each status. Agents report a leave only when it is complete.
+_KIND_BY_STATUS = {
+    MemberStatus.ALIVE: "join",
+    MemberStatus.LEAVING: "join",
+    MemberStatus.LEFT: "leave",
+    MemberStatus.FAILED: "failed",
+}
+
+# Departures come first, because a new member may have the address of an old one.
+_ORDER_OF_KINDS = ("failed", "leave", "reap", "join", "update")
+
+
+class MemberTracker:
+    """
+    Compares every snapshot with the previous one.
+
+    :param grace: for this many seconds after a reconnect, members stay although the agent has not
+        listed them yet.
+    :ivar members: the members by name. It is empty until the first snapshot.
+    """
+
+    def __init__(self, grace: float = DEFAULT_GRACE) -> None:
+        self.members: Mapping[str, Member] = {}
+        self._grace = grace
+        self._connection: object = None
+        self._unlisted: set[str] = set()  # names that the agent has not listed on this connection
+
+    def update(self, snapshot: Snapshot) -> list[Change]:
+        """Return the changes since the previous snapshot, sorted by name."""
+        old = self.members
+        if snapshot.connection is not self._connection:
+            self._connection = snapshot.connection
+            self._unlisted = set(old)
+        if not self._unlisted and snapshot.members == list(old.values()):
+            return []  # the usual case
+
+        new = {member.name: member for member in snapshot.members}
+        if snapshot.uptime >= self._grace:
+            self._unlisted.clear()
+        self._unlisted.difference_update(new)
+        for name in self._unlisted:
+            new[name] = old[name]
+
+        self.members = new
+        changed = [name for name in old.keys() | new.keys() if old.get(name) != new.get(name)]
+        return [Change(old.get(name), new.get(name)) for name in sorted(changed)]
+
+
+def member_events(changes: Iterable[Change]) -> list[MemberEvent]:
+    """Return the events with which an agent reports these changes: at most one of each kind."""
+    by_kind: dict[str, list[Member]] = {kind: [] for kind in _ORDER_OF_KINDS}
+    for change in changes:
+        for kind, member in _events_of(change.old, change.new):
+            by_kind[kind].append(member)
+    return [MemberEvent(kind, tuple(members)) for kind, members in by_kind.items() if members]
+
+
+def _events_of(old: Member | None, new: Member | None) -> Iterator[tuple[str, Member]]:
+    if new is None:
+        assert old is not None
+        yield from _events_of_removal(old)
+        return
+
+    kind = _KIND_BY_STATUS.get(new.status)
+    if kind is None:
+        return
+    if old is None and kind != "join":
+        return  # after a failover, the new agent may list members that went down long ago
+    if old is None or _KIND_BY_STATUS.get(old.status) != kind:
+        yield kind, new
+    # Not `old != new`, because agents send the same address in 4 or in 16 bytes.
+    elif kind == "join" and (old.address, old.port, old.tags) != (new.address, new.port, new.tags):
+        yield "update", new
+
+
+def _events_of_removal(member: Member) -> Iterator[tuple[str, Member]]:
+    """Let a member fail or leave before it is reaped, because few handlers expect a reap."""
+    if member.status == MemberStatus.ALIVE:
+        member = replace(member, status=MemberStatus.FAILED)
+        yield "failed", member
+    elif member.status == MemberStatus.LEAVING:
+        member = replace(member, status=MemberStatus.LEFT)
+        yield "leave", member
+    yield "reap", member

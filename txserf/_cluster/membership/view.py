@@ -1,0 +1,513 @@
+"""`ClusterView`: the members of a cluster, kept up to date."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from inspect import iscoroutinefunction
+from typing import Literal, NoReturn
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, fail, succeed
+
+from txserf._cluster.membership.changes import Change, ChangeCallback, Changes
+from txserf._cluster.membership.coordinates import CoordinateCache
+from txserf._cluster.membership.isolation import detect_isolation
+from txserf._cluster.membership.matching import MemberMatcher, TagMatch
+from txserf._cluster.membership.members import Members
+from txserf._cluster.membership.notifier import ChangeNotifier
+from txserf._cluster.membership.ring import Ring
+from txserf._cluster.membership.tracker import DEFAULT_GRACE, MemberTracker
+from txserf._cluster.membership.trust import Trust, trust_in
+from txserf._core.connection.state import NotStarted, SerfState
+from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import check_positive_int, check_positive_seconds, check_seconds
+from txserf._core.rpc.model import Member
+from txserf._core.serf.serf import Serf
+from txserf._core.serf.watcher import Snapshot, Subscriber
+from txserf._support.callbacks import check_callables, close_at_exit
+from txserf._support.log import Logger
+from txserf._support.waiters import shield
+from txserf.errors import Closed, InvalidRequest, SerfError
+
+_log = Logger(namespace="txserf.cluster")
+
+
+class ViewClosed(Closed, AttributeError):
+    """A view has no members any more. Tools such as ``create_autospec`` skip an AttributeError."""
+
+
+class ClusterView(Service):
+    """
+    The members of a cluster, kept up to date.
+
+    ::
+
+        async with txserf.ClusterView(serf) as view:  # waits until the members are known
+            for member in view.select(role="web"):
+                print(member.name, member.address)
+
+    In a Twisted application, add the view as a service with ``setServiceParent``. Elsewhere, call
+    `when_ready`, `wait_for`, `changes` or `nearest`, which also start it. Starting the view also
+    starts its `Serf`. Stopping the view leaves the `Serf` running.
+
+    The view reads all members every *resync* seconds and after a reconnect, and reports the
+    differences. While the agent is unreachable, the view keeps the last known members, and `stale`
+    is true.
+
+    :param serf: the connection to the agent.
+    :param status: include only members with this status. None: any.
+    :param tags: include only members with these tags, as for `select`. An exception in a predicate
+        leaves the member out. The first exception is logged.
+    :param resync: seconds after which all members are read again. ``"auto"``: one second, or one
+        for every 1,000 members in larger clusters. The views and routers of a `Serf` share these
+        requests, and the shortest interval counts.
+    :param grace: for this many seconds after a reconnect, the view keeps members that the agent
+        does not list. An agent that was restarted knows only itself until it has rejoined its
+        cluster.
+    :raises InvalidRequest: for an invalid argument.
+    :ivar serf: the connection to the agent.
+    """
+
+    def __init__(
+        self,
+        serf: Serf,
+        *,
+        status: str | None = None,
+        tags: Mapping[str, TagMatch] | None = None,
+        resync: float | Literal["auto"] = "auto",
+        grace: float = DEFAULT_GRACE,
+    ) -> None:
+        if not isinstance(serf, Serf):
+            raise InvalidRequest(
+                "ClusterView: serf must be a txserf.Serf; otherwise, use txserf.aio.ClusterView or "
+                "txserf.blocking.ClusterView"
+            )
+        self._matcher = MemberMatcher("ClusterView", status, tags)
+        if resync != "auto":
+            resync = check_positive_seconds(resync, "ClusterView: resync")
+
+        self.serf = serf
+        self._stopped = False
+        self._ready = False  # whether the members were read since the last start or error
+        self._predicate_error_logged = False
+        self._isolation = detect_isolation(serf)
+        self._members = Members({})
+        self._coordinates = CoordinateCache(serf)
+        self._notifier = ChangeNotifier(serf, is_paused=lambda: self._stopped)
+        self._tracker = MemberTracker(check_seconds(grace, "ClusterView: grace"))
+        self._subscriber = Subscriber(self._snapshot_received, self._interrupted, lambda: resync)
+
+    def __repr__(self) -> str:
+        if self.stale:
+            return f"<ClusterView: {len(self._members)} members, stale>"
+        return f"<ClusterView: {len(self._members)} members, live>"
+
+    # Starting and stopping
+
+    def startService(self) -> None:
+        """Start to follow the cluster."""
+        if not self._ready and not self.serf.running:
+            self.serf.startService()
+        self._stopped = False
+        self._ensure_started()
+
+    def stopService(self) -> Deferred[None]:
+        """
+        Stop following the cluster.
+
+        Waiting calls fail with `Disconnected`, and ``changes()`` end. Functions that were passed to
+        `on_change` remain. If you start the view again, they are called with the differences.
+
+        When its parent service stops, the view keeps working until the routers of the same `Serf`
+        have drained.
+
+        :returns: a Deferred that fires when all of these have ended.
+        """
+        if self.parent is None or self.parent.running:
+            return self._stop()
+        return shield(Deferred.fromCoroutine(self._stop_after_routers(self.parent)))
+
+    async def _stop_after_routers(self, parent: Service) -> None:
+        for hook in list(self.serf.close_hooks):
+            await hook()
+        if not parent.running:  # it may have been started again
+            await self._stop()
+
+    def _stop(self) -> Deferred[None]:
+        super().stopService()
+        if self._stopped:
+            return succeed(None)
+        self._stopped = True
+
+        self.serf.watcher.unsubscribe(self._subscriber)
+        return self._interrupted(Closed("this ClusterView was stopped"))
+
+    def close(self) -> Deferred[None]:
+        """Stop following the cluster, like `stopService`. The `Serf` stays open."""
+        return self.stopService()
+
+    async def __aenter__(self) -> ClusterView:
+        self.startService()  # also after `close`
+        try:
+            return await self.when_ready()
+        except BaseException:
+            self.close()
+            raise
+
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        await close_at_exit(self.close, exc_type)
+
+    # The members
+
+    @property
+    def members(self) -> Mapping[str, Member]:
+        """
+        A snapshot of the members by name: a read-only mapping, sorted by name.
+
+        The snapshot never changes, so read this property again for newer members. It is empty until
+        the view is ready (`when_ready`).
+
+        :raises Disconnected: if the view was never started, or is stopped.
+        """
+        self._check_started()
+        return self._members
+
+    def select(
+        self,
+        *,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> list[Member]:
+        """
+        Return the members with this status and these tags, sorted by name.
+
+        Pass untrusted text through ``re.escape()``, because a malicious pattern can freeze your
+        program.
+
+        :param status: a regular expression that must match the whole status, such as
+            ``alive|failed``. None: any.
+        :param tags: for each tag, a regular expression that must match the whole value, or a
+            predicate. A predicate receives the value, or None if the member does not have the tag.
+            *more_tags* works in the same way.
+        :raises InvalidRequest: for an invalid argument.
+        :raises Disconnected: if the view was never started, or is stopped.
+        """
+        self._check_started()
+        return self._members.select(MemberMatcher("select", status, tags, more_tags))
+
+    def ring(
+        self,
+        *,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> Ring[Member]:
+        """
+        Return a `Ring` of the members that match. It decides which one owns a key.
+
+        The ring does not change with the view. It is not a lock.
+
+        :param status: as for `select`, like the tags.
+        :raises InvalidRequest: for an invalid argument.
+        :raises Disconnected: if the view was never started, or is stopped.
+        """
+        self._check_started()
+        return Ring(self._members.select(MemberMatcher("ring", status, tags, more_tags)))
+
+    @property
+    def stale(self) -> bool:
+        """Whether the members may be out of date, as after the loss of the agent."""
+        return self.trust is Trust.STALE
+
+    @property
+    def trust(self) -> Trust:
+        """
+        How far the members can be trusted now.
+
+        :meta private:
+        """
+        if not self._ready:
+            return Trust.STALE
+        return trust_in(self.serf.watcher.current, self._isolation)
+
+    @property
+    def isolated(self) -> bool:
+        """
+        Whether the agent reaches no other member, so that it is probably cut off from the cluster.
+
+        Such an agent reports that the others fail, one by one, and the view shows them as failed.
+        This is true from the first of these changes. With only one other member, a failure is more
+        probable, and this is false. See :ref:`isolation`.
+        """
+        return self._isolation.isolated
+
+    # Changes
+
+    def on_change(
+        self, function: Callable[[Member | None, Member | None], object]
+    ) -> Callable[[], None]:
+        """
+        Call a function for every change from now on, in order.
+
+        :param function: called with the old and the new `Member`. The old one is None if the member
+            is new, and the new one is None if the member was removed. If the function returns an
+            awaitable, the next change waits for it. If more than ``constant.STREAM_BUFFER`` changes
+            wait, the changes of each member are merged into one. Exceptions are logged.
+        :returns: a function that ends the calls.
+        :raises InvalidRequest: if *function* is not callable. A stopped view raises `Disconnected`.
+        """
+        check_callables((function,))
+        self._check_open()
+
+        callback = ChangeCallback(function)
+        self._notifier.subscribe(callback)
+
+        def unsubscribe() -> None:
+            self._notifier.unsubscribe(callback)
+            callback.close()
+
+        return unsubscribe
+
+    def changes(self, *, buffer: int | None = None) -> Changes:
+        """
+        Iterate over the changes from now on, with ``async for``.
+
+        :param buffer: how many changes may wait for a slow reader. Beyond that, the oldest is
+            discarded and counted in ``dropped``. None: ``constant.STREAM_BUFFER``, or twice the
+            number of members if that is more.
+        :returns: an async iterator of `Change`, with a method ``stop()``. It ends when the view is
+            stopped. If every agent refuses the RPC key, it raises the error. If the view has never
+            read the members, it raises `RequestTimeout` after the timeout of the `Serf`.
+        :raises InvalidRequest: for an invalid argument. If the view or its `Serf` is stopped, it
+            raises `Disconnected`.
+        """
+        if buffer is not None:
+            buffer = check_positive_int(buffer, "changes: buffer")
+        self._ensure_started()
+
+        changes = Changes(
+            self.serf,
+            buffer,
+            count_members=lambda: len(self._members),
+            was_read=lambda: bool(self._tracker.members),
+            unsubscribe=self._notifier.unsubscribe,
+        )
+        self._notifier.subscribe(changes)
+        return changes
+
+    # Waiting
+
+    def when_ready(self, timeout: float | None = None) -> Deferred[ClusterView]:
+        """
+        Wait until the members are known.
+
+        :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
+            limit.
+        :returns: a Deferred of this view, which you can cancel. It fails with `RequestTimeout`,
+            which says why there is no connection, with `Disconnected` if the view or its `Serf` is
+            stopped, or with `AuthenticationError`.
+        """
+        try:
+            self._ensure_started()
+        except SerfError as error:
+            return fail(error)
+
+        async def ready() -> ClusterView:
+            while not self._ready:
+                await self._notifier.next_update()
+            return self
+
+        waiting = Deferred.fromCoroutine(ready())
+        return self.serf.add_timeout(waiting, timeout, "ClusterView: the members were not read")
+
+    def when_trusted(self, level: Trust) -> Deferred[None]:
+        """
+        Wait until `trust` has at least this level, even if the view is stopped in the meantime.
+
+        :meta private:
+        """
+
+        async def wait() -> None:
+            while self.trust < level:
+                with suppress(SerfError):  # the watcher has logged it, and tries again
+                    await self._notifier.next_update()
+
+        return Deferred.fromCoroutine(wait())
+
+    def wait_for(
+        self,
+        count: int | Callable[[list[Member]], object],
+        *,
+        status: str | None = "alive",
+        timeout: float | None = None,
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> Deferred[list[Member]]:
+        """
+        Wait until enough members match.
+
+        While the view is `stale`, the last known members count.
+
+        :param count: how many members must match, or a predicate that receives the list of those
+            that match.
+        :param status: as for `select`, like the tags.
+        :param timeout: seconds. None: no limit once the view is ready, see `when_ready`.
+        :returns: a Deferred of the list of members that match, which you can cancel. It fails with
+            `RequestTimeout` after *timeout* seconds, with the errors of `when_ready`, and with an
+            exception in a predicate.
+        :raises InvalidRequest: at the call, for an invalid argument.
+        """
+        matcher = MemberMatcher("wait_for", status, tags, more_tags)
+        if iscoroutinefunction(count):  # it returns a coroutine, which is always true
+            raise InvalidRequest(
+                "wait_for: count must be a number or a normal function, not a coroutine function"
+            )
+        if not callable(count):
+            count = check_positive_int(count, "wait_for: count")
+        if timeout is not None:
+            timeout = check_seconds(timeout, "wait_for: timeout")
+
+        try:
+            self._ensure_started()
+        except SerfError as error:
+            return fail(error)
+        return self._wait_for_members(matcher, count, timeout)
+
+    def _wait_for_members(
+        self,
+        matcher: MemberMatcher,
+        count: int | Callable[[list[Member]], object],
+        timeout: float | None,
+    ) -> Deferred[list[Member]]:
+        matching: list[Member] = []
+
+        def is_satisfied() -> bool:
+            if callable(count):
+                return bool(count(matching))
+            return len(matching) >= count
+
+        async def wait(ready_timeout: float | None) -> list[Member]:
+            nonlocal matching
+            await self.when_ready(ready_timeout)
+            while True:
+                matching = self._members.select(matcher)
+                if is_satisfied():
+                    return matching
+                await self._notifier.next_update()
+
+        def timed_out(*_: object) -> NoReturn:
+            progress = str(len(matching))
+            if not callable(count):
+                progress += f" of {count}"
+            message = f"wait_for: {progress} members matched within {timeout} s"
+            raise self.serf.timeout_error(message)
+
+        if timeout is None:
+            return Deferred.fromCoroutine(wait(ready_timeout=None))
+
+        # The caller's timeout replaces that of the `Serf`.
+        waiting = Deferred.fromCoroutine(wait(ready_timeout=math.inf))
+        if timeout != math.inf:
+            waiting.addTimeout(timeout, self.serf.clock, timed_out)
+        return waiting
+
+    def nearest(
+        self,
+        node: str | None = None,
+        *,
+        count: int | None = None,
+        within: float | None = None,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> Deferred[list[tuple[Member, float]]]:
+        """
+        Find the members with the shortest estimated round trip from a node.
+
+        The result includes the node itself if it matches, and leaves out members without a
+        coordinate. Coordinates are cached for 30 seconds.
+
+        :param node: the name of the node. None: the agent's own.
+        :param count: return at most this many members. None: all.
+        :param within: the longest round trip, in seconds. None: no limit.
+        :param status: as for `select`, like the tags.
+        :returns: a Deferred of a list of pairs, the nearest first, which you can cancel. Each pair
+            is a `Member` and the estimated round trip in seconds. It fails with `RpcError` if the
+            agent has no coordinate of *node*, and with the errors of `when_ready` and of any call
+            to the agent.
+        :raises InvalidRequest: at the call, for an invalid argument.
+        """
+        matcher = MemberMatcher("nearest", status, tags, more_tags)
+        if node is not None:
+            commands.GET_COORDINATE.typed_arguments({"node": node})
+        if count is not None:
+            count = check_positive_int(count, "nearest: count")
+        if within is not None:
+            within = check_seconds(within, "nearest: within")
+
+        async def find() -> list[tuple[Member, float]]:
+            await self.when_ready()
+            members = self._members.select(matcher)
+            by_distance = await self._coordinates.nearest(node, members, within)
+            return by_distance[:count]
+
+        return Deferred.fromCoroutine(find())
+
+    # Internal state
+
+    def _check_open(self) -> None:
+        if self._stopped:
+            raise ViewClosed("this ClusterView is stopped; start it again, or create a new one")
+        if self.serf.state is SerfState.CLOSED:
+            raise ViewClosed("the Serf of this ClusterView is closed")
+
+    def _check_started(self) -> None:
+        self._check_open()
+        if not self.running:
+            raise NotStarted("this ClusterView is not started; use 'await view.when_ready()' first")
+
+    def _ensure_started(self) -> None:
+        """Start the view if it is not running."""
+        self._check_open()
+        if not self._ready:
+            self.serf.watcher.subscribe(self._subscriber)
+            self._notifier.flush_soon()  # there may be changes from before the last stop
+        super().startService()
+
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        """Apply the changes of a snapshot. Users are notified later."""
+        if changes := self._tracker.update(snapshot):
+            self._apply(changes)
+        self._ready = True  # only now, because the threads of a blocking view read the members
+        self._notifier.flush_soon()
+
+    def _apply(self, changes: list[Change]) -> None:
+        members = dict(self._members)
+        for change in changes:
+            old = members.pop(change.name, None)
+            if change.new is not None and self._includes(change.new):
+                members[change.name] = change.new
+            new = members.get(change.name)
+            if new != old:
+                self._notifier.enqueue(old, new)
+        self._members = Members(members)
+
+    def _interrupted(self, reason: SerfError) -> Deferred[None]:
+        self._ready = False
+        return self._notifier.end_waiting(reason)
+
+    def _includes(self, member: Member) -> bool:
+        """Whether the view includes a member. An exception in a predicate means no."""
+        try:
+            return self._matcher.matches(member)
+        except Exception:
+            # Log only once, because the predicate may fail for every member.
+            if not self._predicate_error_logged:
+                self._predicate_error_logged = True
+                _log.failure(
+                    "{view!r}: a predicate failed for member {name}", view=self, name=member.name
+                )
+            return False

@@ -1,0 +1,85 @@
+"""The file that a template writes, and the record of whether it still needs a reload."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from txserf._support.atomic_file import AtomicWriter
+from txserf._support.files import is_link_of_another_user
+from txserf._support.log import Logger
+
+_log = Logger(namespace="txserf.cluster")
+
+
+class OutputFile:
+    """
+    The destination of a template.
+
+    A marker file exists from a write until its reload has succeeded. If this process ends in
+    between, the marker tells the next one to run the reload.
+
+    :param mode: the permissions of the file. None: those of the old file.
+    :param has_reload: whether there is a reload command. Without one, no marker is needed.
+    :ivar needs_reload: whether the file may have changed since the last successful reload.
+    """
+
+    def __init__(self, path: Path, *, mode: int | None, has_reload: bool) -> None:
+        self.path = path
+        self.needs_reload = False
+        self._mode = mode
+        self._has_reload = has_reload
+        self._link_target = os.path.realpath(path)
+        self._marker = path.parent / f".{path.name}.txserf-reload"
+
+    async def write(self, content: bytes, validate: Callable[[str], Awaitable[None]]) -> None:
+        """
+        Replace the file, unless it already has this content.
+
+        :param validate: called with the name of the new file. If it fails, the old file stays.
+        :raises OSError: if the file cannot be written.
+        """
+        self._check_link()
+        writer = AtomicWriter(self.path, content, self._mode)
+        try:
+            if not writer.differs:
+                writer.apply_mode()
+                return
+
+            await validate(writer.path)
+            self._create_marker()
+            writer.replace()
+            self.needs_reload = True
+            _log.info("{file} was written", file=str(self.path))
+        finally:
+            writer.discard()
+
+    def read_marker(self) -> None:
+        """Set `needs_reload` from the marker that an earlier process may have left."""
+        # In a read-only folder, that process could not have left one.
+        self.needs_reload = not self._folder_is_writable() or os.path.lexists(self._marker)
+
+    def mark_reloaded(self) -> None:
+        """Record that the reload has succeeded."""
+        self.needs_reload = False
+        with contextlib.suppress(OSError):  # A marker that stays only repeats the reload.
+            self._marker.unlink()
+
+    def _create_marker(self) -> None:
+        if self._has_reload and self._folder_is_writable():
+            with contextlib.suppress(FileExistsError):
+                self._marker.touch(exist_ok=False)  # This does not follow a link.
+
+    def _folder_is_writable(self) -> bool:
+        return os.access(self.path.parent, os.W_OK)
+
+    def _check_link(self) -> None:
+        """Raise `OSError` if the file is a link that somebody may have planted."""
+        if os.name != "posix" or not self.path.is_symlink():
+            return
+        if os.path.realpath(self.path) != self._link_target:
+            raise OSError("it has become a link to another file; remove the link, or restart")
+        if is_link_of_another_user(self.path):
+            raise OSError("it is a link of another user; name the file itself")

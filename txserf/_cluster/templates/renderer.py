@@ -1,0 +1,125 @@
+"""Renders the members of a view with a Jinja2 template."""
+
+from __future__ import annotations
+
+import re
+import traceback
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from txserf._cluster.membership.view import ClusterView
+from txserf._core.rpc import codec
+from txserf._core.rpc.model import Member
+from txserf._support.files import special_file_type
+from txserf._support.log import Logger
+from txserf.errors import InvalidRequest, SerfError, reason_text
+
+if TYPE_CHECKING:
+    import jinja2
+
+_log = Logger(namespace="txserf.cluster")
+
+# Other names, and tags with control characters, could add lines to a configuration file.
+_SAFE_NAME = re.compile("[A-Za-z0-9._-]+")
+_CONTROL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029]")
+
+
+class RenderError(SerfError):
+    """The template has raised an exception. A retry cannot help until the members change."""
+
+
+class TemplateRenderer:
+    """
+    A compiled template, which sees only the members whose names and tags are safe.
+
+    :param destination: the name of the rendered file, for the log.
+    :raises InvalidRequest: if *source* cannot be compiled, or Jinja2 is not installed.
+    """
+
+    def __init__(self, view: ClusterView, source: Path, destination: Path) -> None:
+        self._view = view
+        self.source = source
+        self._destination = destination
+        self._template = _compile(source)
+        self._unsafe_names: set[str] = set()
+
+    def render(self, agent: Member) -> bytes:
+        """Return the content of the file, or raise `RenderError`."""
+        members = self._safe_members()
+
+        def select(**criteria: Any) -> list[Member]:
+            return [member for member in self._view.select(**criteria) if member.name in members]
+
+        variables: dict[str, object] = {"members": members, "select": select}
+        if _is_safe(agent):
+            variables["agent"] = agent
+
+        try:
+            return codec.as_bytes(self._template.render(variables))
+        except Exception as error:  # A template can raise anything.
+            location = self._location_of(error)
+            raise RenderError(f"cannot render {location}: {reason_text(error)}") from None
+
+    def _safe_members(self) -> dict[str, Member]:
+        """Return the safe members by name. Log the others, but only once."""
+        members = {name: member for name, member in self._view.members.items() if _is_safe(member)}
+
+        unsafe_names = set(self._view.members) - set(members)
+        newly_unsafe = sorted(unsafe_names - self._unsafe_names)
+        self._unsafe_names = unsafe_names
+        if newly_unsafe:
+            _log.warn(
+                "{file}: left out members with unsafe characters in their name or tags: {names}",
+                file=str(self._destination),
+                names=", ".join(ascii(name) for name in newly_unsafe),
+            )
+        return members
+
+    def _location_of(self, error: Exception) -> str:
+        """Return the name of the template, with the line of the error if that is known."""
+        for frame in reversed(traceback.extract_tb(error.__traceback__)):
+            if frame.filename == self._template.filename:
+                return f"{self.source}, line {frame.lineno}"
+        return str(self.source)
+
+
+def _is_safe(member: Member) -> bool:
+    if not _SAFE_NAME.fullmatch(member.name):
+        return False
+    for tag, value in member.tags.items():
+        if _CONTROL_CHARACTER.search(tag) or _CONTROL_CHARACTER.search(value):
+            return False
+    return True
+
+
+def _compile(source: Path) -> jinja2.Template:
+    try:
+        import jinja2
+        from jinja2.sandbox import ImmutableSandboxedEnvironment
+    except ImportError:
+        raise InvalidRequest("Template: Jinja2 is missing; run: pip install jinja2") from None
+
+    try:
+        file_type = special_file_type(source)
+    except OSError as error:
+        raise InvalidRequest(f"Template: cannot read {source}: {error.strerror}") from None
+    if file_type is not None:
+        raise InvalidRequest(f"Template: cannot read {source}: it is {file_type}")
+
+    environment = ImmutableSandboxedEnvironment(
+        loader=jinja2.FileSystemLoader(source.parent),
+        undefined=jinja2.StrictUndefined,
+        autoescape=False,  # the files are not HTML
+        auto_reload=False,
+        keep_trailing_newline=True,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    try:
+        return environment.get_template(source.name)
+    except jinja2.TemplateSyntaxError as error:
+        raise InvalidRequest(f"Template: {source}, line {error.lineno}: {error.message}") from None
+    except (jinja2.TemplateError, OSError, UnicodeDecodeError) as error:
+        raise InvalidRequest(f"Template: cannot read {source}: {reason_text(error)}") from None
+    except RecursionError:
+        raise InvalidRequest(f"Template: {source} is nested too deeply") from None

@@ -1,0 +1,271 @@
+"""
+Decides when the file of a template is updated, and runs its check and reload commands.
+
+The runners with the same view and the same reload command form a *reload group*. When the timer of
+one fires, all of them start an update. The first to have written its file waits for the other files
+of the view, and then runs the command once for the whole group.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, cast
+from weakref import WeakKeyDictionary
+
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, succeed
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from txserf import constant
+from txserf._cluster.membership.trust import Trust
+from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.templates.output import OutputFile
+from txserf._cluster.templates.renderer import RenderError, TemplateRenderer
+from txserf._core.rpc.model import Member
+from txserf._support.log import Logger
+from txserf._support.processes import run_command
+from txserf._support.reactors import IReactor
+from txserf._support.waiters import shield
+from txserf.errors import Disconnected, SerfError, reason_text
+
+_log = Logger(namespace="txserf.cluster")
+
+# Seconds until a failed update is tried again.
+_RETRY_DELAY = 60.0
+
+
+# An ordered set. A stopped runner stays in it, because its reload may still be running.
+_started_runners: WeakKeyDictionary[TemplateRunner, None] = WeakKeyDictionary()
+
+# The files that were rendered from each view, also by runners that have been replaced since.
+_rendered_files: WeakKeyDictionary[ClusterView, set[Path]] = WeakKeyDictionary()
+
+
+class TemplateRunner:
+    """
+    Keeps one file up to date. See `Template` for the options and `error`.
+
+    :ivar reloading: whether this runner is in charge of its group's current reload.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        renderer: TemplateRenderer,
+        output: OutputFile,
+        *,
+        check: str | None,
+        reload: str | None,
+        settle: float,
+        at_most: float,
+    ) -> None:
+        self.view = view
+        self.output = output
+        self.reload_command = reload
+        self._renderer = renderer
+        self._check_command = check
+        self._settle = settle
+        self._at_most = at_most
+
+        self.running = False
+        self.reloading = False
+        self.error: str | None = None
+        self._unsubscribe: Callable[[], None] | None = None
+        self._view_ready: Deferred[Any] = succeed(None)
+        self._first_change_at: float | None = None  # since the last update
+        self._next_update: Deferred[None] = succeed(None)  # fires when that update starts
+        self._last_update: Deferred[None] = succeed(None)
+        self._write_lock = DeferredLock()
+        self._hold_logged = False
+
+    def __repr__(self) -> str:
+        return f"<Template {self._renderer.source} to {self.output.path}>"
+
+    def start(self) -> None:
+        """Update the file when the view is ready, and after every change."""
+        self.running = True
+        _started_runners[self] = None
+        self.output.needs_reload = True  # The last process may have ended after it wrote the file.
+
+        self._unsubscribe = self.view.on_change(self._member_changed)
+        self._view_ready = self.view.when_ready(math.inf)
+        self._view_ready.addBoth(lambda _: self._schedule(0))
+
+    def stop(self) -> Deferred[None]:
+        """Cancel the current update, unless it has reached its reload, and wait for its end."""
+        self.running = False
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+        self._view_ready.cancel()  # first, because this schedules an update
+        self._next_update.cancel()
+        if not self.reloading:
+            self._last_update.cancel()
+        return self.when_updated()
+
+    async def update_once(self) -> None:
+        """Update the file of a runner that is not running. A failure is raised, not logged."""
+        self.output.read_marker()
+        try:
+            await self._update()
+        except SerfError as error:
+            raise SerfError(f"{self.output.path}: {reason_text(error)}") from None
+
+    # Coordination with other runners
+
+    @property
+    def updating(self) -> bool:
+        """Whether an update, which includes its reload, is in progress."""
+        return not self._last_update.called
+
+    @property
+    def required_trust(self) -> Trust:
+        """The lowest trust in the view at which a new file is better than the old one."""
+        if not os.path.exists(self.output.path):
+            return Trust.ISOLATED
+        if self.output.path in _rendered_files.get(self.view, ()):
+            return Trust.NOT_JOINED  # the view has the members of that file for its grace period
+        return Trust.FULL
+
+    def when_updated(self) -> Deferred[None]:
+        """Wait for the end of the current update, if there is one."""
+        return shield(self._last_update)
+
+    def start_update(self) -> None:
+        """Update the file now, instead of at the scheduled time."""
+        self._next_update.cancel()
+        self._hold_logged = False
+        self._first_change_at = None
+        _rendered_files.setdefault(self.view, set()).add(self.output.path)
+
+        self._last_update = Deferred.fromCoroutine(self._update())
+        self._last_update.addCallbacks(self._update_succeeded, self._update_failed)
+
+    async def wait_until_written(self) -> None:
+        """Wait for the end of the current write, if there is one."""
+        await self._write_lock.acquire()
+        self._write_lock.release()
+
+    def _runners_of_view(self) -> list[TemplateRunner]:
+        return [runner for runner in _started_runners if runner.view is self.view]
+
+    def _reload_group(self) -> list[TemplateRunner]:
+        if self.reload_command is None or self not in _started_runners:
+            return [self]
+        runners = self._runners_of_view()
+        return [runner for runner in runners if runner.reload_command == self.reload_command]
+
+    # Scheduling
+
+    def _member_changed(self, old: Member | None, new: Member | None) -> None:
+        """Update the file after *settle* quiet seconds, or *at_most* after the first change."""
+        now = self.view.serf.clock.seconds()
+        if self._first_change_at is None:
+            self._first_change_at = now
+        deadline = self._first_change_at + self._at_most
+        self._schedule(min(self._settle, deadline - now))
+
+    def _schedule(self, delay: float) -> None:
+        self._next_update.cancel()
+        self._next_update = Deferred.fromCoroutine(self._wait_for_turn(delay))
+        self._next_update.addCallback(lambda _: self._update_group())
+        self._next_update.addErrback(Failure.trap, CancelledError)
+
+    async def _wait_for_turn(self, delay: float) -> None:
+        """Wait for the delay, and then until the view is trusted and the reload group is idle."""
+        await deferLater(self.view.serf.clock, max(0.0, delay))
+        while True:
+            group = self._reload_group()
+            busy = [runner for runner in group if runner.updating]
+            required = max(runner.required_trust for runner in group)
+            if busy:
+                await busy[0].when_updated()
+            elif self.view.trust < required:
+                self._log_hold_once()
+                await self.view.when_trusted(required)
+            else:
+                return
+
+    def _update_group(self) -> None:
+        for runner in self._reload_group():
+            if runner.running:
+                runner.start_update()
+
+    def _log_hold_once(self) -> None:
+        if not self._hold_logged and not self.view.stale:
+            self._hold_logged = True
+            _log.warn(
+                "{file}: the old file stays, because the agent reaches no other member",
+                file=str(self.output.path),
+            )
+
+    def _update_succeeded(self, result: None) -> None:
+        self.error = None
+
+    def _update_failed(self, failure: Failure) -> None:
+        if failure.check(CancelledError):  # by `stop`
+            return
+        if failure.check(Disconnected) and self.view.stale:
+            self._retry_after(0)
+            return
+
+        self.error = reason_text(failure)
+        if failure.check(SerfError):
+            _log.error("{file}: {reason}", file=str(self.output.path), reason=self.error)
+        else:
+            _log.failure("{template!r} failed", failure, template=self)
+
+        if not failure.check(RenderError):
+            self._retry_after(_RETRY_DELAY)
+
+    def _retry_after(self, delay: float) -> None:
+        if self.running and self._next_update.called:
+            self._schedule(delay)
+
+    # Updating
+
+    async def _update(self) -> None:
+        """Render, check and write the file, and run the reload. Raise if a step fails."""
+        async with self._write_lock:
+            agent = await self.view.serf.me()
+            content = self._renderer.render(agent)
+            try:
+                await self.output.write(content, self._validate)
+            except OSError as error:
+                raise SerfError(f"cannot write the file: {reason_text(error)}") from None
+
+        if self.reload_command is not None and self.output.needs_reload:
+            await self._reload(self.reload_command)
+
+    async def _validate(self, new_file: str) -> None:
+        """Raise `SerfError` if the new file must not replace the old one."""
+        if self._check_command is not None:
+            command = self._check_command.replace("%s", shlex.quote(new_file))
+            await self._run_command("check", command)
+        if self.view.stale:
+            raise Disconnected("the agent is unreachable")
+
+    async def _reload(self, command: str) -> None:
+        if any(runner.reloading for runner in self._reload_group()):
+            return  # That runner has waited for this file, and runs the command for both.
+
+        self.reloading = True
+        try:
+            for runner in self._runners_of_view():
+                await runner.wait_until_written()
+            await self._run_command("reload", command)
+        finally:
+            self.reloading = False
+
+        for runner in self._reload_group():
+            runner.output.mark_reloaded()
+
+    async def _run_command(self, step: str, command: str) -> None:
+        """Run a shell command. Raise `SerfError` if it fails or takes too long."""
+        reactor = cast(IReactor, self.view.serf.clock)
+        problem = await run_command(reactor, command, constant.HANDLER_TIMEOUT, background="allow")
+        if problem is not None:
+            raise SerfError(f"the {step} failed: {problem}")

@@ -1,0 +1,183 @@
+"""`Template`: writes the members of a view into a configuration file."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+
+from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.templates.output import OutputFile
+from txserf._cluster.templates.renderer import TemplateRenderer
+from txserf._cluster.templates.runner import TemplateRunner
+from txserf._core.rpc.arguments import check_positive_seconds, check_seconds
+from txserf._support.processes import require_posix
+from txserf.errors import InvalidRequest
+
+
+class Template(Service):
+    """
+    A file that always shows the current members of a view.
+
+    ::
+
+        view = txserf.ClusterView(serf)
+        template = txserf.Template(view, "haproxy.cfg.j2", "/etc/haproxy/haproxy.cfg",
+                                   check="haproxy -c -f %s", reload="systemctl reload haproxy")
+        template.setServiceParent(application)
+
+    A template is a service, and starting it also starts its view. It needs ``pip install jinja2``.
+
+    It renders the file when the view is ready, and again when members change. If the content is
+    different, it writes a new file, checks it, and replaces the old file with it. While the agent
+    is unreachable, it writes nothing. If the agent reaches no other member, the old file stays
+    until a minute after the last peer was failed. If anything fails, it logs the reason and keeps
+    the old file.
+
+    Templates of one view first write all their files, and then run each distinct *reload* once.
+    Those with the same *reload* are always rendered together, after the shortest *settle*.
+
+    Templates do not see members whose name contains anything other than ASCII letters, digits,
+    ``-``, ``.`` and ``_``, or whose tags contain control characters. The log names them.
+
+    :param view: the view that contains the members.
+    :param source: the file name of a Jinja2 template in UTF-8. The template can use ``members``
+        (all members by name), ``select`` (see `ClusterView.select`) and ``agent`` (the `Member` of
+        the agent's own node). It can include templates from the same folder. It runs in Jinja2's
+        sandbox, and blocks the reactor until it is rendered.
+    :param destination: the name of the file to write. If this is a link, the link stays, and its
+        target is replaced. The link must already exist, and belong to root or to the user of the
+        process.
+    :param check: a shell command that tests the new file. It must contain ``%s``, which is replaced
+        with that file's name. If the command fails, or takes longer than
+        ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a
+        minute.
+    :param reload: a shell command that runs at the start and whenever the file was written. It has
+        the same time limit. If it fails, it runs again after a minute.
+    :param settle: wait for this many seconds without a change, and then render the file. Raise it
+        if a reload is expensive. With 0, the changes of one poll are still rendered together.
+    :param at_most: render the file after this many seconds, even if there are further changes.
+    :param mode: the permissions of the file, such as 0o640. None: those of the old file, or 0o644
+        for a new file. The owner and the group are those of the old file.
+    :raises InvalidRequest: for an invalid argument or template, and if Jinja2 is not installed.
+    :ivar view: the view that contains the members.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        source: str | os.PathLike[str],
+        destination: str | os.PathLike[str],
+        *,
+        check: str | None = None,
+        reload: str | None = None,
+        settle: float = 0.0,
+        at_most: float = 10.0,
+        mode: int | None = None,
+    ) -> None:
+        if not isinstance(view, ClusterView):
+            raise InvalidRequest(f"Template: view must be a txserf.ClusterView, not {type(view)}")
+        source = _absolute_path(source, "source")
+        destination = _absolute_path(destination, "destination")
+        _check_commands(check=check, reload=reload)
+        if check is not None and "%s" not in check:  # it would test the old file
+            raise InvalidRequest(
+                "Template: check needs %s for the new file's name; "
+                "or test it after it is written: --reload 'nginx -t && ...'"
+            )
+        settle, at_most = _check_delays(settle, at_most)
+        _check_mode(mode)
+
+        self.view = view
+        self._runner = TemplateRunner(
+            view,
+            TemplateRenderer(view, source, destination),
+            OutputFile(destination, mode=mode, has_reload=reload is not None),
+            check=check,
+            reload=reload,
+            settle=settle,
+            at_most=at_most,
+        )
+
+    def __repr__(self) -> str:
+        return repr(self._runner)
+
+    @property
+    def error(self) -> str | None:
+        """The reason why the last update has failed, or None."""
+        return self._runner.error
+
+    def startService(self) -> None:
+        """Start to follow the view. Also start the view if it is not running."""
+        if self.running:
+            return
+        if not self.view.running:
+            self.view.startService()
+        super().startService()
+        self._runner.start()
+
+    def stopService(self) -> Deferred[None]:
+        """
+        Stop following the view. This kills a check, but lets a reload finish.
+
+        :returns: a Deferred that fires when no command is running.
+        """
+        super().stopService()
+        return self._runner.stop()
+
+    def write_once(self) -> Deferred[None]:
+        """
+        Update the file once, without following the view. The view must be ready.
+
+        If the last *reload* of this file failed, even in another process, it runs again.
+
+        :returns: a Deferred that fires when the file is up to date. If the file was written,
+            *reload* has also succeeded by then. It fails with a `SerfError` that contains the
+            reason. Cancelling it kills a running check.
+        :raises InvalidRequest: at the call, if the template is running as a service.
+        """
+        if self.running:
+            raise InvalidRequest(
+                "Template: write_once() cannot be used while the template is running as a service"
+            )
+
+        return Deferred.fromCoroutine(self._runner.update_once())
+
+
+def _absolute_path(value: object, argument: str) -> Path:
+    if isinstance(value, (str, os.PathLike)):
+        name = os.fspath(value)
+        if isinstance(name, str) and name and "\0" not in name:
+            return Path(os.path.abspath(name))
+    raise InvalidRequest(f"Template: {argument} must be a file name, not {value!r}")
+
+
+def _check_commands(**commands: object) -> None:
+    for argument, command in commands.items():
+        if command is None:
+            continue
+        if not isinstance(command, str) or not command.strip() or "\0" in command:
+            raise InvalidRequest(
+                f"Template: {argument} must be a shell command or None, not {command!r}"
+            )
+    if any(commands.values()):
+        require_posix()
+
+
+def _check_delays(settle: float, at_most: float) -> tuple[float, float]:
+    min_delay = check_seconds(settle, "Template: settle")
+    max_delay = check_positive_seconds(at_most, "Template: at_most")
+    if min_delay > max_delay:
+        raise InvalidRequest(
+            f"Template: settle ({settle!r}) must not be greater than at_most ({at_most!r})"
+        )
+    return min_delay, max_delay
+
+
+def _check_mode(mode: object) -> None:
+    if mode is None:
+        return
+    if type(mode) is not int or not 0 <= mode <= 0o7777:
+        raise InvalidRequest(f"Template: mode must be an int from 0 to 0o7777, not {mode!r}")

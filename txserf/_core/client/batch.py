@@ -1,0 +1,353 @@
+"""The commands of a ``request()``, which share one Deferred."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from operator import attrgetter
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from txserf import constant
+from txserf._core.client.requests import (
+    REQUESTS,
+    RESPONSES,
+    Request,
+    Response,
+    Responses,
+    ResponseStreamResult,
+)
+from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._support.callbacks import Callback, CallbackChain
+from txserf._support.log import Logger
+from txserf.errors import (
+    AuthenticationError,
+    Overloaded,
+    RequestTimeout,
+    RpcError,
+    SerfError,
+    StopReceiveData,
+)
+
+_BY_SEQ = attrgetter("request.seq")
+_log = Logger(namespace="txserf.client")
+
+
+class QueuedCommand(Exchange):
+    """
+    A command of a `Client`, from the call that queued it to its last answer.
+
+    :ivar batch: the ``request()`` that has sent it.
+    :ivar callbacks: its callbacks; None if there are none, or if the command has finished.
+    """
+
+    batch: Batch
+    callbacks: CallbackChain[Response] | None = None
+    _request: Request | None = None  # the public form, once there is an answer
+
+    def add_callbacks(self, functions: tuple[Callback[Response], ...]) -> None:
+        """Add functions that receive every response to this command."""
+        if self.callbacks is None:
+            limit = None
+            if self.command.subscribes:
+                limit = constant.STREAM_BUFFER
+            self.callbacks = CallbackChain(
+                [], self._callback_failed, self._callbacks_done, limit, self._log_overflow
+            )
+        self.callbacks.functions += functions
+
+    def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
+        command = self.command
+        batch = self.batch
+        if command is commands.AUTH:
+            if error:
+                batch.finish(self._authentication_error(error))
+                return
+            batch.session.factory.auth_key = self.values["AuthKey"]  # for all further connections
+
+        is_reopened = self._request is not None
+        if self._request is None:
+            self._request = self._make_request()
+        response = RESPONSES[command.name](self._request, error, body)
+
+        self.done = bool(error) or not command.streams
+        if self.needs_own_connection:
+            batch.session.mark_done(self)
+        if self.done:
+            batch.responses.append(response)
+            if self.callbacks is not None:
+                self.callbacks.put(response)
+        elif is_reopened:
+            _log.warn("{command} is open again; records may have been missed", command=command.name)
+        elif self._is_watched:
+            batch.responses.append(response)
+        batch.command_progressed(self)
+
+    def records_received(self, *bodies: Mapping[str, Any]) -> None:
+        assert self._request is not None
+        responses = [ResponseStreamResult(self._request, "", body) for body in bodies]
+        if not self._is_watched:
+            self.batch.responses += responses
+        self.done = self.at_last_record
+        if self.callbacks is not None:
+            self.callbacks.put(*responses)
+        self.batch.command_progressed(self)
+
+    def stopped(self) -> None:
+        self.done = True
+        self.batch.command_progressed(self)
+
+    def lost(self, reason: SerfError) -> None:
+        self.batch.finish(reason)
+
+    def refused(self, error: RpcError) -> None:
+        # The other commands of the batch still get their answers, so only this one gets an error.
+        self.reply_received(error.message, None)
+
+    @property
+    def _is_watched(self) -> bool:
+        """Whether this is a stream of ``watch()``, whose records are not collected."""
+        return self.batch.watch and self.command.subscribes
+
+    def _make_request(self) -> Request:
+        assert self.seq is not None
+        values = self.values
+        if self.command.has_secret:
+            values = self.command.redact_arguments(values)
+        return REQUESTS[self.command.name](self.command, self.seq, values)
+
+    def _authentication_error(self, error: str) -> AuthenticationError:
+        host = ""
+        if self.connection is not None:
+            host = self.connection.host
+        message = self.command.redact_message(error, self.values)
+        return AuthenticationError(f"{host} refused the RPC key: {message}", host=host)
+
+    def _callbacks_done(self) -> None:
+        self.batch.command_progressed(self)
+
+    def _callback_failed(self, failure: Failure) -> None:
+        if isinstance(failure.value, StopReceiveData):
+            self.batch.finish()
+        elif self.batch.result.called:
+            message = "a callback of {command} failed after the request had ended"
+            _log.failure(message, failure, command=self.command.name)
+        else:
+            self.batch.finish(failure)
+
+    def _log_overflow(self) -> None:
+        # A watch may run for months, so this is logged now. The total is logged at its end.
+        message = "records of {command} are being discarded, because its callbacks are too slow"
+        _log.warn(message, command=self.command.name)
+
+
+class Batch:
+    """
+    The commands of a ``request()``.
+
+    :param queue: the commands, in order.
+    :param timeout: seconds for all answers; None for the default.
+    :param watch: whether streams continue until they are stopped.
+    :param pending_batches: a set that contains this batch until its Deferred fires.
+    :ivar result: a Deferred of `Responses`.
+    :ivar responses: the responses so far.
+    """
+
+    deadline: float  # set by `Deadlines.add`
+
+    def __init__(
+        self,
+        session: Session,
+        queue: list[QueuedCommand],
+        timeout: float | None,
+        watch: bool,
+        pending_batches: set[Batch],
+    ) -> None:
+        self.session = session
+        self.watch = watch
+        self.responses = Responses()
+        self.result: Deferred[Responses] = Deferred(lambda _: self.finish(CancelledError()))
+        self._unfinished = dict.fromkeys(queue)  # commands that wait for answers or callbacks
+        self._parts = _split_into_parts(queue)  # only the first part has been sent
+        self._pending_batches = pending_batches
+        self._waits_for_queries = timeout is None or watch
+        self._extra_time = 0.0  # for slow commands, once the default timeout has passed
+        if timeout is None and not watch:
+            timeout = constant.DEFAULT_TIMEOUT
+            for queued in queue:
+                if queued.command.slow:
+                    self._extra_time += constant.SERF_TIMEOUT
+        self._timeout = timeout
+
+        if len(self._parts) > 1:  # a later request must not overtake the parts that wait
+            session.command_queues.reserve(queue)
+        pending_batches.add(self)
+        for queued in queue:
+            queued.batch = self
+        if self._timeout is not None:
+            session.deadlines.add(self._timeout, self)
+
+    def send(self) -> None:
+        """Send the next part."""
+        self.session.submit(self._parts[0])
+
+    def command_progressed(self, queued: QueuedCommand) -> None:
+        """Send the next part or finish the batch, if it was only waiting for this command."""
+        callbacks_running = queued.callbacks is not None and queued.callbacks.busy
+        if queued.done and not callbacks_running:
+            self._close_command(queued)
+
+        if not self._unfinished:
+            self.finish()
+        elif len(self._parts) > 1 and self._is_part_answered():
+            del self._parts[0]
+            self.send()
+
+    def _is_part_answered(self) -> bool:
+        return all(sent.done or sent.opened for sent in self._parts[0])
+
+    def expired(self) -> None:
+        """Handle the timeout: fail if an answer is missing, and stop collecting records."""
+        overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
+        if overdue and self._extra_time:
+            self._extend_timeout()
+        elif overdue:
+            self.finish(self._timeout_error(overdue))
+            return
+        if self.watch:
+            return
+
+        # Do not wait for the callbacks of streams, because they may never finish.
+        for queued in list(self._unfinished):
+            if queued.command.subscribes and queued.opened:
+                self._close_command(queued)
+        if not self._unfinished:
+            self.finish()
+
+    def _extend_timeout(self) -> None:
+        assert self._timeout is not None
+        self.session.deadlines.add(self._extra_time, self)
+        self._timeout += self._extra_time
+        self._extra_time = 0.0
+
+    def _is_overdue(self, queued: QueuedCommand) -> bool:
+        if not queued.opened:
+            return True
+        if queued.command is commands.QUERY:
+            return not self._waits_for_queries
+        return not queued.command.subscribes
+
+    def _timeout_error(self, overdue: list[QueuedCommand]) -> RequestTimeout:
+        unanswered = [queued for queued in overdue if not queued.done]
+        if unanswered:
+            message = f"no answer to {command_names(unanswered)}"
+        else:
+            message = f"the callbacks of {command_names(overdue)} did not finish"
+
+        error = self.session.timeout_error(f"{message} within {self._timeout} s")
+        error.responses = tuple(self.sorted_responses())
+        return error
+
+    def finish(self, reason: Exception | Failure | None = None) -> None:
+        """Fire the Deferred with the responses so far, or with *reason*."""
+        if self.result.called:
+            return
+        self._pending_batches.discard(self)
+        self.session.deadlines.discard(self)
+        for queued in list(self._unfinished):
+            self._close_command(queued)
+        # This breaks a reference cycle, which would cost the garbage collector 3 us for every call.
+        self._parts = []
+
+        if reason is None:
+            self.result.callback(self.sorted_responses())
+        else:
+            self.result.errback(reason)
+
+    def _close_command(self, queued: QueuedCommand) -> None:
+        """Ignore further answers to a command, and stop calling its callbacks."""
+        self._unfinished.pop(queued, None)
+        if not queued.done:
+            self.session.abandon(queued)
+
+        callbacks = queued.callbacks
+        if callbacks is None:
+            return
+        queued.callbacks = None
+        callbacks.close()
+        if callbacks.dropped:
+            _log.warn(
+                "{dropped} records of {command} were discarded, "
+                "because its callbacks were too slow",
+                dropped=callbacks.dropped,
+                command=queued.command.name,
+            )
+
+    def sorted_responses(self) -> Responses:
+        """Return the responses so far, in order of Seq."""
+        self.responses.sort(key=_BY_SEQ)
+        return self.responses
+
+
+def send_batch(
+    session: Session,
+    queued: list[QueuedCommand],
+    timeout: float | None,
+    watch: bool,
+    pending_batches: set[Batch],
+) -> Batch:
+    """Send commands as a `Batch`. If there are too many, it fails with `Overloaded`."""
+    try:
+        session.check_capacity(len(queued))
+    except Overloaded as error:
+        batch = Batch(session, [], timeout, watch, pending_batches)
+        batch.finish(error)
+        return batch
+
+    if queued and queued[0].command is commands.AUTH:
+        queued.insert(0, QueuedCommand(commands.HANDSHAKE, {"Version": 1}))
+    batch = Batch(session, queued, timeout, watch, pending_batches)
+    if queued:
+        batch.send()
+    else:
+        batch.finish()
+    return batch
+
+
+def command_names(queue: list[QueuedCommand]) -> str:
+    """Return the names of the commands, for a message."""
+    return ", ".join(queued.command.name for queued in queue)
+
+
+def _split_into_parts(queue: list[QueuedCommand]) -> list[list[QueuedCommand]]:
+    """
+    Split commands into parts. Each is sent after all answers to the one before it.
+
+    This is necessary after ``auth``, because an agent that refuses the RPC key misreads everything
+    that follows. It also keeps commands in order if one of them uses its own connection and another
+    one changes something.
+    """
+    parts: list[list[QueuedCommand]] = [[]]
+    has_change = False
+    has_own_connection = False
+    follows_auth = False
+    for queued in queue:
+        has_change = has_change or queued.command.mutates
+        has_own_connection = has_own_connection or queued.needs_own_connection
+        must_wait = follows_auth or (has_change and has_own_connection)
+        if must_wait and parts[-1] and not _can_merge(parts[-1][-1], queued):
+            parts.append([])
+            has_change = queued.command.mutates
+            has_own_connection = queued.needs_own_connection
+
+        parts[-1].append(queued)
+        follows_auth = queued.command is commands.AUTH
+    return parts
+
+
+def _can_merge(first: QueuedCommand, second: QueuedCommand) -> bool:
+    """Return whether both change tags. The session keeps those in order, and merges them."""
+    return first.command is second.command is commands.TAGS

@@ -1,0 +1,353 @@
+"""`Client`, which queues commands and sends them together."""
+
+# mypy: disable-error-code="empty-body"
+# The methods for commands consist of only a signature and a docstring; see `_command`.
+
+from __future__ import annotations
+
+import functools
+import inspect
+import warnings
+from collections.abc import Callable, Iterable, Mapping
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec import UNSET, UnsetType
+from twisted.internet.defer import Deferred, DeferredList
+
+from txserf._core.client.batch import Batch, QueuedCommand, command_names, send_batch
+from txserf._core.client.requests import Response, Responses
+from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.hosts import Hosts, parse_hosts
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import check_seconds
+from txserf._support.callbacks import Callback, check_callables, close_at_exit
+from txserf._support.reactors import ReactorLike
+from txserf._support.tracebacks import hides_arguments
+from txserf._support.waiters import shield
+from txserf.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+_Method = TypeVar("_Method", bound=Callable[..., "BaseClient"])
+
+
+def _command(method: _Method) -> _Method:
+    """
+    Replace a method by one that queues the command with the same name.
+
+    The method only provides the signature for readers and mypy. The table of commands checks the
+    arguments, so that every mistake raises `InvalidRequest`.
+    """
+    base_command = commands.BY_NAME[method.__name__.replace("_", "-")]
+
+    @functools.wraps(method)
+    def enqueue(self: BaseClient, *args: object, **kwargs: Any) -> BaseClient:
+        command = base_command
+        if args:
+            raise InvalidRequest(f"{command.name}: pass the arguments by keyword")
+        if kwargs and command is commands.MEMBERS:
+            command = commands.MEMBERS_FILTERED
+
+        self._queued.append(QueuedCommand(command, command.arguments(kwargs)))
+        return self
+
+    wrapper: Any = enqueue
+    if base_command.has_secret:
+        wrapper = hides_arguments(enqueue)
+    wrapper.__signature__ = inspect.signature(method)  # inspect and Sphinx read it
+    return wrapper  # type: ignore[no-any-return]  # the signature is that of *method*
+
+
+class BaseClient:
+    """The methods that queue commands. `Client` and `txserf.blocking.Client` send them."""
+
+    _queued: list[QueuedCommand]
+
+    def __del__(self) -> None:
+        if getattr(self, "_queued", None):
+            names = command_names(self._queued)
+            message = f"nothing was sent, because request() was not called after: {names}"
+            warnings.warn(message, RuntimeWarning, stacklevel=2)
+
+    @_command
+    def handshake(self, *, Version: int = 1) -> Self:
+        """Queue ``handshake``. You never need it, because txserf always sends one."""
+
+    @_command
+    def auth(self, *, AuthKey: str) -> Self:
+        """
+        Queue ``auth``: use this RPC key for the connection.
+
+        The first two responses are then a handshake and this command. If the agent refuses the RPC
+        key, the request fails with `AuthenticationError`.
+        """
+
+    @_command
+    def event(self, *, Name: str, Payload: bytes | str = b"", Coalesce: bool = False) -> Self:
+        """
+        Queue ``event``: send a user event to all nodes.
+
+        With *Coalesce*, agents may deliver only the last of several events with this name.
+        """
+
+    @_command
+    def force_leave(self, *, Node: str, Prune: bool = False) -> Self:
+        """Queue ``force-leave``: mark a failed member as left, or remove it with *Prune*."""
+
+    @_command
+    def join(self, *, Existing: Iterable[str], Replay: bool = False) -> Self:
+        """Queue ``join``: make the agent join a cluster, by the addresses of members."""
+
+    @_command
+    def members(self, *, Name: str = "", Status: str = "", Tags: Mapping[str, str] = {}) -> Self:
+        """
+        Queue ``members``, or ``members-filtered`` if there are filters.
+
+        All filters must match. They are regular expressions (Go's RE2), to which agents add ``^``
+        and ``$``, so put alternatives in parentheses.
+
+        :param Name: the name of the member.
+        :param Status: ``alive``, ``leaving``, ``left`` or ``failed``.
+        :param Tags: tags and their values, such as ``{"role": "(web|db)"}``.
+        """
+
+    @_command
+    def tags(self, *, Tags: Mapping[str, str] = {}, DeleteTags: Iterable[str] = ()) -> Self:
+        """Queue ``tags``: delete, then set tags of the agent's node."""
+
+    @_command
+    def stream(self, *, Type: str = "*") -> Self:
+        """Queue ``stream``: follow events, such as ``user:deploy,member-join`` or ``*``."""
+
+    @_command
+    def monitor(self, *, LogLevel: str) -> Self:
+        """Queue ``monitor``: follow the agent's log at or above this level."""
+
+    @_command
+    def stop(self, *, Stop: int) -> Self:
+        """Queue ``stop``: end the stream or monitor with the Seq *Stop*."""
+
+    @_command
+    def leave(self) -> Self:
+        """Queue ``leave``: make the agent leave its cluster and exit."""
+
+    @_command
+    def query(
+        self,
+        *,
+        Name: str,
+        Payload: bytes | str = b"",
+        FilterNodes: Iterable[str] = (),
+        FilterTags: Mapping[str, str] = {},
+        RequestAck: bool = True,
+        Timeout: int | timedelta = 0,
+        RelayFactor: int = 0,
+    ) -> Self:
+        """Queue ``query``. *Timeout* is a ``timedelta``, or an int of nanoseconds."""
+
+    @_command
+    def respond(
+        self, *, ID: int, Payload: bytes | str = b"", Timeout: float | timedelta = 0
+    ) -> Self:
+        """Queue ``respond``: answer the query *ID*. *Timeout* has no effect."""
+
+    @_command
+    def install_key(self, *, Key: str) -> Self:
+        """Queue ``install-key``: add a gossip key (base64) to the keyring of every node."""
+
+    @_command
+    def use_key(self, *, Key: str) -> Self:
+        """Queue ``use-key``: encrypt with this gossip key from now on."""
+
+    @_command
+    def remove_key(self, *, Key: str) -> Self:
+        """Queue ``remove-key``: remove a gossip key from the keyring of every node."""
+
+    @_command
+    def list_keys(self) -> Self:
+        """Queue ``list-keys``: list the gossip keys of all nodes."""
+
+    @_command
+    def stats(self) -> Self:
+        """Queue ``stats``: get information about the agent."""
+
+    @_command
+    def get_coordinate(self, *, Node: str) -> Self:
+        """Queue ``get-coordinate``: get the coordinate of a node."""
+
+    def add_callback(self, *functions: Callback[Response]) -> Self:
+        """
+        Add callbacks to the command that was queued last.
+
+        :param functions: called in order with the `Response` to that command. For ``stream``,
+            ``monitor`` and ``query``, they receive every record, or the agent's refusal. If a
+            function returns an awaitable, the next function and the next record wait for it. An
+            exception fails the request, and `StopReceiveData` ends it successfully.
+        :raises InvalidRequest: if no command is queued, or if a function cannot be called.
+        """
+        check_callables(functions)
+        if not self._queued:
+            raise InvalidRequest(
+                "add_callback() must follow a command, "
+                "such as client.stream().add_callback(function)"
+            )
+        self._queued[-1].add_callbacks(functions)
+        return self
+
+
+class Client(BaseClient):
+    """
+    A client that collects several commands and sends them together.
+
+    ::
+
+        responses = await client.members(Status="alive").event(Name="deploy").request()
+
+    The commands and their arguments have Serf's own names. Nothing is sent before `request` or
+    `watch`.
+
+    :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
+        ``127.0.0.1:7373``.
+    :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
+    :param auto_reconnect: whether to stay connected until `disconnect`, and to reconnect after
+        every loss. Otherwise, a loss ends all pending requests, and the next request connects
+        again.
+    :param reactor: makes connections and measures time; the default is the global reactor.
+    :param connect_timeout: seconds to connect, and again for the handshake. The default is
+        `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection; None to check it only after a
+        timeout. The default is `constant.HEARTBEAT`.
+    :raises InvalidHostURL: immediately, if the host list is not valid.
+    """
+
+    @hides_arguments
+    def __init__(
+        self,
+        hosts: Hosts = None,
+        *,
+        auth_key: str | None = None,
+        auto_reconnect: bool = False,
+        reactor: ReactorLike | None = None,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
+    ) -> None:
+        self._session = Session(
+            parse_hosts(hosts, auth_key=auth_key),
+            reconnect=bool(auto_reconnect),
+            reactor=reactor,
+            connect_timeout=connect_timeout,
+            heartbeat=heartbeat,
+        )
+        self._queued = []
+        self._close_after = False
+        self._pending_batches: set[Batch] = set()  # the end of a ``with`` block waits for them
+
+    def __repr__(self) -> str:
+        return f"<Client: {self.factory._summary}>"
+
+    @property
+    def factory(self) -> SerfClientFactory:
+        """The connection factory, for settings such as ``client.factory.maxDelay = 10``."""
+        return self._session.factory
+
+    def request(self, timeout: float | None = None, watch: bool = False) -> Deferred[Responses]:
+        """
+        Send all queued commands.
+
+        :param timeout: seconds for all answers. The default is `constant.DEFAULT_TIMEOUT`, and
+            longer for slow commands such as ``leave``.
+        :param watch: see `watch`.
+        :returns: a Deferred of `Responses`, in order of Seq. If the agent refuses a command, its
+            response has an ``error``. ``stream`` and ``monitor`` collect records until the timeout.
+            Without a *timeout*, ``query`` takes as long as it needs. If you cancel the Deferred,
+            the connection remains usable.
+        :raises InvalidRequest: immediately, if the timeout is not valid. The Deferred fails with
+            `RequestTimeout`, whose ``responses`` contains what did arrive, or with `ConnectError`,
+            `AuthenticationError`, `ConnectionLost`, `Disconnected`, `ProtocolError` or the
+            exception of a callback. If more than `constant.CALLS_LIMIT` commands would be pending,
+            none is sent, and it fails with `Overloaded`.
+        """
+        if timeout is not None:
+            timeout = check_seconds(timeout, "timeout")
+
+        queued = self._queued
+        self._queued = []
+        batch = send_batch(self._session, queued, timeout, watch, self._pending_batches)
+        if self._close_after:
+            self._close_after = False
+            batch.result.addBoth(self._disconnect_and_return)
+        return batch.result
+
+    def _disconnect_and_return(self, result: object) -> Deferred[object]:
+        return self._session.disconnect().addCallback(lambda _: result)
+
+    def watch(self, timeout: float | None = None) -> Deferred[Responses]:
+        """
+        Send all queued commands, and let their streams run until they are stopped.
+
+        A stream is open when the command after it has been answered::
+
+            client.stream().add_callback(on_event).stats().add_callback(on_open).watch()
+
+        With ``auto_reconnect``, streams are opened again after a loss. Events in between are lost,
+        and a warning is logged.
+
+        :param timeout: seconds for the first replies; None for no limit. It never ends an open
+            stream.
+        :returns: a Deferred of the first replies (`Responses`). It fires when the streams are
+            stopped, or when a callback raises `StopReceiveData`. It fails with the errors of
+            `request`.
+        """
+        return self.request(timeout, watch=True)
+
+    def connect(self) -> Client:
+        """Start connecting. Use `when_connected` to wait."""
+        self._session.connect()
+        return self
+
+    def when_connected(self, timeout: float | None = None) -> Deferred[Client]:
+        """
+        Wait for the connection. This does not start it.
+
+        :param timeout: seconds. The default is `constant.SERF_TIMEOUT`, and ``math.inf`` means no
+            limit.
+        :returns: a Deferred of this client, which you can cancel. It fails with `ConnectError`,
+            `AuthenticationError`, `RequestTimeout` or `Disconnected`.
+        """
+        connected = self._session.factory.when_connected().addCallback(lambda _: self)
+        return self._session.add_timeout(connected, timeout, "not connected")
+
+    def disconnect(self, wait: bool = False) -> Client:
+        """
+        Close the connection. Pending requests fail with `Disconnected`.
+
+        :param wait: whether to close it only after the next ``request()``. Its Deferred then fires
+            when the connection is closed.
+        """
+        self._close_after = wait
+        if not wait:
+            self._queued = []
+            self._session.disconnect()
+        return self
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        Deferred.fromCoroutine(self.__aexit__(exc_type))
+
+    async def __aenter__(self) -> Client:
+        return self
+
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        try:
+            # After an exception the block does not wait, because a watch might never end.
+            while self._pending_batches and exc_type is None:
+                results = [batch.result for batch in self._pending_batches]
+                await shield(DeferredList(results))
+        finally:
+            closed = self._session.disconnect()
+        await close_at_exit(lambda: closed, exc_type)

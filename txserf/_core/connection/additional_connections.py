@@ -1,0 +1,81 @@
+"""The connections that a session opens beside its shared one. They are never opened again."""
+
+from __future__ import annotations
+
+import attrs
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.interfaces import IProtocol
+
+from txserf._core.connection.connector import connect_to
+from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.hosts import Host
+from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.timeouts import connect_timeout_or_default
+from txserf.errors import SerfError
+
+
+class AdditionalConnections:
+    """Opens connections with the settings of a factory. The caller closes them after use."""
+
+    def __init__(self, factory: SerfClientFactory) -> None:
+        self._factory = factory
+        self._protocols: set[SerfProtocol] = set()  # those that are not closed yet
+
+    def open(self) -> Deferred[SerfProtocol]:
+        """Open a connection to the agent of the shared connection, which has to be open."""
+        host, shared = self._factory.connected_host, self._factory.open_connection
+        assert host is not None and shared is not None
+        may_be_host_name = host.endpoint is None and ":" not in host.address
+        if may_be_host_name:  # a name may resolve to several agents
+            peer = shared.transport.getPeer()
+            if isinstance(peer, (IPv4Address, IPv6Address)):
+                host = attrs.evolve(host, address=peer.host)
+        return self.open_to(host)
+
+    def open_to(self, host: Host) -> Deferred[SerfProtocol]:
+        """Open a connection to any host."""
+        factory = self._factory
+        protocol = SerfProtocol(
+            host=host.label,
+            auth_key=factory._assigned_key or host.auth_key,
+            reactor=factory._get_clock(),
+            connect_timeout=factory.connect_timeout,
+            heartbeat=None,
+        )
+        protocol._next_seq = factory._next_seq
+        self._protocols.add(protocol)
+        protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
+
+        timeout = connect_timeout_or_default(factory.connect_timeout)
+        attempt = connect_to(host, factory._reactor, timeout, lambda _: protocol)
+        attempt.addTimeout(timeout, factory._get_clock())
+        return Deferred.fromCoroutine(_wait_until_open(protocol, attempt))
+
+    def abort(self, reason: SerfError) -> None:
+        """End all connections, because the shared one is lost. They have no heartbeat."""
+        for protocol in self._protocols:
+            if protocol.close_reason is None:
+                # Wait for the reactor's next turn, because its answer may have arrived just now.
+                self._factory._get_clock().callLater(0, protocol._abort, reason)
+
+    def close(self) -> Deferred[list[SerfError]]:
+        """Close all connections. The Deferred fires when they are closed."""
+        protocols = list(self._protocols)
+        for protocol in protocols:
+            protocol.close()
+        return gatherResults([protocol.when_closed() for protocol in protocols])
+
+
+async def _wait_until_open(protocol: SerfProtocol, attempt: Deferred[IProtocol]) -> SerfProtocol:
+    """Wait for a connection and its handshake. Closing the protocol cancels the attempt."""
+    protocol.when_closed().addCallback(lambda _: attempt.cancel())
+    try:
+        await attempt
+        reason = await protocol._handshake_result
+    except Exception:
+        protocol.close()  # the endpoint may still connect it
+        raise
+    if reason is not None:
+        raise reason
+    return protocol

@@ -1,0 +1,192 @@
+"""
+Commands that could block or end the shared connection, and therefore get their own.
+
+They wait in queues. Commands about the same thing share a queue that uses one connection at a time,
+because requests on different connections overtake each other in the agent.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from itertools import islice, takewhile
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from txserf._core.connection.additional_connections import AdditionalConnections
+from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.tag_changes import change_tags
+from txserf._core.rpc import commands
+from txserf._core.rpc.commands import Command
+from txserf.errors import ConnectError, SerfError, reason_text
+
+# The number of connections for each command whose order does not matter.
+_PARALLEL_CONNECTIONS = 8
+
+# Seconds that a queue still waits for the answer to a change that its caller has given up.
+_ABANDONED_TIMEOUT = 5.0
+
+FailureHandler = Callable[[Sequence[Exchange], SerfError], None]
+
+
+@attrs.define(eq=False)
+class _Job:
+    """One connection with its exchange. Only changes of tags share one."""
+
+    command: Command
+    exchanges: dict[Exchange, None]  # an ordered set of those that are not done
+    connection: SerfProtocol | None = None
+
+
+@attrs.define
+class _Queue:
+    waiting: dict[Exchange, None] = attrs.Factory(dict)  # an ordered set, with reserved places
+    jobs: list[_Job] = attrs.Factory(list)
+
+
+class CommandQueues:
+    """
+    Sends exchanges on additional connections to the agent of the shared connection.
+
+    :param on_unanswered: receives exchanges whose connection ended although the agent is alive.
+    :param on_lost: receives exchanges whose agent was lost. They keep their place until done.
+    """
+
+    def __init__(
+        self,
+        factory: SerfClientFactory,
+        connections: AdditionalConnections,
+        on_unanswered: FailureHandler,
+        on_lost: FailureHandler,
+    ) -> None:
+        self._factory = factory
+        self._connections = connections
+        self._on_unanswered = on_unanswered
+        self._on_lost = on_lost
+        self._queues: defaultdict[str, _Queue] = defaultdict(_Queue)
+        self.submitted: dict[Exchange, None] = {}  # an ordered set, until they are done or returned
+
+    def _queue_of(self, command: Command) -> _Queue:
+        return self._queues[command.ordered_by or command.name]
+
+    def reserve(self, exchanges: Sequence[Exchange]) -> None:
+        """Keep the places of exchanges that are submitted later, if their order matters."""
+        for exchange in exchanges:
+            if exchange.command.ordered_by:
+                self._queue_of(exchange.command).waiting.setdefault(exchange)
+
+    def submit(self, exchanges: Sequence[Exchange]) -> None:
+        """Send exchanges when it is their turn."""
+        for exchange in exchanges:
+            self.submitted[exchange] = None
+            self._queue_of(exchange.command).waiting.setdefault(exchange)
+        for exchange in exchanges:
+            self._start_jobs(exchange.command)
+
+    def discard(self, exchange: Exchange) -> None:
+        """Forget an exchange that is done."""
+        self.submitted.pop(exchange, None)
+        queue = self._queue_of(exchange.command)
+        queue.waiting.pop(exchange, None)
+        for job in list(queue.jobs):
+            if exchange in job.exchanges:
+                del job.exchanges[exchange]
+                if not job.exchanges:
+                    self._close(job)
+        self._start_jobs(exchange.command)
+
+    def shared_connection_lost(self) -> list[Exchange]:
+        """Return the exchanges that wait for their turn. They have to be submitted again."""
+        queued = [each for each in self.submitted if each in self._queue_of(each.command).waiting]
+        for exchange in queued:
+            del self.submitted[exchange]
+        return queued
+
+    def clear(self) -> list[Exchange]:
+        """Forget all submitted exchanges, and return them."""
+        exchanges = list(self.submitted)
+        self.submitted.clear()
+        for queue in self._queues.values():
+            for job in queue.jobs:
+                job.exchanges.clear()
+        return exchanges
+
+    def _start_jobs(self, command: Command) -> None:
+        queue = self._queue_of(command)
+        limit = 1 if command.ordered_by else _PARALLEL_CONNECTIONS
+        while len(queue.jobs) < limit and (shared := self._factory.open_connection):
+            ready = takewhile(self.submitted.__contains__, queue.waiting)
+            exchanges = list(ready if command is commands.TAGS else islice(ready, 1))
+            if not exchanges:
+                return
+
+            for exchange in exchanges:
+                del queue.waiting[exchange]
+            job = _Job(command, dict.fromkeys(exchanges))
+            queue.jobs.append(job)
+            Deferred.fromCoroutine(self._run(job, shared))
+
+    async def _run(self, job: _Job, shared: SerfProtocol) -> None:
+        """Send the exchanges of a job, pass on those without an answer, and start the next job."""
+        reason = await self._send(job, shared)
+
+        if job.exchanges:
+            # An agent may close a connection to refuse a request, so ask whether it is still alive.
+            if await shared._heartbeat.check():
+                self._on_unanswered(self._put_back(job), reason)
+            else:
+                reason = await shared.when_closed()
+                self._on_lost(self._put_back(job), reason)
+
+        self._queue_of(job.command).jobs.remove(job)
+        self._start_jobs(job.command)
+
+    async def _send(self, job: _Job, shared: SerfProtocol) -> SerfError:
+        """Open a connection, use it, and return why it has ended."""
+        try:
+            connection = job.connection = await self._connections.open()
+        except SerfError as error:
+            return error
+        except Exception as failure:  # a custom endpoint may raise anything
+            message = f"cannot open another connection to {shared.host}: {reason_text(failure)}"
+            return ConnectError(message, failures=((shared.host, failure),))
+
+        multiplexer = connection._multiplexer
+        if shared.is_open and job.exchanges:
+            if job.command is commands.TAGS:
+                try:
+                    await change_tags(multiplexer, list(job.exchanges), self._factory._get_clock())
+                except SerfError as error:
+                    traceback.clear_frames(error.__traceback__)  # they would keep failed calls
+                    connection._abort(error)
+            else:
+                multiplexer.send(list(job.exchanges))
+        multiplexer.when_answered().addCallback(lambda _: connection.close())
+        return await connection.when_closed()
+
+    def _put_back(self, job: _Job) -> list[Exchange]:
+        """Reserve the first places of the queue for the exchanges of a job, and return them."""
+        exchanges, job.exchanges = job.exchanges, {}
+        queue = self._queue_of(job.command)
+        queue.waiting = exchanges | queue.waiting
+        for exchange in exchanges:
+            del self.submitted[exchange]
+        return list(exchanges)
+
+    def _close(self, job: _Job) -> None:
+        """Close a connection that nobody waits for."""
+        connection = job.connection
+        if connection is None:
+            return
+        if connection._multiplexer.calls and job.command.ordered_by:
+            # The next change must not overtake it, so wait for its answer for a while.
+            closed = connection.when_closed().addTimeout(
+                _ABANDONED_TIMEOUT, self._factory._get_clock()
+            )
+            closed.addErrback(lambda _: connection.close())
+        else:
+            connection.close()

@@ -1,0 +1,244 @@
+"""The connector behind ``SerfClientFactory.start()``. The factory decides when it connects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import attrs
+from twisted.internet import error
+from twisted.internet.abstract import isIPv6Address
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import (
+    IAddress,
+    IConnector,
+    IDelayedCall,
+    IProtocol,
+    IProtocolFactory,
+    IStreamClientEndpoint,
+)
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from txserf._core.connection.hosts import Host
+from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.timeouts import connect_timeout_or_default
+from txserf._support.log import Logger
+from txserf._support.reactors import ReactorLike, reactor_or_global
+from txserf.errors import ConnectError
+
+_log = Logger(namespace="txserf.connection")
+
+
+def connect_to(
+    host: Host, reactor: ReactorLike | None, timeout: float, build: Callable[[IAddress], object]
+) -> Deferred[IProtocol]:
+    """Connect the protocol that *build* returns. A custom endpoint may fail with any error."""
+    try:
+        return host.make_endpoint(reactor_or_global(reactor), timeout).connect(_Builder(build))
+    except Exception:
+        return fail()
+
+
+class _Builder(Factory):
+    """The factory that an endpoint sees."""
+
+    noisy = False
+
+    def __init__(self, build: Callable[[IAddress], object]) -> None:
+        self._build = build
+
+    def buildProtocol(self, addr: Any) -> Any:
+        return self._build(addr)
+
+
+class _Relay(Protocol):
+    """Passes everything on to a protocol, and then reports its loss, as in ``ClientService``."""
+
+    transport: Any
+
+    def __init__(self, protocol: IProtocol, on_lost: Callable[[Failure], None]) -> None:
+        self.wrappedProtocol = protocol
+        self._on_lost = on_lost
+
+    def logPrefix(self) -> str:
+        return type(self.wrappedProtocol).__name__
+
+    def connectionMade(self) -> None:
+        self.wrappedProtocol.makeConnection(self.transport)
+        if isinstance(self.wrappedProtocol, SerfProtocol):
+            self.wrappedProtocol.when_closed().addCallback(self._protocol_closed)
+
+    def _protocol_closed(self, _: object) -> None:
+        if self.connected:  # the transport of a process cannot abort, and may stay open
+            self._on_lost(connectionDone)
+
+    def dataReceived(self, data: bytes) -> None:
+        self.wrappedProtocol.dataReceived(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self.connected = 0
+        try:
+            self.wrappedProtocol.connectionLost(reason)
+        finally:
+            self._on_lost(reason)
+
+
+@implementer(IConnector)
+class FailoverConnector:
+    """
+    Calls a factory like the connector of ``connectTCP()``, but every attempt uses the next host.
+
+    :param factory: a ``SerfClientFactory``.
+    :ivar state: "disconnected", "connecting" or "connected", as in Twisted's connectors.
+    :ivar target: the host of the latest attempt.
+    """
+
+    def __init__(self, factory: Any) -> None:
+        self.factory = factory
+        self.state = "disconnected"
+        self.target: Host = factory.hosts[0]
+        self._attempt: Deferred[Any] | None = None  # until its connection has ended
+        self._protocol: Any = None
+        self._timer: IDelayedCall  # ends the attempt
+
+    def __repr__(self) -> str:
+        return f"<FailoverConnector: {self.target.label}, {self.state}>"
+
+    @property
+    def host(self) -> str:
+        """The address of the latest attempt."""
+        return self.target.address if self.target.endpoint is None else self.target.label
+
+    @property
+    def port(self) -> int:
+        """The port of the latest attempt; 0 for an endpoint."""
+        return self.target.port if self.target.endpoint is None else 0
+
+    @property
+    def transport(self) -> Any:
+        """The transport while there is a connection, else None."""
+        return getattr(self._protocol, "transport", None)
+
+    def getDestination(self) -> IAddress:
+        # Twisted's connector also returns an IPv4Address for a host name.
+        address_type = IPv6Address if isIPv6Address(self.host) else IPv4Address
+        return address_type("TCP", self.host, self.port)
+
+    def connect(self) -> None:
+        if self.state != "disconnected":
+            raise RuntimeError(f"cannot connect while {self.state}")
+
+        self.state = "connecting"
+        self.target = self.factory._policy.next_host()
+        if not self.factory.numPorts:
+            self.factory.doStart()
+
+        timeout = connect_timeout_or_default(self.factory.connect_timeout)
+        attempt = self._attempt = Deferred()
+        build = partial(self._build, attempt)
+        attempt.addCallback(connect_to, self.factory._reactor, timeout, build)
+        self._abort_after(timeout, Failure(error.TimeoutError()))
+        self.factory.startedConnecting(self)
+        if attempt is self._attempt:  # the factory may have stopped it
+            attempt.callback(self.target)
+            self._watch(attempt)
+
+    def _watch(self, attempt: Deferred[Any]) -> None:
+        """Report a failure, but never inside `connect`, which the factory may call again."""
+        inside_connect = True
+
+        def failed(reason: Failure) -> None:
+            if attempt is not self._attempt:
+                return
+            if self.transport is not None:
+                self.transport.loseConnection()
+            elif inside_connect:
+                self._cancel_timer()
+                self._abort_after(0, reason)
+            else:
+                self._end(reason)
+
+        attempt.addErrback(failed)
+        inside_connect = False
+
+    def stopConnecting(self) -> None:
+        if self.state != "connecting":
+            raise error.NotConnectingError()
+        self._abort(Failure(error.UserError()))
+
+    def disconnect(self) -> None:
+        if self.state == "connecting":
+            self.stopConnecting()
+        elif self.transport is not None:
+            self.transport.loseConnection()
+
+    def _build(self, attempt: Deferred[Any], address: IAddress) -> Any:
+        if attempt is not self._attempt:  # the endpoint has ignored the cancellation
+            unwanted = SerfProtocol(reactor=self.factory._get_clock())
+            unwanted.close()
+            return unwanted
+
+        def lost(reason: Failure) -> None:
+            if attempt is self._attempt:
+                self._end(reason)
+
+        self.state = "connected"
+        try:
+            protocol = self.factory.buildProtocol(address)
+        except Exception:
+            _log.failure("buildProtocol() failed for {host}", host=self.target.label)
+            self.state = "connecting"  # Twisted reports this as a failed attempt
+            raise
+        self._cancel_timer()
+        if protocol is None:
+            return None
+        if isinstance(protocol, SerfProtocol):
+            protocol.factory = self.factory  # a subclass may not have set it
+        self._protocol = _Relay(protocol, lost)
+        return self._protocol
+
+    def _abort(self, reason: Failure) -> None:
+        attempt, self._attempt = self._attempt, None
+        assert attempt is not None
+        attempt.addErrback(lambda _: None).cancel()
+        self._end(reason)
+
+    def _end(self, reason: Failure) -> None:
+        """End the attempt or its connection, and report that to the factory."""
+        was_connected = self.state == "connected"
+        self.state = "disconnected"
+        self._attempt = self._protocol = None
+        self._cancel_timer()
+
+        if was_connected:
+            self.factory.clientConnectionLost(self, reason)
+        else:
+            self.factory._attempt_failed(reason)  # a subclass may not pass it on
+            self.factory.clientConnectionFailed(self, reason)
+        if self.state == "disconnected":  # the factory has not called `connect`
+            self.factory.doStop()
+
+    def _abort_after(self, delay: float, reason: Failure) -> None:
+        self._timer = self.factory._get_clock().callLater(delay, self._abort, reason)
+
+    def _cancel_timer(self) -> None:
+        if self._timer.active():
+            self._timer.cancel()
+
+
+@implementer(IStreamClientEndpoint)
+@attrs.frozen(repr=False)
+class Destination:
+    """The address of a program's connector. Only that connector knows whether it needs TLS."""
+
+    label: str
+
+    def __repr__(self) -> str:
+        return self.label
+
+    def connect(self, factory: IProtocolFactory) -> Deferred[IProtocol]:
+        return fail(ConnectError(f"cannot open a second connection to {self!r}; use start()"))

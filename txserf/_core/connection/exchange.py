@@ -1,0 +1,175 @@
+"""A request and its answers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from txserf import constant
+from txserf._core.rpc.commands import Command
+from txserf._support.callbacks import Callback, CallbackChain
+from txserf._support.log import Logger
+from txserf.errors import RpcError, SerfError
+
+_log = Logger(namespace="txserf.connection")
+
+
+class Connection(Protocol):
+    """The part of a `Multiplexer` that exchanges use. Importing it here would be a cycle."""
+
+    host: str
+    is_open: bool
+
+    @property
+    def gap_start(self) -> float: ...
+
+    def send(self, exchanges: Sequence[Exchange]) -> None: ...
+
+    def ping(self) -> Deferred[Reply]: ...
+
+    def stop(self, seq: int) -> Deferred[Reply]: ...
+
+    def drop(self, exchange: Exchange) -> None: ...
+
+
+class Exchange:
+    """
+    A request and its answers. It can move to another connection after a loss.
+
+    The connection and the session call its methods, but never after it is done.
+
+    :param command: the command, from `txserf._core.rpc.commands`.
+    :param values: the arguments, already checked.
+    :ivar needs_own_connection: whether it could block or end the shared connection.
+    :ivar seq: the Seq, once the request was sent. It never changes.
+    :ivar connection: the connection that has sent the request; None while it waits for one.
+    :ivar done: whether nobody waits for an answer any more. Late answers are ignored.
+    :ivar opened: whether an agent has accepted this stream, on this connection or an earlier one.
+    :ivar at_last_record: whether the current record is the last one.
+    :ivar invalid_reply: whether the answer broke the rules of the protocol. The request is not
+        retried then, because the answer would be the same.
+    :ivar decodes_bodies: whether it receives bodies as bytes. Otherwise it receives dicts.
+    :ivar compute_values: for a change of tags that depends on the node's tags: receives these when
+        it is its turn, and returns the arguments.
+    """
+
+    decodes_bodies = False
+    compute_values: Callable[[Mapping[str, str]], Mapping[str, Any]] | None = None
+    deadline: float  # set by `Deadlines.add`
+
+    def __init__(self, command: Command, values: Mapping[str, Any]) -> None:
+        self.command = command
+        self.values = values
+        self.seq: int | None = None
+        self.connection: Connection | None = None
+        self.done = False
+        self.opened = False
+        self.at_last_record = False
+        self.invalid_reply = False
+        self.packed_body: bytes = command.body(values)
+        self.needs_own_connection: bool = command.needs_own_connection(values)
+
+    def placeholder(self) -> Exchange:
+        """Return an exchange that ignores the late reply, so that this one can be freed."""
+        placeholder = Exchange(self.command, self.values)
+        placeholder.seq = self.seq
+        placeholder.done = placeholder.decodes_bodies = True
+        return placeholder
+
+    def reply_received(self, error: str, body: Any) -> None:
+        """Receive the reply. *error* is empty if there was none, and *body* may be None."""
+        raise NotImplementedError
+
+    def records_received(self, *bodies: Any) -> None:
+        """Receive records of a stream that arrived together, in order."""
+
+    def stopped(self) -> None:
+        """Handle the end of this stream at the agent. No more records follow."""
+
+    def interrupted(self, gap_start: float) -> None:
+        """
+        Handle the loss of this stream's connection. The stream is opened again.
+
+        :param gap_start: the time from which records may be missing, by the reactor's clock.
+        """
+
+    def refused(self, error: RpcError) -> None:
+        """Fail, because the agent always closes the connection instead of answering."""
+        self.lost(error)
+
+    def lost(self, reason: SerfError) -> None:
+        """Fail with *reason*, a copy that only this exchange uses."""
+
+    def expired(self) -> None:
+        """Handle the end of the timeout."""
+
+
+class Reply(NamedTuple):
+    """A reply: the two fields of its header, and its body or None."""
+
+    seq: int
+    error: str
+    body: Mapping[str, Any] | None
+
+    def __repr__(self) -> str:
+        # The values are hidden, because the body of ``list-keys`` contains all gossip keys.
+        body = None
+        if self.body is not None:
+            fields = ", ".join(f"{name!r}: ..." for name in self.body)
+            body = "{" + fields + "}"
+        return f"Reply(seq={self.seq}, error={self.error!r}, body={body})"
+
+
+class RawCall(Exchange):
+    """
+    An exchange that returns the reply unchanged, for `SerfProtocol.call`.
+
+    :param on_record: the callback for every record, a dict.
+    :param on_cancel: called with this exchange if its Deferred is cancelled.
+    :ivar result: a Deferred of the `Reply`.
+    """
+
+    _records: CallbackChain[Mapping[str, Any]] | None = None
+
+    def __init__(
+        self,
+        command: Command,
+        values: Mapping[str, Any],
+        on_record: Callback[Mapping[str, Any]] | None = None,
+        on_cancel: Callable[[RawCall], None] = lambda _: None,
+    ) -> None:
+        super().__init__(command, values)
+        self.result: Deferred[Reply] = Deferred(lambda _: on_cancel(self))
+        if on_record is not None:
+            # The records of a query need no limit, because the size of the cluster limits them.
+            limit = constant.STREAM_BUFFER if command.subscribes else None
+            self._records = CallbackChain(
+                [on_record], self._log_failure, limit=limit, on_overflow=self._log_overflow
+            )
+
+    def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
+        assert self.seq is not None
+        self.result.callback(Reply(self.seq, error, body))
+
+    def records_received(self, *bodies: Mapping[str, Any]) -> None:
+        if self._records is not None:
+            self._records.put(*bodies)
+
+    def _log_failure(self, failure: Failure) -> None:
+        message = "on_record() failed for a record of {command}"
+        _log.failure(message, failure, command=self.command.name)
+
+    def _log_overflow(self) -> None:
+        message = "records of {command} are being discarded, because on_record() is too slow"
+        _log.warn(message, command=self.command.name)
+
+    def stopped(self) -> None:
+        if self._records is not None:
+            self._records.close()
+
+    def lost(self, reason: SerfError) -> None:
+        if not self.result.called:
+            self.result.errback(reason)

@@ -1,0 +1,496 @@
+"""
+The ``ReconnectingClientFactory``. Its methods are in the order in which they are called:
+
+1. `start` tells the `FailoverConnector` to connect. It takes the next host, and calls `doStart`.
+2. When the socket is connected, the new protocol calls `_add_protocol` and shakes hands.
+3. `_connection_made` fires the Deferreds of `when_connected`.
+4. When the agent is lost, the protocol calls `_protocol_closed`.
+5. Twisted's ``clientConnectionLost`` or ``clientConnectionFailed`` calls `retry`, which asks the
+   `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
+
+With ``connectTCP()``, Twisted's own connector takes the place of ours. With ``endpoint.connect()``,
+there is no connector, and nobody calls `retry`.
+
+Subclasses often replace ``buildProtocol`` and ``startedConnecting`` without calling the base class.
+That is why these steps rely on `doStart`, `_add_protocol` and `doStop` instead.
+"""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import typing
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+import attrs
+from msgspec import UNSET, UnsetType
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.error import NotConnectingError
+from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
+from twisted.internet.protocol import ReconnectingClientFactory
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from txserf._core.connection.connector import Destination, FailoverConnector
+from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.hosts import Host, Hosts, parse_hosts, peer_label
+from txserf._core.connection.policy import FailoverPolicy
+from txserf._core.connection.protocol import SerfProtocol, factory_of, require_init
+from txserf._core.connection.timeouts import check_timeouts
+from txserf._core.rpc import commands
+from txserf._support.log import Logger
+from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
+from txserf._support.tracebacks import hides_arguments
+from txserf._support.waiters import Waiters
+from txserf.errors import (
+    AuthenticationError,
+    Closed,
+    ConnectError,
+    SerfError,
+    failures_text,
+    reason_text,
+)
+
+_log = Logger(namespace="txserf.connection")
+
+
+class _Listener(typing.Protocol):
+    """What the factory tells the ``Session`` of a `Serf` or `Client`."""
+
+    def connection_made(self) -> None:
+        """Handle a new connection, after its handshake."""
+
+    def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
+        """Handle the end of a connection."""
+
+    def connection_failed(self, reason: SerfError) -> None:
+        """Handle the end of all attempts to connect."""
+
+
+@attrs.define
+class _Attempt:
+    """An attempt to connect to one host. If it succeeds, it lasts until its connection ends."""
+
+    protocol: SerfProtocol | None = None  # None until the socket is connected
+    error: BaseException | None = None  # why the attempt has failed, or its connection has ended
+    restart: bool = False  # whether `start` was called while the connection was still closing
+
+    @property
+    def opened_at(self) -> float | None:
+        """When the handshake succeeded; None if it has not."""
+        return None if self.protocol is None else self.protocol._opened_at
+
+    @property
+    def ended_at_exit(self) -> bool:
+        """Whether the connection has ended because the reactor has stopped."""
+        return self.protocol is not None and self.protocol._ended_at_exit
+
+
+class SerfClientFactory(ReconnectingClientFactory):
+    """
+    Stays connected to one of several hosts. See :doc:`/protocol` for how to subclass it.
+
+    Call `start`, and the factory connects to its hosts. You can also pass it to
+    ``reactor.connectTCP()``: it then reconnects to that address, with the RPC key of its first
+    host. With ``endpoint.connect()`` it does not reconnect, so a ``ClientService`` has to.
+
+    When all hosts have failed, the factory waits before the next round. ``initialDelay``,
+    ``maxDelay``, ``factor`` and ``jitter`` control the delay. ``maxRetries`` is the number of
+    rounds after a failed first round or a loss; None means no limit.
+
+    :param hosts: a host list, see :doc:`/connecting`.
+    :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
+    :param reactor: makes connections and measures time; the default is the global reactor.
+    :param connect_timeout: see `connect_timeout`.
+    :param heartbeat: see `heartbeat`.
+    :raises InvalidHostURL: immediately, if the host list is not valid.
+    """
+
+    #: Seconds to connect, and again for the handshake. If unset, `constant.CONNECT_TIMEOUT`.
+    connect_timeout: float | UnsetType = UNSET
+    #: Seconds between two checks of the connection; None to check it only after a timeout.
+    #: If unset, `constant.HEARTBEAT`.
+    heartbeat: float | UnsetType | None = UNSET
+
+    # Twisted's own attributes
+    protocol: Callable[..., SerfProtocol] = SerfProtocol
+    noisy = False
+    initialDelay: float = 0.1
+    delay: float = initialDelay
+    maxDelay: float = 5.0  # type: ignore[assignment]  # Twisted declares an int
+    maxRetries: int | None = None  # type: ignore[assignment]  # Twisted declares None
+    continueTrying: int  # 0 if the program has stopped the factory, but not if it has given up
+    clock: Any = None
+    connector: Any = None  # stays None with ``endpoint.connect()``
+    _callID: IDelayedCall | None = None  # the timer of the next attempt
+
+    @hides_arguments
+    def __init__(
+        self,
+        hosts: Hosts = None,
+        *,
+        auth_key: str | None = None,
+        reactor: ReactorLike | None = None,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
+    ) -> None:
+        check_timeouts(connect_timeout, heartbeat)
+        if connect_timeout is not UNSET:
+            self.connect_timeout = connect_timeout
+        if heartbeat is not UNSET:
+            self.heartbeat = heartbeat
+
+        #: The agents to which the factory may connect, as a tuple of `Host`.
+        self.hosts = parse_hosts(hosts, auth_key=auth_key)
+        #: The number of connections so far.
+        self.connections = 0
+        #: How many of these connections went to another host than the one before.
+        self.failovers = 0
+
+        self._reactor = reactor
+        self._assigned_key: str | None = None  # see `auth_key`
+        self._next_seq: Callable[[], int] = itertools.count().__next__
+        self._listener: _Listener | None = None
+        self._policy = FailoverPolicy(self)
+        self._attempt = _Attempt()
+        self._connection: SerfProtocol | None = None  # from its handshake until it is closed
+        self._last_host: Host  # the host of the latest connection
+        self._final_error: SerfError | None = None  # why the factory has given up
+        self._waiters: Waiters[SerfProtocol] = Waiters()
+
+    def __repr__(self) -> str:
+        return f"<SerfClientFactory: {self._summary}>"
+
+    # 1. An attempt begins
+
+    def start(self) -> None:
+        """Begin to connect, unless the factory is connected or already trying."""
+        require_init(self, "_policy")
+        if self._will_connect:
+            return
+        self.continueTrying = 1
+        if self.open_connection is not None:
+            return
+
+        if self.connector is None:
+            self.connector = FailoverConnector(self)
+        protocol = self._attempt.protocol
+        if self._connector_is_idle:
+            self._policy.reset()
+            # Inside ``clientConnectionLost``, `doStop` has not run, so Twisted skips `doStart`.
+            self._begin_attempt()
+            self.connector.connect()
+        elif protocol is not None and protocol.close_reason is not None:
+            # As in ``disconnect(); start()``: connect again as soon as the old socket is closed.
+            self._attempt.restart = True
+
+    def when_connected(self) -> Deferred[SerfProtocol]:
+        """
+        Wait for an open connection. This does not start the factory.
+
+        :returns: a Deferred of the `SerfProtocol`, which you can cancel. It fails with
+            `ConnectError`, `AuthenticationError` or `Disconnected` if the factory gives up or has
+            given up.
+        """
+        if self.open_connection is not None:
+            return succeed(self.open_connection)
+        if self._final_error is not None:
+            return fail(copy.copy(self._final_error))
+        return self._waiters.wait()
+
+    def doStart(self) -> None:
+        """Begin an attempt. Every connector calls this, also that of an endpoint."""
+        require_init(self, "_policy")
+        if self.connector is None:
+            self._policy.reset()  # the program may have changed ``initialDelay``
+        self._begin_attempt()
+        super().doStart()
+
+    def _begin_attempt(self) -> None:
+        self._attempt = _Attempt()
+        self._final_error = None
+        self._cancel_timer()
+
+    def startedConnecting(self, connector: IConnector) -> None:
+        """Remember the connector, so that `stopTrying` can stop it."""
+        if self.connector not in (None, connector):  # the program called ``connectTCP()`` again
+            self.continueTrying = 1
+            self._policy.reset()
+        self._use_connector(connector)
+
+    def _use_connector(self, connector: IConnector) -> None:
+        self.connector = connector
+        if not isinstance(connector, FailoverConnector):
+            # The connector of ``connectTCP()`` knows one address, which becomes the only host.
+            destination = Destination(peer_label(connector.getDestination()))
+            self.hosts = (Host(auth_key=self.hosts[0].auth_key, endpoint=destination),)
+
+    # 2. The socket is connected
+
+    def buildProtocol(self, addr: IAddress | None) -> Any:
+        """Return a new instance of ``protocol``."""
+        protocol = self.protocol()
+        protocol.factory = self
+        if addr is not None:
+            protocol.host = peer_label(addr)
+        return protocol
+
+    def _add_protocol(self, protocol: SerfProtocol) -> None:
+        """Give a protocol the settings of this factory, just before its ``connectionMade``."""
+        if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
+            self._use_connector(protocol.transport.connector)
+        host = self._current_host
+        if self.connector is not None:
+            protocol.host = host.label
+        protocol._set_defaults(
+            auth_key=self.auth_key,
+            reactor=self._get_clock(),
+            connect_timeout=self.connect_timeout,
+            heartbeat=self.heartbeat,
+            next_seq=self._next_seq,
+        )
+
+        self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`
+        protocol._handshake_result.addCallback(self._handshake_ended, protocol, host)
+
+    # 3. The handshake ends
+
+    def _handshake_ended(self, error: SerfError | None, protocol: SerfProtocol, host: Host) -> None:
+        if error is None:
+            self._connection_made(protocol, host)
+        elif self.connector is None:  # with an endpoint, nobody calls `retry`, which would log it
+            _log.warn("{reason}", reason=reason_text(error))
+
+    def _connection_made(self, protocol: SerfProtocol, host: Host) -> None:
+        # Compare only the labels, because an agent with a new RPC key is still the same agent.
+        if self.connections > 0 and host.label != self._last_host.label:
+            self.failovers += 1
+        self.connections += 1
+        self._connection = protocol
+        self._final_error = None
+        self._last_host = host
+
+        _log.info("connected to {host}", host=protocol.host)
+        if self._listener is not None:
+            self._listener.connection_made()
+        if protocol.is_open:  # the listener may have closed it
+            self._waiters.fire(protocol)
+
+    # 4. The connection ends, or the attempt fails
+
+    def _protocol_closed(
+        self, protocol: SerfProtocol, reason: SerfError, unanswered: Sequence[Exchange]
+    ) -> None:
+        if protocol is self._attempt.protocol:
+            self._attempt.error = reason
+        if protocol is self._connection:  # otherwise, its handshake has failed
+            self._connection = None
+            _log.info("{reason}", reason=reason_text(reason))
+            if self._listener is not None:
+                self._listener.connection_lost(reason, unanswered)
+        if self.connector is None and isinstance(reason, AuthenticationError):
+            self._give_up(reason)
+
+    def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
+        """Record why there is no connection, and call `retry`."""
+        self._attempt_failed(reason)
+        super().clientConnectionFailed(connector, reason)
+
+    def _attempt_failed(self, reason: Failure) -> None:
+        self._attempt = _Attempt(error=reason.value)
+
+    # 5. The next attempt
+
+    def retry(self, connector: IConnector | None = None) -> None:
+        """Connect again after a suitable delay, or give up. Every failure and loss leads here."""
+        if not self.continueTrying or self._attempt.ended_at_exit:
+            return
+        connector = connector or self.connector
+        if connector is None:
+            raise ValueError("there is no connector to retry; call start() first")
+        if self.numPorts > 1:  # Twisted counts the connectors that are connecting or connected
+            _log.warn("not retrying {which}: its factory has another connector", which=connector)
+            return
+        self._use_connector(connector)
+        if self._is_busy:
+            return
+
+        try:
+            delay = self._choose_delay()
+        except SerfError as reason:
+            # With ``maxRetries = 0``, the program expects this, and its calls receive the reason.
+            log = _log.info if self.maxRetries == 0 else _log.warn
+            log("gave up: {reason}", reason=reason_text(reason))
+            self._give_up(reason)
+            return
+
+        if delay and self._policy.failed_rounds == 1:  # warn once for every outage
+            reasons = failures_text(self._policy.last_round)
+            message = "cannot connect to {reasons}; trying again in {delay} s"
+            _log.warn(message, reasons=reasons, delay=round(delay, 1))
+        self._final_error = None
+        self._callID = self._get_clock().callLater(delay, self._reconnect)
+
+    def _choose_delay(self) -> float:
+        """Return the seconds until the next attempt, or raise the reason to give up."""
+        if self._final_error is not None:
+            # The factory had given up, and the program calls `retry`, maybe with a new RPC key.
+            return self._policy.delay_after_round()
+
+        if self._attempt.restart and not isinstance(self._attempt.error, AuthenticationError):
+            self._policy.reset()
+            return 0
+
+        self._report_to_policy(self._attempt)
+        return self._policy.next_delay()
+
+    def _report_to_policy(self, attempt: _Attempt) -> None:
+        error: Any = attempt.error or ConnectError("the connection failed")
+        if attempt.opened_at is None:
+            self._policy.attempt_failed(self._current_host, error)
+        elif isinstance(error, AuthenticationError):
+            # Without an RPC key, the handshake succeeds, and the agent refuses the first command.
+            self._policy.attempt_failed(self._current_host, error)
+        else:
+            uptime = self._get_clock().seconds() - attempt.opened_at
+            self._policy.connection_lost(error, uptime)
+
+    def _reconnect(self) -> None:
+        self._callID = None
+        self.connector.connect()
+
+    def resetDelay(self) -> None:
+        """Reset the backoff. Unlike in Twisted, `stopTrying` still cancels a pending retry."""
+        self.delay = self.initialDelay
+        self.retries = 0
+        self.continueTrying = 1
+
+    def doStop(self) -> None:
+        """End an attempt. Every connector calls this last, after `retry`."""
+        super().doStop()
+        if self.numPorts:  # an endpoint may try several addresses at the same time
+            return
+
+        attempt = self._attempt
+        if attempt.protocol is not None:
+            attempt.protocol._require_connection_lost()
+        if attempt.ended_at_exit:
+            return
+
+        error = attempt.error
+        if not self.continueTrying:  # the program has called `stopTrying`
+            stopped = Closed("closed before a connection was made")
+            self._give_up(error if isinstance(error, SerfError) else stopped)
+        elif isinstance(error, AuthenticationError) and not (self._is_busy or self._final_error):
+            # A subclass has not called `retry`, and its hooks only saw that the socket was closed.
+            _log.warn("{reason}", reason=reason_text(error))
+            self._give_up(error)
+
+    # Stopping
+
+    def disconnect(self) -> Deferred[None]:
+        """Close the connection or stop connecting. The Deferred fires when it is closed."""
+        protocol = self._attempt.protocol
+        self.stopTrying()
+        if protocol is None or not protocol._has_socket:
+            return succeed(None)
+
+        protocol.close()
+        # Wait one more turn of the reactor, so that ``clientConnectionLost`` has run, too.
+        return protocol.when_closed().addCallback(lambda _: deferLater(self._get_clock(), 0))
+
+    def stopTrying(self) -> None:
+        """Stop connecting. An existing connection stays; otherwise `when_connected` fails."""
+        self.continueTrying = 0
+        self._cancel_timer()
+        if self._connector_is_idle:
+            self._give_up(Closed("closed before a connection was made"))
+        else:  # `doStop` gives up when the attempt or its connection has ended
+            with suppress(NotConnectingError):
+                self.connector.stopConnecting()
+
+    def _give_up(self, reason: SerfError) -> None:
+        self._final_error = reason
+        waiters, self._waiters = self._waiters, Waiters()  # the listener may start again
+        if self._listener is not None:
+            self._listener.connection_failed(reason)
+        waiters.fail(reason)
+
+    def _cancel_timer(self) -> None:
+        if self._callID is not None:
+            self._callID.cancel()
+            self._callID = None
+
+    # State and settings
+
+    @property
+    def open_connection(self) -> SerfProtocol | None:
+        """The `SerfProtocol` if its handshake has succeeded and it is not closing, else None."""
+        if self._connection is not None and self._connection.is_open:
+            return self._connection
+        return None
+
+    @property
+    def connected_host(self) -> Host | None:
+        """The `Host` of `open_connection`, or None."""
+        return None if self.open_connection is None else self._last_host
+
+    @property
+    def auth_key(self) -> str | None:
+        """The RPC key for the latest attempt. If you assign a key, it is used for all hosts."""
+        return self._assigned_key or self._current_host.auth_key
+
+    @auth_key.setter
+    @hides_arguments
+    def auth_key(self, key: str | None) -> None:
+        if key is not None:
+            commands.AUTH.body(commands.AUTH.arguments({"AuthKey": key}))  # raises if it is invalid
+        self._assigned_key = key
+
+    def _get_clock(self) -> IReactor:
+        """Return Twisted's ``clock`` if it is set, else the reactor."""
+        if self.clock is not None:
+            return reactor_or_global(self.clock)
+        return reactor_or_global(self._reactor)
+
+    @property
+    def _current_host(self) -> Host:
+        if isinstance(self.connector, FailoverConnector):
+            return self.connector.target
+        return self.hosts[0]
+
+    @property
+    def _is_busy(self) -> bool:
+        """Whether the connector is connecting, connected, or waiting for its next attempt."""
+        return not self._connector_is_idle or self._callID is not None
+
+    @property
+    def _connector_is_idle(self) -> bool:
+        # The connector may be None, or that of a ``MemoryReactor``, which has no state.
+        return getattr(self.connector, "state", "disconnected") == "disconnected"
+
+    @property
+    def _will_connect(self) -> bool:
+        """Whether another connection is to be expected without a call of `start`."""
+        if not self.continueTrying or not self._is_busy:
+            return False
+        if self._attempt.opened_at is None or self._callID is not None:
+            return True  # it is trying a host, or waiting for the next attempt
+
+        # It has a connection. It reconnects after a loss, unless the program wants no retries.
+        return self.maxRetries != 0 or self._attempt.restart
+
+    @property
+    def _summary(self) -> str:
+        """The hosts and the state, for a repr."""
+        if self.open_connection:
+            state = "a connection is open"
+        elif self._will_connect:
+            state = "trying"
+        else:
+            state = "not trying"
+
+        labels = ",".join(host.label for host in self.hosts)
+        return f"{labels}, {state}"

@@ -1,0 +1,113 @@
+"""Closes a connection whose agent no longer answers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from msgspec import UnsetType
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.multiplexer import Multiplexer
+from txserf._core.connection.timeouts import connect_timeout_or_default, heartbeat_or_default
+from txserf.errors import ConnectionLost, SerfError
+
+# Seconds that an agent may take for a slow command of `SerfProtocol.call`. It answers nothing else
+# until then.
+_SLOW_COMMAND_TIMEOUT = 120.0
+
+
+def connection_lost_error(host: str, reason: str) -> ConnectionLost:
+    """Return the error for a connection to *host* that was lost because of *reason*."""
+    return ConnectionLost(f"lost the connection to {host}: {reason}", host=host)
+
+
+class Heartbeat:
+    """
+    The regular check of one connection.
+
+    :param abort: closes the connection with a reason.
+    :param interval: seconds between two checks; None to check only after `wake_up`.
+    :param timeout: seconds to wait for the answer to a ping.
+    """
+
+    def __init__(
+        self,
+        connection: Multiplexer,
+        abort: Callable[[SerfError], None],
+        clock: IReactorTime,
+        interval: float | UnsetType | None,
+        timeout: float | UnsetType,
+    ) -> None:
+        self._connection = connection
+        self._abort_connection = abort
+        self._clock = clock
+        self._interval = interval
+        self._timeout = timeout
+        self._sleep: Deferred[None] = succeed(None)
+
+    async def check_periodically(self) -> None:
+        """Check the connection at every interval, until it is closed."""
+        while self._connection.is_open:
+            interval = heartbeat_or_default(self._interval)
+            if interval:
+                self._sleep = deferLater(self._clock, interval)
+            else:
+                self._sleep = Deferred()
+
+            with suppress(CancelledError):
+                await self._sleep
+            await self.check()
+
+    def wake_up(self) -> None:
+        """End the wait for the next check."""
+        self._sleep.cancel()
+
+    async def check(self) -> bool:
+        """Ping the agent, and return whether the connection is still open afterwards."""
+        connection = self._connection
+        while connection.is_open:
+            earlier_calls = [call for call in connection.calls.values() if not call.done]
+            earlier_progress = connection.progress
+            timeout = self._ping_timeout()
+
+            try:
+                await connection.ping().addTimeout(timeout, self._clock)
+            except TimeoutError:
+                if await self._is_silent(earlier_progress):
+                    self._abort(f"no answer to a heartbeat within {timeout} s")
+            except SerfError:
+                break  # the connection has ended
+            else:
+                self._require_replies(earlier_calls)
+                break
+
+        return connection.is_open
+
+    def _ping_timeout(self) -> float:
+        if any(call.command.slow for call in self._connection.calls.values()):
+            return _SLOW_COMMAND_TIMEOUT
+        return connect_timeout_or_default(self._timeout)
+
+    async def _is_silent(self, earlier_progress: object) -> bool:
+        """Return whether a ping has timed out although nothing else delayed its answer."""
+        # If data is waiting to be read, our own callbacks were slow, and the answer may follow.
+        read_count = self._connection.read_count
+        await deferLater(self._clock, 0)
+        if self._connection.read_count != read_count:
+            return False
+
+        return self._connection.progress == earlier_progress
+
+    def _require_replies(self, earlier_calls: list[Exchange]) -> None:
+        """Abort if a call from before the ping has no reply, because agents answer in order."""
+        for call in earlier_calls:
+            if call.seq in self._connection.calls:
+                self._abort(f"the agent did not answer {call.command.name}")
+                return
+
+    def _abort(self, reason: str) -> None:
+        self._abort_connection(connection_lost_error(self._connection.host, reason))

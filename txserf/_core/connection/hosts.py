@@ -1,0 +1,302 @@
+"""
+Host lists and ``serf://`` URLs.
+
+A host is the address of an agent's RPC, or any client endpoint of Twisted, together with the
+agent's key.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, TypeAlias
+from urllib.parse import unquote
+
+import attrs
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
+from twisted.python.reflect import safe_repr
+
+from txserf import constant
+from txserf._support.tracebacks import hides_arguments
+from txserf.errors import InvalidHostURL, InvalidRequest
+
+# An entry of a host list. Only a URL can contain an RPC key, whose special characters must be
+# percent-encoded.
+_ENTRY = r"""(?xs)
+    (?P<scheme> (?i:serf):// )?
+    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> [\w.-]+ ) )
+    (?: : (?P<port> [0-9]{1,5} ) )?
+    /?
+    (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{2} )* ) )? )
+"""
+# The beginning of an invalid entry that cannot belong to an RPC key: its scheme, host and port.
+_SAFE_PREFIX = r"(?:\w+://)?(?:(?:\[[\w.:%-]+\]|[\w.-]+)(?=[:/?#;&\s]|$)(?::[0-9]{1,5}\b)?)?"
+
+
+def _repr_key(key: str | None) -> str:
+    if key is None:
+        return "None"
+    return "'***'"
+
+
+@attrs.frozen
+class Host:
+    """
+    The address of an agent's RPC.
+
+    :ivar address: a host name, or an IP address without brackets.
+    :ivar port: the TCP port, from 1 to 65535.
+    :ivar auth_key: the RPC key; None if the agent requires none. It is never shown.
+    :ivar endpoint: an ``IStreamClientEndpoint`` that replaces address and port.
+    """
+
+    address: str = attrs.Factory(lambda: constant.DEFAULT_HOST)
+    port: int = attrs.Factory(lambda: constant.DEFAULT_PORT)
+    auth_key: str | None = attrs.field(default=None, repr=_repr_key)
+    endpoint: IStreamClientEndpoint | None = attrs.field(default=None, kw_only=True, repr=safe_repr)
+
+    def __attrs_post_init__(self) -> None:
+        # These messages hide everything that may be an RPC key in the wrong place.
+        if self.endpoint is not None and not IStreamClientEndpoint.providedBy(self.endpoint):
+            raise InvalidHostURL(
+                f"{_redact(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
+            )
+        if not isinstance(self.address, str) or not _is_address(self.address):
+            raise InvalidHostURL(
+                f"{_redact(self.address)} is not an address; use a host name or IP address"
+            )
+        if type(self.port) is not int or not 1 <= self.port <= 65535:
+            raise InvalidHostURL(
+                f"the port of {self.address} is not valid; use a number from 1 to 65535"
+            )
+        if self.auth_key is not None and not _is_encodable(self.auth_key):
+            raise InvalidHostURL(f"the AuthKey of {self.label} is not text; use a valid str")
+
+    @property
+    def label(self) -> str:
+        """The host as shown in errors and log lines, without its RPC key."""
+        if self.endpoint is not None:
+            return _endpoint_label(self.endpoint)
+        return address_label(self.address, self.port)
+
+    def make_endpoint(self, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
+        """Return an endpoint for this host. Your own endpoint ignores *timeout*."""
+        if self.endpoint is not None:
+            return self.endpoint
+        # Imported here, because it also loads everything for TLS.
+        from twisted.internet.endpoints import (
+            HostnameEndpoint,
+            TCP4ClientEndpoint,
+            TCP6ClientEndpoint,
+        )
+
+        try:
+            version = ipaddress.ip_address(self.address).version
+        except ValueError:
+            return HostnameEndpoint(reactor, self.address, self.port, timeout)
+        if version == 4:
+            return TCP4ClientEndpoint(reactor, self.address, self.port, timeout)
+        return TCP6ClientEndpoint(reactor, self.address, self.port, timeout)
+
+
+# The arguments of an invalid host never appear in a traceback.
+Host.__init__ = hides_arguments(Host.__init__)  # type: ignore[method-assign]
+
+
+# How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
+# address.
+_ENDPOINT_FORMATS = {
+    "TCP4ClientEndpoint": "tcp:{0._host}:{0._port}",
+    "TCP6ClientEndpoint": "tcp:[{0._host}]:{0._port}",
+    "HostnameEndpoint": "tcp:{0._hostText}:{0._port}",
+    "SSL4ClientEndpoint": "ssl:{0._host}:{0._port}",
+    "UNIXClientEndpoint": "unix:{0._path}",
+}
+
+
+def _endpoint_label(endpoint: object) -> str:
+    """Return an endpoint in the form of Twisted's endpoint strings, or else its repr."""
+    wrapped = getattr(endpoint, "_wrappedEndpoint", None)
+    if wrapped is not None:
+        return f"tls:{_endpoint_label(wrapped).removeprefix('tcp:')}"
+    try:
+        return _ENDPOINT_FORMATS[type(endpoint).__name__].format(endpoint)
+    except (KeyError, AttributeError):
+        return str(safe_repr(endpoint))
+
+
+def may_switch_nodes(hosts: Sequence[Host]) -> bool:
+    """Return whether a failover can lead to another real node. Embedded agents do not count."""
+    embedded = all(getattr(host.endpoint, "is_embedded", False) for host in hosts)
+    return len(hosts) > 1 and not embedded
+
+
+def several_hosts_error(feature: str) -> InvalidRequest:
+    """Return the error for something that must not follow a failover to another node."""
+    return InvalidRequest(
+        f"{feature} acts for one node, but there are several hosts; name only the local agent, "
+        "or pass any_node=True (--any-node) if any node will do"
+    )
+
+
+def port_number(text: str) -> int | None:
+    """Return the port number in *text*, or None if *text* is anything else."""
+    # int() would also accept blanks, signs, underscores and the digits of other scripts.
+    if not re.fullmatch("[0-9]{1,5}", text):
+        return None
+
+    port = int(text)
+    if 0 < port <= 65535:
+        return port
+    return None
+
+
+def address_label(address: str, port: int) -> str:
+    """Return ``ADDRESS:PORT``, with an IPv6 address in brackets."""
+    if ":" in address:
+        return f"[{address}]:{port}"
+    return f"{address}:{port}"
+
+
+def peer_label(address: Any) -> str:
+    """Return one of Twisted's address objects as text."""
+    if hasattr(address, "port"):
+        return address_label(address.host, address.port)
+    return str(address)
+
+
+def _is_encodable(value: object) -> bool:
+    if not isinstance(value, str):
+        return False
+    try:
+        value.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        return False
+    return True
+
+
+def _is_address(text: str) -> bool:
+    if ":" not in text:
+        return re.fullmatch(r"[\w.-]+", text) is not None
+    try:
+        ipaddress.IPv6Address(text)
+    except ValueError:
+        return False
+    return re.fullmatch(r"[\w.:%-]+", text) is not None  # IPv6Address accepts any text as a zone
+
+
+def _redact(value: object) -> str:
+    """Return an invalid value for an error message, with ``***`` for a possible RPC key."""
+    if not isinstance(value, str):
+        return type(value).__name__
+
+    prefix = ""
+    match = re.match(_SAFE_PREFIX, value)
+    if match and "@" not in value:
+        prefix = match[0]
+
+    if prefix == value or _is_address(value):
+        return repr(value)
+    return repr(f"{prefix}***")
+
+
+#: One item of a host list, and a host list: see `parse_hosts`.
+HostItem: TypeAlias = "str | Host | IStreamClientEndpoint"
+Hosts: TypeAlias = "HostItem | Iterable[HostItem] | None"
+
+
+@hides_arguments
+def parse_hosts(
+    hosts: Hosts = None, environ: Mapping[str, str] | None = None, *, auth_key: str | None = None
+) -> tuple[Host, ...]:
+    """
+    Parse a host list.
+
+    :param hosts: comma-separated entries in a str, or a sequence of such strings, `Host` objects
+        and endpoints. The default is ``$SERF_RPC_ADDR`` or ``127.0.0.1:7373``.
+    :param environ: the environment; None for that of this process.
+    :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
+    :returns: at least one host, in the order of the list.
+    :raises InvalidHostURL: if an entry is not valid. The message shows it without its RPC key.
+    """
+    if environ is None:
+        environ = os.environ
+    if auth_key is not None and not _is_encodable(auth_key):
+        raise InvalidRequest("auth_key is not text; pass the RPC key as a str")
+
+    if hosts is not None:
+        parsed = list(_parse_items(hosts))
+    else:
+        try:
+            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host()))
+        except InvalidHostURL as error:
+            raise InvalidHostURL(f"$SERF_RPC_ADDR: {error}") from None
+    if not parsed:
+        raise InvalidHostURL("the host list is empty; omit it to use the agent on this machine")
+
+    default_key = auth_key or environ.get("SERF_RPC_AUTH") or None
+    return tuple(_with_default_key(host, default_key) for host in parsed)
+
+
+def _with_default_key(host: Host, key: str | None) -> Host:
+    if host.auth_key is None:
+        return attrs.evolve(host, auth_key=key)
+    return host
+
+
+def _parse_items(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
+    if isinstance(hosts, Host):
+        yield hosts
+    elif isinstance(hosts, str):
+        yield from _parse_text(hosts)
+    elif IStreamClientEndpoint.providedBy(hosts):
+        # The endpoint of an embedded agent knows its RPC key.
+        yield Host(endpoint=hosts, auth_key=getattr(hosts, "auth_key", None))
+    elif isinstance(hosts, Iterable):
+        for item in hosts:
+            yield from _parse_items(item)
+    else:
+        raise InvalidHostURL(
+            f"{_redact(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint"
+        )
+
+
+def _parse_text(text: str) -> Iterator[Host]:
+    last_entry_with_key = ""
+    for part in text.split(","):
+        entry = part.strip()
+        match = re.fullmatch(_ENTRY, entry)
+        if match is None:
+            raise _invalid_entry_error(entry, last_entry_with_key)
+        if "?" in entry:
+            last_entry_with_key = entry
+        yield _host_from_match(match)
+
+
+def _host_from_match(match: re.Match[str]) -> Host:
+    address = match["name"] or match["ipv6"]
+    if match["scheme"]:
+        address = address.replace("%25", "%")  # RFC 6874
+
+    key = match["key"]
+    if key is not None:
+        key = unquote(key, errors="surrogateescape")
+
+    port = int(match["port"] or constant.DEFAULT_PORT)
+    return Host(address, port, key)
+
+
+def _invalid_entry_error(entry: str, last_entry_with_key: str) -> InvalidHostURL:
+    if last_entry_with_key:
+        # The entry may be the rest of an RPC key that contains a comma.
+        subject = f"what follows {_redact(last_entry_with_key)}"
+    else:
+        subject = _redact(entry)
+
+    if last_entry_with_key or "?" in entry:
+        forms = "serf://HOST:PORT?AuthKey=KEY, and %25 %26 %23 %2C for % & # , in KEY"
+    else:
+        forms = "HOST, HOST:PORT, [IPV6]:PORT or serf://HOST:PORT?AuthKey=KEY"
+    return InvalidHostURL(f"{subject} is not a host; use {forms}")

@@ -1,0 +1,283 @@
+"""The requests of one connection: it writes them, and passes each answer to its exchange."""
+
+from __future__ import annotations
+
+import copy
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from twisted.internet.abstract import FileDescriptor
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
+
+from txserf import constant
+from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.rpc import codec, commands
+from txserf.errors import AuthenticationError, ProtocolError, SerfError
+
+# A large reply that grows by this many bytes shows that the agent is still sending.
+_PROGRESS_BYTES = 65536
+
+_KEY_REQUIRED = (
+    "requires an RPC key; set $SERF_RPC_AUTH, "
+    "or use serf://HOST:PORT?AuthKey=KEY or --auth-key-file"
+)
+
+
+class Multiplexer:
+    """
+    Matches answers to requests by their Seq. Its `SerfProtocol` opens and closes it.
+
+    :ivar is_open: whether requests can be sent: after the handshake, until the connection ends.
+    :ivar calls: the exchanges that wait for a reply, by Seq.
+    :ivar read_count: how often the transport has delivered data.
+    :ivar isolated_since: when the agent last reached its cluster, if a view has found that it no
+        longer does. A gap begins at that time, although the agent has answered since then.
+    """
+
+    def __init__(
+        self, transport: Any, host: str, clock: IReactorTime, next_seq: Callable[[], int]
+    ) -> None:
+        self.host = host
+        self.is_open = False
+        self.calls: dict[int, Exchange] = {}
+        self.read_count = 0
+        self.isolated_since: float | None = None
+
+        self._transport = transport
+        self._clock = clock
+        self._next_seq = next_seq
+        self._is_closed = False
+        self._framer = codec.Framer(codec.HANDSHAKE_SIZE_LIMIT)
+        self._objects: deque[bytes] = deque()  # received, but not processed yet
+        self._streams: dict[int, Exchange] = {}  # the exchanges that wait for records, by Seq
+        self._current_call: Exchange | None = None  # the call whose reply has begun to arrive
+        self._reply_count = 0
+        self._last_received_at: float  # set by the first answer
+        self._dispatching = False  # whether answers are being passed to their exchanges
+        self._unsent: list[bytes] = []  # the requests that callbacks make in the meantime
+        self._answered: Deferred[None] | None = None
+
+    @property
+    def progress(self) -> object:
+        """A value that changes whenever a reply arrives, or another part of a large one."""
+        return self._reply_count, self._framer.buffered // _PROGRESS_BYTES
+
+    @property
+    def gap_start(self) -> float:
+        """The time from which events may be missing if this connection is lost."""
+        if self.isolated_since is not None:
+            return self.isolated_since
+        return self._last_received_at
+
+    # Opening and closing
+
+    def open(self) -> None:
+        """Accept large answers, because the handshake has shown that the server is an agent."""
+        self.is_open = True
+        self._framer.limit = constant.MESSAGE_SIZE_LIMIT
+
+    def close(self) -> None:
+        """Ignore all further answers."""
+        self.is_open = False
+        self._is_closed = True
+
+    def take_unanswered(self, reason: SerfError) -> list[Exchange]:
+        """Return the pending exchanges of a session. Raw calls fail, as nobody retries them."""
+        pending = self.calls | self._streams
+        self.calls.clear()
+        self._current_call = None
+
+        unanswered = []
+        for seq in sorted(pending):
+            exchange = pending[seq]
+            if isinstance(exchange, RawCall):
+                exchange.lost(copy.copy(reason))
+            elif not exchange.done:
+                unanswered.append(exchange)
+        return unanswered
+
+    def when_answered(self) -> Deferred[None]:
+        """Return a Deferred that fires as soon as no call waits for its reply."""
+        if not self.calls:
+            return succeed(None)
+        self._answered = Deferred()
+        return self._answered
+
+    # Requests
+
+    def send(self, exchanges: Sequence[Exchange]) -> None:
+        """Send requests in one write. A request that already has a Seq keeps it."""
+        for exchange in exchanges:
+            if exchange.seq is None:
+                exchange.seq = self._next_seq()
+            exchange.connection = self
+            self.calls[exchange.seq] = exchange
+            self._unsent += (
+                exchange.command.prefix,
+                codec.pack(exchange.seq),
+                exchange.packed_body,
+            )
+        if not self._dispatching:
+            self.flush()
+
+    def flush(self) -> None:
+        """Write the waiting requests."""
+        data = b"".join(self._unsent)
+        self._unsent = []
+        if data:
+            _write_immediately(self._transport, data)
+
+    def ping(self) -> Deferred[Reply]:
+        """Send a request without any effect: stop a stream that does not exist."""
+        return self.stop(self._next_seq())
+
+    def stop(self, seq: int) -> Deferred[Reply]:
+        """Stop the stream with this Seq."""
+        stop = RawCall(commands.STOP, {"Stop": seq}, on_cancel=self.drop)
+        self.send([stop])
+        return stop.result
+
+    def drop(self, exchange: Exchange) -> None:
+        """Ignore all further answers to *exchange*, and stop its stream at the agent."""
+        exchange.done = True
+        assert exchange.seq is not None
+        self._streams.pop(exchange.seq, None)
+        if self.calls.get(exchange.seq) is exchange:
+            self.calls[exchange.seq] = exchange.placeholder()
+        if exchange.command.subscribes and self.is_open:
+            self.stop(exchange.seq).addErrback(lambda _: None)
+
+    # Answers
+
+    def receive(self, data: bytes) -> None:
+        """
+        Pass the answers in *data* to their exchanges.
+
+        :raises ProtocolError: or `AuthenticationError`, if the connection cannot be used any more.
+        """
+        self.read_count += 1
+        objects = self._framer.feed(data)
+        if objects:
+            self._last_received_at = self._clock.seconds()
+        self._objects.extend(objects)  # a callback may run the reactor and call this again
+
+        self._dispatching = True
+        try:
+            while self._objects and not self._is_closed:
+                if not self._process_next_message():
+                    break
+            if self._framer.failure is not None:
+                raise self._framer.failure
+        except ProtocolError:
+            if self._current_call is not None:
+                self._current_call.invalid_reply = True
+            raise
+        finally:
+            self._dispatching = False
+
+        if not self._is_closed:
+            self.flush()
+            if self._answered is not None and not self.calls:
+                answered, self._answered = self._answered, None
+                answered.callback(None)
+
+    def _process_next_message(self) -> bool:
+        """Process a reply or a record. Return False if only its header has arrived."""
+        objects = self._objects
+        if not codec.is_header(objects[0]):
+            raise ProtocolError("unexpected data instead of a header")
+        header = codec.read_header(objects[0])
+        call = self.calls.get(header.seq)
+        self._current_call = call
+
+        if call is not None and header.error == commands.AUTHENTICATION_REQUIRED:
+            # The agent misreads all later requests. They stay unanswered, so that they can be sent
+            # to another host.
+            raise AuthenticationError(f"{self.host} {_KEY_REQUIRED}", host=self.host)
+        if call is not None and not call.command.has_body(header.error):
+            objects.popleft()
+            self._handle_reply(call, header.error, None)
+        elif len(objects) == 1:
+            return False
+        elif codec.is_header(objects[1]):
+            if call is not None:
+                raise ProtocolError(f"the reply to Seq {header.seq} has no body")
+            objects.popleft()  # nobody waits for this answer
+        else:
+            packed_header = objects.popleft()
+            packed_body = objects.popleft()
+            if call is not None:
+                self._handle_reply(call, header.error, packed_body)
+            elif header.seq in self._streams:
+                self._handle_record(self._streams[header.seq], packed_header, packed_body)
+        return True
+
+    def _handle_reply(self, call: Exchange, error: str, packed_body: bytes | None) -> None:
+        body: object = packed_body
+        if packed_body is not None and not call.decodes_bodies:
+            body = codec.read_map(packed_body)
+
+        self._reply_count += 1
+        assert call.seq is not None
+        del self.calls[call.seq]
+        self._current_call = None  # Twisted logs an unhandled failure only when it is freed
+
+        if call.command is commands.STOP and not error:
+            stream = self._streams.pop(call.values["Stop"], None)
+            if stream is not None and not stream.done:
+                stream.stopped()
+
+        if not call.done:
+            if call.command.streams and not error:
+                self._streams[call.seq] = call
+                call.opened = True
+            call.reply_received(error, body)
+
+    def _handle_record(self, stream: Exchange, packed_header: bytes, packed_body: bytes) -> None:
+        """Pass a record to its stream. Only the records of a query end with a marker."""
+        command = stream.command
+        records = [packed_body]
+        if command.end_marker:
+            fields = codec.read_map(packed_body)
+            if fields.get("Type") == command.end_marker:
+                assert stream.seq is not None
+                del self._streams[stream.seq]
+                stream.at_last_record = True
+            elif not fields.get(command.sender_field):
+                return
+        else:
+            # Delivering consecutive records together takes half as long as one at a time.
+            objects = self._objects
+            while len(objects) > 1 and objects[0] == packed_header:
+                objects.popleft()
+                records.append(objects.popleft())
+
+        if stream.done:
+            return
+        if stream.decodes_bodies:
+            stream.records_received(*records)
+        else:
+            stream.records_received(*map(codec.read_map, records))
+
+
+def _write_immediately(transport: Any, data: bytes) -> None:
+    """
+    Write to a transport, and bypass its buffer if it is a plain socket.
+
+    Waiting for the reactor's next turn would need more system calls. Consecutive calls are 1.2
+    times as fast this way.
+    """
+    # Writing directly to the socket under TLS would bypass the encryption.
+    is_plain_socket = isinstance(transport, FileDescriptor) and not getattr(transport, "TLS", False)
+    if is_plain_socket:
+        # If Twisted renames its private attribute, the buffer never counts as empty.
+        has_buffered_data = transport.dataBuffer or getattr(transport, "_tempDataLen", 1)
+        if not has_buffered_data:
+            sent = transport.writeSomeData(data)
+            # A lost connection returns an exception. The transport notices the loss by itself.
+            if isinstance(sent, int):
+                data = data[sent:]
+
+    transport.write(data)

@@ -1,0 +1,137 @@
+"""Which host to try next, after what delay, and when to give up. Nothing here does I/O."""
+
+from __future__ import annotations
+
+import copy
+import random
+from typing import Protocol
+
+from txserf._core.connection.hosts import Host
+from txserf.errors import AuthenticationError, ConnectError, SerfError, unreachable_text
+
+# A connection that is lost within this many seconds does not reset the delay.
+_MIN_UPTIME = 1.0
+
+# All clients of a single host lose it together. They reconnect within this many seconds.
+_RECONNECT_SPREAD = 1.0
+
+
+class Settings(Protocol):
+    """The attributes of the factory that the policy uses. Programs may change them at any time."""
+
+    initialDelay: float
+    maxDelay: float
+    factor: float
+    jitter: float
+    maxRetries: int | None
+    delay: float
+    retries: int
+
+    @property
+    def hosts(self) -> tuple[Host, ...]: ...
+
+
+class FailoverPolicy:
+    """
+    Tries all hosts without a delay, which is one round, and backs off between rounds.
+
+    :ivar next_index: the next host to try, modulo the number of hosts.
+    :ivar failed_rounds: the number of rounds that have failed in this outage.
+    :ivar last_round: a pair (host, reason) for every host of the last of these rounds.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self.next_index = 0
+        self.failed_rounds = 0
+        self.last_round: tuple[tuple[str, BaseException], ...] = ()
+        self._settings = settings
+        self._round: list[tuple[str, BaseException]] = []  # the failures of the current round
+        self._loss: SerfError | None = None  # what began this outage
+        self._flap_count = 0  # consecutive connections that were lost almost immediately
+
+    def reset(self) -> None:
+        """Forget all failures."""
+        self._begin_outage(None)
+        self._reset_delay()
+
+    def next_host(self) -> Host:
+        """Return the host for a new attempt."""
+        hosts = self._settings.hosts
+        host = hosts[self.next_index % len(hosts)]
+        self.next_index += 1
+        return host
+
+    def attempt_failed(self, host: Host, reason: BaseException) -> None:
+        """Record that a host was unreachable, or refused the handshake or the RPC key."""
+        self._round.append((host.label, reason))
+        if len(self._round) >= len(self._settings.hosts):
+            self.failed_rounds += 1
+            self.last_round = tuple(self._round)
+            self._round = []
+
+    def connection_lost(self, reason: SerfError, uptime: float) -> None:
+        """Record the end of a connection that was open for *uptime* seconds."""
+        self._begin_outage(reason)
+        if uptime < _MIN_UPTIME:
+            self._flap_count += 1
+        else:
+            self._reset_delay()
+
+    def next_delay(self) -> float:
+        """Return the seconds until the next attempt, or raise the reason to give up."""
+        if self._round:
+            return 0
+        if self._loss is not None and not self.last_round:
+            return self._delay_after_loss(self._loss)
+
+        # Waiting does not correct an RPC key, and does not install a package.
+        reasons = [reason for _, reason in self.last_round]
+        if reasons and all(isinstance(r, (AuthenticationError, ImportError)) for r in reasons):
+            if isinstance(reasons[0], AuthenticationError):
+                raise copy.copy(reasons[0])
+            raise self._connect_error()
+        return self.delay_after_round()
+
+    def delay_after_round(self) -> float:
+        """Return the seconds until another round, or raise `ConnectError` after ``maxRetries``."""
+        self._count_retry(self._connect_error())
+        return self._back_off()
+
+    def _delay_after_loss(self, reason: SerfError) -> float:
+        settings = self._settings
+        self._count_retry(reason)
+        if self._flap_count > len(settings.hosts):
+            return self._back_off()
+        if settings.jitter and len(settings.hosts) == 1 and not self._flap_count:
+            spread = min(_RECONNECT_SPREAD, 10 * settings.initialDelay, settings.maxDelay)
+            return random.uniform(0, spread)
+        return 0
+
+    def _count_retry(self, error: SerfError) -> None:
+        """Count a retry, and raise *error* if it is one too many."""
+        settings = self._settings
+        settings.retries += 1
+        if settings.maxRetries is not None and settings.retries > settings.maxRetries:
+            raise copy.copy(error)
+
+    def _back_off(self) -> float:
+        settings = self._settings
+        delay = settings.delay
+        settings.delay = min(delay * settings.factor, settings.maxDelay)
+        if settings.jitter:
+            delay = random.normalvariate(delay, delay * settings.jitter)
+        return min(max(0.0, delay), settings.maxDelay)
+
+    def _connect_error(self) -> ConnectError:
+        return ConnectError(unreachable_text(self.last_round), failures=self.last_round)
+
+    def _begin_outage(self, loss: SerfError | None) -> None:
+        self._loss = loss
+        self._round = []
+        self.last_round = ()
+        self.failed_rounds = 0
+
+    def _reset_delay(self) -> None:
+        self._flap_count = 0
+        self._settings.delay = self._settings.initialDelay
+        self._settings.retries = 0

@@ -1,0 +1,429 @@
+"""
+A connection to an agent. Its methods are in the order in which they are called.
+
+`makeConnection` starts `_serve`, which shakes hands and then lets the `Heartbeat` check the agent.
+`call` and `dataReceived` leave the requests and their answers to the `Multiplexer`. However the
+connection ends, Twisted finally calls `connectionLost`, which fails the pending calls.
+"""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import math
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from msgspec import UNSET, UnsetType
+from twisted.internet import error as network
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime, ITCPTransport, ITransport
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.protocols.policies import WrappingFactory
+from twisted.python.failure import Failure
+
+from txserf import constant
+from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
+from txserf._core.connection.multiplexer import Multiplexer
+from txserf._core.connection.timeouts import check_timeouts, connect_timeout_or_default
+from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import check_seconds
+from txserf._core.rpc.commands import Command
+from txserf._support.callbacks import Callback, check_callables
+from txserf._support.log import Logger
+from txserf._support.reactors import ReactorLike, time_source
+from txserf._support.tracebacks import hides_arguments
+from txserf._support.waiters import Waiters
+from txserf.errors import (
+    AuthenticationError,
+    Closed,
+    ConnectionLost,
+    Disconnected,
+    InvalidRequest,
+    Overloaded,
+    ProtocolError,
+    RequestTimeout,
+    SerfError,
+    reason_text,
+)
+
+_log = Logger(namespace="txserf.connection")
+
+#: Seconds that closing a connection or stopping a stream waits for the agent, which may be
+#: unreachable.
+CLOSE_TIMEOUT = 1.0
+
+# How other servers begin their answer to a handshake. Most of them send nothing or close the
+# connection.
+_OTHER_PROTOCOLS = {b"HTTP/": "HTTP", b"SSH-": "SSH", b"\x15\x03": "TLS", b"-": "Redis"}
+
+_NOT_SERF_HINT = "; is it another program or a TLS proxy?"
+
+
+class SerfProtocol(Protocol):
+    """
+    A connection to an agent, as returned by ``SerfClientFactory.when_connected()``.
+
+    You can `call` it as soon as it is connected, also in ``connectionMade``. The factory supplies
+    the settings that you do not pass. See :doc:`/protocol` for how to subclass it.
+
+    :param host: the agent's host, for errors and log lines.
+    :param auth_key: the RPC key; None if the agent requires none.
+    :param reactor: measures time; the default is the global reactor.
+    :param connect_timeout: seconds for the handshake, and for the answer to a heartbeat. The
+        default is `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection; None to check it only after a
+        timeout. The default is `constant.HEARTBEAT`.
+    """
+
+    transport: Any
+    factory: Any = None
+
+    @hides_arguments
+    def __init__(
+        self,
+        *,
+        host: str = "the agent",
+        auth_key: str | None = None,
+        reactor: ReactorLike | None = None,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
+    ) -> None:
+        check_timeouts(connect_timeout, heartbeat)
+        #: The agent's host, as errors and log lines show it.
+        self.host = host
+        #: The RPC key that the handshake sends, or None.
+        self.auth_key = auth_key
+        #: Why the connection is closing or closed, as a `SerfError`; None before that.
+        self.close_reason: SerfError | None = None
+
+        self._reactor = reactor
+        self._connect_timeout = connect_timeout
+        self._heartbeat_interval = heartbeat
+        self._next_seq: Callable[[], int] = itertools.count().__next__
+
+        # Fires with None after the handshake, or with the reason why the connection ended first.
+        self._handshake_result: Deferred[SerfError | None] = Deferred()
+        self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
+        self._opened_at: float | None = None  # when the handshake succeeded
+        self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
+        self._close_waiters: Waiters[SerfError] = Waiters()
+        self._timer: IDelayedCall | None = None  # limits the handshake, and later the closing
+        self._has_socket = False  # like ``connected``, which subclasses often set themselves
+        self._reactor_was_running = False
+        self._ended_at_exit = False
+        self._reports_to: Any = None  # the factory, if it is a SerfClientFactory
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the handshake has succeeded, and the connection is not closing or closed."""
+        return self._opened_at is not None and self.close_reason is None
+
+    # Connecting
+
+    def makeConnection(self, transport: ITransport) -> None:
+        """Take the settings of the factory, call ``connectionMade``, and begin the handshake."""
+        require_init(self, "_handshake_result")
+        self.transport = transport
+        if self.factory is None:  # ``buildProtocol`` of a subclass has not set it
+            self.factory = factory_of(transport)
+        if hasattr(self.factory, "_add_protocol"):  # any other factory can build this protocol, too
+            self._reports_to = self.factory
+            self.factory._add_protocol(self)
+
+        self._clock: IReactorTime = time_source(self._reactor)
+        if self.close_reason is not None:  # it was closed while its endpoint was connecting
+            self._abort_transport()
+            return
+
+        self._multiplexer = Multiplexer(transport, self.host, self._clock, self._next_seq)
+        self._heartbeat = Heartbeat(
+            self._multiplexer,
+            abort=self._abort,
+            clock=self._clock,
+            interval=self._heartbeat_interval,
+            timeout=self._connect_timeout,
+        )
+        self._reactor_was_running = getattr(self._clock, "running", False)
+        if ITCPTransport.providedBy(transport):
+            transport.setTcpNoDelay(True)
+
+        self._has_socket = True
+        super().makeConnection(transport)
+        if self.close_reason is None:  # ``connectionMade`` may have closed it
+            Deferred.fromCoroutine(self._serve())
+
+    def _set_defaults(
+        self,
+        *,
+        auth_key: str | None,
+        reactor: ReactorLike | None,
+        connect_timeout: float | UnsetType,
+        heartbeat: float | UnsetType | None,
+        next_seq: Callable[[], int],
+    ) -> None:
+        """Use the settings of the factory where the protocol has none of its own."""
+        if self.auth_key is None:
+            self.auth_key = auth_key
+        if self._reactor is None:
+            self._reactor = reactor
+        if self._connect_timeout is UNSET:
+            self._connect_timeout = connect_timeout
+        if self._heartbeat_interval is UNSET:
+            self._heartbeat_interval = heartbeat
+        self._next_seq = next_seq  # a request keeps its Seq when it moves to another connection
+
+    async def _serve(self) -> None:
+        """Shake hands, then check regularly that the agent still answers."""
+        try:
+            await self._handshake()
+            self._opened_at = self._clock.seconds()
+            self._multiplexer.open()
+            early_calls, self._early_calls = self._early_calls, []
+            self._multiplexer.send(early_calls)
+            self._handshake_result.callback(None)
+            await self._heartbeat.check_periodically()
+        except SerfError as reason:
+            self._abort(reason)
+
+    async def _handshake(self) -> None:
+        """Send the handshake and the RPC key together, then wait until both are accepted."""
+        timeout = connect_timeout_or_default(self._connect_timeout)
+        message = f"no answer to the handshake within {timeout} s{_NOT_SERF_HINT}"
+        timeout_error = connection_lost_error(self.host, message)
+        self._timer = self._clock.callLater(timeout, self._abort, timeout_error)
+
+        self._handshake_calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
+        if self.auth_key is not None:
+            self._handshake_calls.append(RawCall(commands.AUTH, {"AuthKey": self.auth_key}))
+        self._multiplexer.send(self._handshake_calls)
+
+        try:
+            for call in self._handshake_calls:
+                error = (await call.result).error
+                if error:
+                    raise self._handshake_error(call.command, error)
+        finally:
+            for call in self._handshake_calls:  # after the first error, nobody awaits the rest
+                call.result.addErrback(lambda _: None)
+        self._cancel_timer()
+
+    def _handshake_error(self, command: Command, error: str) -> SerfError:
+        message = commands.AUTH.redact_message(error, {"AuthKey": self.auth_key})
+        if command is commands.HANDSHAKE:
+            return ProtocolError(f"{self.host} refused the handshake: {message}")
+        return AuthenticationError(f"{self.host} refused the RPC key: {message}", host=self.host)
+
+    # Requests and answers
+
+    def call(
+        self,
+        command: str | Command,
+        arguments: Mapping[str, Any] | None = None,
+        *,
+        timeout: float | None = None,
+        on_record: Callback[Mapping[str, Any]] | None = None,
+    ) -> Deferred[Reply]:
+        """
+        Send a request. During the handshake, it waits until the agent has accepted the RPC key.
+
+        :param command: the name of the :ref:`command <commands>` in Serf's RPC.
+        :param arguments: the arguments, with Serf's own names.
+        :param timeout: seconds to wait for the reply; None for no limit.
+        :param on_record: called with every record (a dict) of ``stream``, ``monitor`` or ``query``.
+            If it returns a Deferred or is a coroutine function, the next record waits. Beyond
+            `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a
+            warning. Exceptions are logged.
+        :returns: a Deferred of the `Reply`, whose ``error`` contains the agent's error. It fails
+            with `RequestTimeout`, `AuthenticationError`, `ProtocolError`, `Disconnected`,
+            `ConnectionLost` or `Overloaded`. If you cancel it before the reply, the connection
+            remains usable and a stream is stopped. To end an open stream, call ``stop`` with the
+            ``seq`` of its reply.
+        :raises InvalidRequest: immediately, if the command or an argument is not valid.
+        """
+        command = _find_command(command)
+        if timeout is not None:
+            check_seconds(timeout, "timeout")
+        if on_record is not None:
+            check_callables((on_record,))
+            on_record = partial(self._deliver, on_record)
+        call = RawCall(command, command.arguments(arguments or {}), on_record, self._cancel_call)
+
+        if self.close_reason is not None:
+            return fail(Disconnected(f"not connected: {self.close_reason}"))
+        if self.transport is None:
+            return fail(Disconnected(f"not connected to {self.host}"))
+        limit = constant.CALLS_LIMIT
+        if limit is not None and len(self._multiplexer.calls) + len(self._early_calls) >= limit:
+            message = f"{limit} calls to {self.host} are pending; the limit is constant.CALLS_LIMIT"
+            return fail(Overloaded(message))
+
+        def on_timeout(*_: object) -> None:
+            self._heartbeat.wake_up()  # find out whether the agent is still there
+            raise RequestTimeout(f"{command.name}: no answer from {self.host} within {timeout} s")
+
+        if self.is_open:
+            self._multiplexer.send([call])
+        else:  # an agent that refuses the RPC key misreads the requests that follow it
+            self._early_calls.append(call)
+        if timeout is not None and timeout != math.inf:
+            call.result.addTimeout(timeout, self._clock, on_timeout)
+        return call.result
+
+    def _deliver(self, on_record: Callback[Mapping[str, Any]], record: Mapping[str, Any]) -> object:
+        """Records that have arrived are still delivered after a loss, but not after `close`."""
+        if isinstance(self.close_reason, Closed):
+            return None
+        return on_record(record)
+
+    def _cancel_call(self, call: RawCall) -> None:
+        if call in self._early_calls:
+            self._early_calls.remove(call)
+        else:
+            self._multiplexer.drop(call)
+
+    def dataReceived(self, data: bytes) -> None:
+        """Pass the answers in *data* to their calls."""
+        try:
+            self._multiplexer.receive(data)
+        except AuthenticationError as error:
+            self._abort(error.with_traceback(None))  # its frames would keep the calls in memory
+        except ProtocolError as error:
+            self._handle_protocol_error(data, str(error))
+
+    def _handle_protocol_error(self, data: bytes, message: str) -> None:
+        """Close the connection, because *data* breaks the rules of the protocol."""
+        if not self._handshake_result.called:
+            for prefix, protocol_name in _OTHER_PROTOCOLS.items():
+                if data.startswith(prefix):
+                    message = f"the server speaks {protocol_name}"
+            message += "; it is not a Serf agent"
+        self._abort(ProtocolError(f"{self.host}: {message}"))
+
+    # Closing
+
+    def close(self) -> None:
+        """Close the connection after sending all data. Calls fail with `Disconnected`."""
+        if self.close_reason is not None:
+            return
+
+        self.close_reason = Closed(f"this program closed the connection to {self.host}")
+        if self.transport is None:  # never connected
+            self._close_waiters.fire(self.close_reason)
+            return
+
+        self._multiplexer.flush()
+        self._multiplexer.close()
+        self._cancel_timer()
+        # An unreachable agent never takes the remaining data, so the socket would stay open.
+        self._timer = self._clock.callLater(CLOSE_TIMEOUT, self._abort_transport)
+        self.transport.loseConnection()
+
+    def _abort(self, reason: SerfError) -> None:
+        """Close the connection immediately. Pending calls fail with *reason*."""
+        if self.transport is None:  # never connected, so there are no calls
+            self.close()
+        elif self.close_reason is None:
+            self.close_reason = reason
+            self._multiplexer.close()
+            self._abort_transport()
+
+    def _abort_transport(self) -> None:
+        if getattr(self.transport, "disconnected", False):
+            # The socket is already gone, so Twisted will not call ``connectionLost`` again.
+            self._require_connection_lost()
+            return
+        try:
+            self.transport.abortConnection()
+        except AttributeError:
+            # The transport of a process, such as an SSH tunnel, cannot abort and may never close.
+            self.transport.loseConnection()
+            self._clock.callLater(0, self.connectionLost, connectionDone)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Fail the pending calls, and fire `when_closed`. A subclass has to call this."""
+        if not self._has_socket:  # `_abort_transport` has already called it
+            return
+
+        if self.close_reason is None:
+            self.close_reason = self._explain_loss(reason)
+        self._multiplexer.close()
+        self._cancel_timer()
+        self._heartbeat.wake_up()  # it sees that the connection is closed, so `_serve` returns
+
+        if self._reactor_was_running and not getattr(self._clock, "running", False):
+            # The program is exiting, as after Ctrl-C. Failed calls would only print tracebacks.
+            self._ended_at_exit = True
+            self.connected = self._has_socket = False
+            return
+
+        # The requests of `call` fail here. Those of a `Serf` or `Client` may be sent again.
+        unanswered = self._multiplexer.take_unanswered(self.close_reason)
+        while self._early_calls:
+            self._early_calls.pop(0).lost(copy.copy(self.close_reason))
+        if not self._handshake_result.called:
+            self._handshake_result.callback(self.close_reason)
+        self.connected = self._has_socket = False
+        if self._reports_to is not None:
+            self._reports_to._protocol_closed(self, self.close_reason, unanswered)
+        self._close_waiters.fire(self.close_reason)
+
+    def _require_connection_lost(self) -> None:
+        """Log an error if the socket is closed, but a subclass has not passed that on."""
+        if self._has_socket:
+            name = type(self).__name__
+            _log.error("{name}.connectionLost() has to call its base class", name=name)
+            SerfProtocol.connectionLost(self)
+
+    def _explain_loss(self, reason: Failure) -> ConnectionLost:
+        message = reason_text(reason)
+        # Other failures, such as those of TLS, explain themselves.
+        closed_by_peer = reason.check(network.ConnectionDone, network.ConnectionLost)
+        if closed_by_peer and not self._handshake_result.called:
+            message += _NOT_SERF_HINT
+        return connection_lost_error(self.host, message)
+
+    def when_closed(self) -> Deferred[SerfError]:
+        """
+        Wait until the socket is closed.
+
+        :returns: a Deferred of `close_reason`. Like pending calls, it does not fire if the reactor
+            stops first.
+        """
+        if self.close_reason is not None and not self._has_socket:
+            return succeed(self.close_reason)
+
+        return self._close_waiters.wait()
+
+
+def require_init(instance: object, attribute: str) -> None:
+    """Raise a clear error if a subclass has not called ``__init__``, which sets *attribute*."""
+    if not hasattr(instance, attribute):
+        raise TypeError(f"{type(instance).__name__}.__init__() has to call its base class")
+
+
+def factory_of(transport: Any) -> Any:
+    """
+    Return the factory that ``connectTCP()`` or the like has received, or None.
+
+    Twisted's how-to returns a protocol from ``buildProtocol`` without setting its ``factory``.
+    Such a protocol can find its factory only through the transport.
+    """
+    factory: Any = getattr(getattr(transport, "connector", None), "factory", None)
+    while isinstance(factory, WrappingFactory):  # as for TLS
+        factory = factory.wrappedFactory
+    return factory
+
+
+def _find_command(command: str | Command) -> Command:
+    if isinstance(command, Command):
+        return command
+    if command not in commands.BY_NAME:
+        raise InvalidRequest(f"unknown command: {command!r}")
+    return commands.BY_NAME[command]

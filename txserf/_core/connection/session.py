@@ -1,0 +1,353 @@
+"""
+Calls and streams that survive the loss of a connection, for both APIs.
+
+With ``reconnect``, commands that only read are sent again after a loss, and streams are opened
+again. Commands that change something fail, because the agent may already have carried them out.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections.abc import Callable, Sequence
+from typing import NoReturn, TypeVar
+
+from msgspec import UNSET, UnsetType
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from txserf import constant
+from txserf._core.connection.additional_connections import AdditionalConnections
+from txserf._core.connection.command_queues import CommandQueues
+from txserf._core.connection.deadlines import Deadlines
+from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.hosts import Host, Hosts
+from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.state import SerfState
+from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import check_seconds
+from txserf._support.reactors import IReactor, ReactorLike
+from txserf._support.waiters import shield
+from txserf.errors import (
+    AuthenticationError,
+    Closed,
+    ConnectionLost,
+    Overloaded,
+    RequestTimeout,
+    SerfError,
+    unreachable_text,
+)
+
+_BAD_FILTER = (
+    "the agent closed the connection; a filter is not a valid regular expression (Go's RE2)"
+)
+
+_T = TypeVar("_T")
+
+
+class Session:
+    """
+    The requests of one client, which are sent on whichever connection is open.
+
+    :param reconnect: whether to stay connected until `disconnect`. Otherwise, every host is tried
+        once for each connection.
+    :param timeout: seconds for every wait that has no limit of its own.
+    :param report_state: called with the state of the connection whenever it may have changed.
+    :ivar next_seq: returns the next Seq.
+    :ivar deadlines: the deadlines of the exchanges.
+    :ivar last_event_at: when a user event or query was last sent, or accepted by the agent.
+    """
+
+    def __init__(
+        self,
+        hosts: Hosts = None,
+        *,
+        reconnect: bool,
+        reactor: ReactorLike | None = None,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
+        timeout: float | UnsetType = UNSET,
+        report_state: Callable[[SerfState], None] = lambda state: None,
+    ) -> None:
+        self._report_state = report_state
+        self._timeout = timeout if timeout is UNSET else check_seconds(timeout, "timeout")
+        self.factory = SerfClientFactory(
+            hosts, reactor=reactor, connect_timeout=connect_timeout, heartbeat=heartbeat
+        )
+        self.factory._listener = self
+        self.next_seq = self.factory._next_seq
+        if not reconnect:
+            self.factory.maxRetries = 0
+        self.deadlines = Deadlines(self.factory._get_clock)
+        self.last_event_at = -math.inf
+        self.additional_connections = AdditionalConnections(self.factory)
+        self.command_queues = CommandQueues(
+            self.factory, self.additional_connections, self._fail_unanswered, self._retry_or_fail
+        )
+
+        self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
+        self._previous_key: str | None = None
+
+    @property
+    def clock(self) -> IReactor:
+        """The source of time."""
+        return self.factory._get_clock()
+
+    @property
+    def open_connection(self) -> SerfProtocol | None:
+        """The shared connection if it is open, else None."""
+        return self.factory.open_connection
+
+    @property
+    def timeout(self) -> float:
+        """Seconds for every wait that has no limit of its own."""
+        return constant.SERF_TIMEOUT if self._timeout is UNSET else self._timeout
+
+    @property
+    def last_failures(self) -> tuple[tuple[str, BaseException], ...]:
+        """A pair (host, reason) for every host of the last failed round; empty while connected."""
+        return self.factory._policy.last_round if self.factory._connection is None else ()
+
+    @property
+    def other_hosts(self) -> list[Host]:
+        """The hosts except for the connected one, in the order of a failover."""
+        hosts = self.factory.hosts
+        index = self.factory._policy.next_index % len(hosts)
+        current = self.factory._current_host
+        return [host for host in hosts[index:] + hosts[:index] if host.label != current.label]
+
+    def switch_to(self, host: Host, reason: SerfError) -> None:
+        """Drop the connection because of *reason*, and try *host* next."""
+        if host not in self.factory.hosts:
+            return  # a reload has replaced the host since the caller chose it
+        self.factory._policy.next_index = self.factory.hosts.index(host)
+        if self.open_connection is not None:
+            self.open_connection._abort(reason)
+
+    def timeout_error(self, message: str) -> RequestTimeout:
+        """Return the error of a wait that took too long, and check an open connection."""
+        connection = self.open_connection
+        if connection is not None:
+            connection._heartbeat.wake_up()
+            return RequestTimeout(message)
+
+        if self.last_failures:
+            message += f" ({unreachable_text(self.last_failures)})"
+        return RequestTimeout(message)
+
+    def add_timeout(self, deferred: Deferred[_T], timeout: float | None, what: str) -> Deferred[_T]:
+        """
+        Limit how long *deferred* may take, and return it.
+
+        :param timeout: seconds; None for the session's own timeout, and ``math.inf`` for no limit.
+        :param what: what has not happened in time, for the `RequestTimeout`.
+        """
+        if timeout is None:
+            timeout = self.timeout
+        else:
+            timeout = check_seconds(timeout, "timeout")
+        if timeout == math.inf:
+            return deferred
+
+        def on_timeout(*_: object) -> NoReturn:
+            raise self.timeout_error(f"{what} within {timeout} s")
+
+        return deferred.addTimeout(timeout, self.clock, on_timeout)
+
+    # Sending
+
+    def connect(self) -> None:
+        """Begin to connect, unless the session is connected or already trying."""
+        self._report_connection()
+        self.factory.start()
+
+    def _report_connection(self) -> None:
+        if self.open_connection is None:
+            self._report_state(SerfState.CONNECTING)
+        else:
+            self._report_state(SerfState.CONNECTED)
+
+    def check_capacity(self, number: int = 1) -> None:
+        """Raise `Overloaded` if *number* more calls would exceed `constant.CALLS_LIMIT`."""
+        pending = len(self._waiting) + len(self.command_queues.submitted)
+        if self.factory._connection is not None:
+            pending += len(self.factory._connection._multiplexer.calls)
+
+        limit = constant.CALLS_LIMIT
+        if limit is not None and pending + number > limit:
+            raise Overloaded(f"{limit} calls are pending; the limit is constant.CALLS_LIMIT")
+
+    def submit(self, exchanges: Sequence[Exchange]) -> None:
+        """Send exchanges in one write, as soon as there is a connection."""
+        connection = self.factory.open_connection
+        if connection is not None:
+            self._send(connection, exchanges)
+            return
+        for exchange in exchanges:
+            # The next connection has to send this RPC key with its handshake.
+            if exchange.command is commands.AUTH:
+                self._previous_key = self.factory._assigned_key
+                self.factory.auth_key = exchange.values["AuthKey"]
+        self.command_queues.reserve(exchanges)
+        self._waiting.update(dict.fromkeys(exchanges))
+        self.connect()
+
+    def _send(self, connection: SerfProtocol, exchanges: Sequence[Exchange]) -> None:
+        """Send exchanges together, except for those that need a connection of their own."""
+        batch = []
+        separate = []
+        for exchange in exchanges:
+            if exchange.command.is_handshake and self._reuse_handshake(connection, exchange):
+                continue
+            if exchange.seq is None:
+                exchange.seq = self.next_seq()
+            self.record_if_event(exchange)
+            if exchange.needs_own_connection:
+                separate.append(exchange)
+            else:
+                batch.append(exchange)
+        if separate:
+            self.command_queues.submit(separate)
+        if batch:
+            connection._multiplexer.send(batch)
+
+    def record_if_event(self, exchange: Exchange) -> None:
+        """Set `last_event_at` to now, if this is a user event or a query."""
+        if exchange.command is commands.EVENT or exchange.command is commands.QUERY:
+            self.last_event_at = self.clock.seconds()
+
+    def _fail_unanswered(self, exchanges: Sequence[Exchange], reason: SerfError) -> None:
+        """Fail exchanges whose agent is alive but has not answered them."""
+        for exchange in exchanges:
+            closed_by_agent = exchange.connection is not None and isinstance(reason, ConnectionLost)
+            if exchange.command.may_close and closed_by_agent:
+                self.mark_done(exchange)
+                exchange.refused(exchange.command.make_error(_BAD_FILTER))
+        self.fail(exchanges, reason)
+
+    def _reuse_handshake(self, connection: SerfProtocol, exchange: Exchange) -> bool:
+        """Answer a handshake or ``auth`` that the agent has already accepted; else return False."""
+        for call in connection._handshake_calls:
+            if call.command is exchange.command and call.values == exchange.values:
+                exchange.seq = call.seq
+                # In a later turn, because the caller may be a callback.
+                self.clock.callLater(0, self._reply_locally, exchange)
+                return True
+        return False
+
+    @staticmethod
+    def _reply_locally(exchange: Exchange) -> None:
+        if not exchange.done:
+            exchange.reply_received("", None)
+
+    # Called by the factory
+
+    def connection_made(self) -> None:
+        """Send the waiting exchanges on the new connection."""
+        self._report_connection()
+        self._send_waiting()
+
+    def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
+        """Handle the loss of the shared connection."""
+        self.additional_connections.abort(reason)
+        self._report_connection()
+        self._retry_or_fail([*unanswered, *self.command_queues.shared_connection_lost()], reason)
+
+    def _retry_or_fail(self, unanswered: Sequence[Exchange], reason: SerfError) -> None:
+        """Keep unanswered exchanges for the next connection if possible; fail the others."""
+        failed = []
+        for exchange in unanswered:
+            if exchange.done:
+                continue
+            if self._may_retry(exchange, reason):
+                self._requeue(exchange)
+            else:
+                failed.append(exchange)
+
+        self.fail(failed, reason)
+        self._send_waiting()
+
+    def _may_retry(self, exchange: Exchange, reason: SerfError) -> bool:
+        """Return whether an exchange may be repeated after a loss because of *reason*."""
+        if isinstance(reason, Closed) or not self.factory.continueTrying:
+            return False  # this program closed the connection
+        if exchange.invalid_reply:
+            return False  # the answer would be the same
+        if self.factory._final_error is not None:
+            return False  # it would start the factory again, without any backoff
+        if isinstance(reason, AuthenticationError) and not exchange.opened:
+            return True  # without the RPC key, the agent has done nothing
+        may_have_effect = exchange.connection is not None and exchange.command.mutates
+        return self.factory._will_connect and not may_have_effect
+
+    def _requeue(self, exchange: Exchange) -> None:
+        lost_connection = exchange.connection
+        exchange.connection = None
+        self._waiting[exchange] = None
+        if exchange.opened:
+            assert lost_connection is not None
+            exchange.interrupted(lost_connection.gap_start)
+
+    def _send_waiting(self) -> None:
+        """Send the waiting exchanges. If there is no connection, begin to connect."""
+        connection = self.open_connection
+        if connection is not None:
+            waiting = list(self._waiting)
+            self._waiting = {}
+            self._send(connection, waiting)
+        elif self._waiting:
+            self.connect()
+
+    def connection_failed(self, reason: SerfError) -> None:
+        """Fail the waiting exchanges, because there will be no connection."""
+        self._report_state(SerfState.FAILED)
+        waiting = list(self._waiting)
+        self._waiting = {}
+        if any(exchange.command is commands.AUTH for exchange in waiting):
+            self.factory.auth_key = self._previous_key  # nobody has accepted the new one
+        self.fail(waiting, reason)
+        self.deadlines.close()
+
+    # Ending exchanges
+
+    def mark_done(self, exchange: Exchange) -> None:
+        """Mark an exchange as done."""
+        exchange.done = True
+        self.deadlines.discard(exchange)
+        self._waiting.pop(exchange, None)
+        if exchange.needs_own_connection:
+            self.command_queues.discard(exchange)
+
+    def abandon(self, exchange: Exchange) -> None:
+        """Give up an exchange: ignore late replies, and stop its stream at the agent."""
+        self.mark_done(exchange)
+        if exchange.connection is not None:
+            exchange.connection.drop(exchange)
+
+    def fail(self, exchanges: Sequence[Exchange], reason: SerfError) -> None:
+        """End exchanges with *reason*, and give each its own copy."""
+        for exchange in exchanges:
+            if not exchange.done:
+                self.mark_done(exchange)
+                exchange.lost(copy.copy(reason))
+
+    def disconnect(self) -> Deferred[None]:
+        """Close all connections. The Deferred fires when they are closed."""
+        if self.factory.connector is None and self.factory._connection is None:
+            return self.factory.disconnect()  # it was never used, so do not install a reactor
+
+        waiting = [*self._waiting, *self.command_queues.clear()]
+        self._waiting = {}
+        shared_closed = self.factory.disconnect()
+        others_closed = self.additional_connections.close()
+        self.deadlines.close()  # trial cannot wait for `Client.disconnect`
+
+        async def finish_closing() -> None:
+            await deferLater(self.clock, 0)  # no errback may run inside the caller's stack
+            self.fail(waiting, Closed("this program closed the connection"))
+            await shared_closed
+            await others_closed
+            self.deadlines.close()
+
+        return shield(Deferred.fromCoroutine(finish_closing()))

@@ -1,0 +1,142 @@
+"""
+Sends all waiting changes of tags as one request.
+
+An agent answers ``tags`` only after it has gossiped the change, which takes 0.36 s with three
+nodes. One by one, 30 changes in a row would time out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+from weakref import WeakValueDictionary
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.multiplexer import Multiplexer
+from txserf._core.rpc import codec, commands
+from txserf._core.rpc.commands import Command
+from txserf._core.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
+from txserf.errors import ConnectionLost, SerfError
+
+_NO_CHANGE: Mapping[str, Any] = {"Tags": {}, "DeleteTags": ()}
+
+# Seconds until a withdrawal is read back. The request that undoes it may still be writing the file.
+_READ_BACK_DELAY = 0.1
+
+# Repeated withdrawals can collide again. But another program may also want to keep the same tag.
+_MAX_REPETITIONS = 4
+
+# Concurrent requests lose each other's tags at an agent with a -tags-file. So all clients of a
+# reactor take turns, such as the threads of a blocking Client. Every turn is a callback of one
+# Deferred, because a DeferredLock overflows the stack if a hundred waiters have given up.
+_turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValueDictionary()
+
+
+def change_tags(
+    connection: Multiplexer, changes: Sequence[Exchange], reactor: IReactorTime
+) -> Deferred[None]:
+    """Give every change the effect and the answer that it would have if sent alone, in order."""
+    sent: Deferred[None] = Deferred()
+
+    def take_turn(_: None) -> Deferred[None]:
+        sending = Deferred.fromCoroutine(_send_changes(connection, changes, reactor))
+        return sending.chainDeferred(sent)
+
+    _turns.setdefault((reactor, connection.host), succeed(None)).addCallback(take_turn)
+    return sent
+
+
+async def _send_changes(
+    connection: Multiplexer, changes: Sequence[Exchange], reactor: IReactorTime
+) -> None:
+    if not connection.is_open:  # it has ended during the wait for its turn
+        return
+
+    values = changes[0].values
+    refused: set[Exchange] = set()
+    withdrawn: dict[str, str] = {}
+    is_plain = len(changes) == 1 and changes[0].compute_values is None
+    if not is_plain:
+        node_tags = await _read_tags(connection)
+        values, refused = _merge(changes, node_tags)
+        if any(change.compute_values for change in changes):  # those of advertisements
+            withdrawn = {tag: node_tags[tag] for tag in values["DeleteTags"] if tag in node_tags}
+
+    error = ""
+    if is_plain or values != _NO_CHANGE:
+        for change in changes:
+            change.connection = connection
+        error = (await _call(connection, commands.TAGS, values, changes[0].seq)).error
+    if error == TAGS_TOO_LARGE:
+        # The agent has already written them to its -tags-file, and would never start again. Let it
+        # rewrite the file before the caller sees the error, because the program may exit then.
+        with suppress(SerfError):
+            await _call(connection, commands.TAGS, _NO_CHANGE)
+    elif withdrawn:
+        await _repeat_lost_withdrawal(connection, withdrawn, reactor)
+
+    for change in changes:
+        if not change.done:
+            change.reply_received(TAGS_TOO_LARGE if change in refused else error, None)
+
+
+async def _repeat_lost_withdrawal(
+    connection: Multiplexer, withdrawn: Mapping[str, str], reactor: IReactorTime
+) -> None:
+    """
+    Delete tags again if a concurrent request of another process has brought them back.
+
+    This belongs to the turn of the withdrawal, because a later change may set the same tags.
+    """
+    for _ in range(_MAX_REPETITIONS):
+        await deferLater(reactor, _READ_BACK_DELAY)
+        if not connection.is_open:
+            raise ConnectionLost("the tags could not be read back", host=connection.host)
+
+        node_tags = await _read_tags(connection)
+        remaining = [tag for tag, value in withdrawn.items() if node_tags.get(tag) == value]
+        if not remaining:
+            return
+        await _call(connection, commands.TAGS, {"Tags": {}, "DeleteTags": remaining})
+
+
+async def _read_tags(connection: Multiplexer) -> Mapping[str, str]:
+    reply = await _call(connection, commands.STATS, {})
+    stats: Mapping[str, Mapping[str, str]] = commands.STATS.decode(codec.pack(reply.body))
+    return stats.get("tags", {})
+
+
+def _merge(
+    changes: Sequence[Exchange], tags: Mapping[str, str]
+) -> tuple[Mapping[str, Any], set[Exchange]]:
+    """Return one request for a node that has *tags*, and the changes that would be too large."""
+    names: set[str] = set()
+    refused = set()
+    for change in changes:
+        if change.done:
+            continue
+        values = change.values if change.compute_values is None else change.compute_values(tags)
+        result = changed_tags(tags, values["Tags"], values["DeleteTags"])
+        if tags_fit(result):
+            tags = result
+            names.update(values["Tags"], values["DeleteTags"])
+        else:
+            refused.add(change)
+
+    added = {name: value for name, value in tags.items() if name in names}
+    deleted = tuple(sorted(names - added.keys()))
+    return {"Tags": added, "DeleteTags": deleted}, refused
+
+
+async def _call(
+    connection: Multiplexer, command: Command, values: Mapping[str, Any], seq: int | None = None
+) -> Reply:
+    call = RawCall(command, values)
+    call.seq = seq
+    connection.send([call])
+    return await call.result

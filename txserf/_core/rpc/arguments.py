@@ -1,0 +1,313 @@
+"""
+Checks for the arguments of commands, numbers of seconds and counts.
+
+The functions for command arguments raise TypeError or ValueError, which `txserf._core.rpc.commands` turns
+into an `InvalidRequest` with the name of the command. All other checks raise `InvalidRequest`
+themselves.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable, Mapping
+from datetime import timedelta
+from typing import Any
+
+import attrs
+
+from txserf import constant
+from txserf._core.rpc import codec
+from txserf.errors import InvalidRequest
+
+_INT64_MAX = 2**63 - 1
+_UINT64_MAX = 2**64 - 1
+
+#: A second in nanoseconds, the unit of Serf's timeouts.
+SECOND = 1_000_000_000
+
+# The shortest timeout of a query, in nanoseconds. No query can be answered within a millisecond.
+_MIN_QUERY_TIMEOUT = 1_000_000
+
+
+@attrs.frozen
+class Kind:
+    """
+    The values that an argument accepts.
+
+    :ivar name: a description for the docs.
+    :ivar convert: checks a value and returns it in its usual type. It raises TypeError or
+        ValueError with a text that continues the name of the argument, such as "must be str, not
+        int".
+    :ivar to_wire: converts the result for sending; None if nothing has to be converted.
+    :ivar for_typed_api: converts the result in the typed API; None if nothing has to be converted.
+    """
+
+    name: str
+    convert: Callable[[Any], Any]
+    to_wire: Callable[[Any], Any] | None = None
+    for_typed_api: Callable[[Any], Any] | None = None
+
+
+def _type_name(value: object) -> str:
+    if value is None:
+        return "None"
+    return type(value).__name__
+
+
+# Unlike str(), it returns the value of an enum member, not its name.
+_plain_str: Callable[[str], str] = str.__str__
+
+
+def _to_str(value: Any) -> str:
+    if type(value) is str:
+        return value
+    if isinstance(value, str):
+        return _plain_str(value)
+    raise TypeError(f"must be str, not {_type_name(value)}")
+
+
+def _to_nonempty_str(value: Any) -> str:
+    text = _to_str(value)
+    if not text:
+        raise ValueError("must not be empty")
+    return text
+
+
+def _to_payload(value: Any) -> bytes:
+    if isinstance(value, str):
+        return codec.as_bytes(value)
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    raise TypeError(f"must be bytes or str, not {_type_name(value)}")
+
+
+def _to_event_payload(value: Any) -> bytes:
+    payload = _to_payload(value)
+    limit = constant.PAYLOAD_SIZE_LIMIT
+    if limit is not None and len(payload) > limit:
+        raise ValueError(
+            f"has {len(payload)} bytes, but the limit is {limit} (constant.PAYLOAD_SIZE_LIMIT)"
+        )
+    return payload
+
+
+def _to_bool(value: Any) -> bool:
+    if isinstance(value, bool):
+        return value
+    raise TypeError(f"must be bool, not {_type_name(value)}")
+
+
+def _int_converter(maximum: int) -> Callable[[Any], int]:
+    def convert(value: Any) -> int:
+        if not isinstance(value, int) or isinstance(value, bool):
+            raise TypeError(f"must be int, not {_type_name(value)}")
+        if not 0 <= value <= maximum:
+            raise ValueError(f"must be from 0 to {maximum}, not {value}")
+        return int(value)
+
+    return convert
+
+
+def _to_version(value: Any) -> int:
+    version = _int_converter(_UINT64_MAX)(value)
+    if version != 1:
+        raise ValueError(f"must be 1, the only version of Serf's RPC, not {value}")
+    return version
+
+
+def _to_nanoseconds(value: Any) -> int:
+    if isinstance(value, timedelta):
+        value = value // timedelta(microseconds=1) * 1_000
+    nanoseconds = _int_converter(_INT64_MAX)(value)
+    if 0 < nanoseconds < _MIN_QUERY_TIMEOUT:
+        raise ValueError(
+            f"must be in nanoseconds, and {nanoseconds} is less than a millisecond; "
+            "use a timedelta for seconds"
+        )
+    return nanoseconds
+
+
+def _to_duration(value: Any) -> object:
+    if isinstance(value, (int, float, timedelta)) and not isinstance(value, bool):
+        return value
+    raise TypeError(f"must be a number or a timedelta, not {_type_name(value)}")
+
+
+def _to_str_tuple(value: Any) -> tuple[str, ...]:
+    if isinstance(value, (str, bytes, Mapping)) or not isinstance(value, Iterable):
+        raise TypeError(f"must be a list of str, not {_type_name(value)}")
+    items = tuple(value)
+    for item in items:
+        if not isinstance(item, str):
+            raise TypeError(f"must be a list of str, but contains {_type_name(item)}")
+    return tuple(map(_plain_str, items))
+
+
+def _to_str_dict(value: Any) -> dict[str, str]:
+    if not isinstance(value, Mapping):
+        raise TypeError(f"must be a dict of str to str, not {_type_name(value)}")
+    for key, item in value.items():
+        if not isinstance(key, str) or not isinstance(item, str):
+            types = f"{_type_name(key)} to {_type_name(item)}"
+            raise TypeError(f"must be a dict of str to str, but contains {types}")
+    return {_plain_str(key): _plain_str(item) for key, item in value.items()}
+
+
+def _payload_to_wire(payload: bytes) -> bytes | None:
+    # An empty payload is sent as nil, because newer agents refuse an empty bin in ``_serf_ping``.
+    return payload or None
+
+
+# Finds the parentheses of a Go pattern. Those in a quotation, an escape or a character class are
+# part of that match.
+_PATTERN_TOKEN = re.compile(
+    r"""(?sx)
+      \\Q .*? (?: \\E | \Z )                # a quotation
+    | \\.                                   # an escape
+    | \[ \^?                                # a character class, which contains:
+        (?: \] (?: -\\. | -[^\]\\] )? )?    #   a ] or a range from it, but only at its start
+        (?: \[: \^? \w+ :\]                 #   named classes, such as [:alpha:]
+          | (?: \\. | [^\]\\] ) (?: -\\. | -[^\]\\] )?  # and characters or ranges
+        )*
+      \]?
+    | [()]
+    """
+)
+
+
+def anchor_pattern(pattern: str) -> str:
+    """
+    Return a pattern that matches only if *pattern* matches the whole text.
+
+    Agents put ``^`` and ``$`` around the patterns of ``members-filtered`` without a group, and use
+    those of ``query`` unchanged. A pattern with an unmatched ``)`` is returned unchanged, because
+    the group would make it valid.
+    """
+    tokens = _PATTERN_TOKEN.findall(pattern)
+
+    depth = 0
+    for token in tokens:
+        if token == "(":
+            depth += 1
+        elif token == ")":
+            depth -= 1
+        if depth < 0:
+            return pattern
+
+    ends_in_quotation = tokens and tokens[-1].startswith(r"\Q") and not tokens[-1].endswith(r"\E")
+    if ends_in_quotation:
+        pattern += r"\E"  # otherwise the quotation would include the end of the group
+    return f"^(?:{pattern})$"
+
+
+def _anchor_unless_empty(pattern: str) -> str:
+    if not pattern:
+        return ""  # an empty pattern selects everything
+    return anchor_pattern(pattern)
+
+
+def _anchor_tag_patterns(patterns: dict[str, str]) -> dict[str, str]:
+    return {tag: anchor_pattern(pattern) for tag, pattern in patterns.items()}
+
+
+TEXT = Kind("str", _to_str)
+FILLED_TEXT = Kind("str, not empty", _to_nonempty_str)
+PATTERN = Kind("str", _to_str, for_typed_api=_anchor_unless_empty)
+PAYLOAD = Kind("bytes or str", _to_payload, _payload_to_wire)
+EVENT_PAYLOAD = Kind(
+    "bytes or str, up to constant.PAYLOAD_SIZE_LIMIT", _to_event_payload, _payload_to_wire
+)
+FLAG = Kind("bool", _to_bool)
+VERSION = Kind("1", _to_version)
+UINT8 = Kind("int, 0 to 255", _int_converter(255))
+UINT64 = Kind("int, 0 to 2^64-1", _int_converter(_UINT64_MAX))
+NANOSECONDS = Kind("int of nanoseconds (0: the agent's default) or timedelta", _to_nanoseconds)
+DURATION = Kind("number or timedelta", _to_duration)
+TEXTS = Kind("list of str", _to_str_tuple)
+TEXT_MAP = Kind("dict of str to str", _to_str_dict)
+PATTERN_MAP = Kind("dict of str to str", _to_str_dict, for_typed_api=_anchor_tag_patterns)
+
+#: The default of a required argument.
+REQUIRED: Any = object()
+
+
+@attrs.frozen
+class Arg:
+    """
+    An argument of a command.
+
+    :ivar name: its name in Serf's RPC.
+    :ivar python_name: its name in the typed API.
+    :ivar default: its value if the caller omits it; `REQUIRED` if that is an error.
+    :ivar secret: whether it is always shown as ``'***'``.
+    :ivar sent: whether it is sent. False for an argument that agents do not know.
+    """
+
+    name: str
+    kind: Kind
+    python_name: str
+    default: Any = REQUIRED
+    secret: bool = False
+    sent: bool = True
+
+    @property
+    def required(self) -> bool:
+        return self.default is REQUIRED
+
+
+def check_seconds(value: object, name: str) -> float:
+    """Return a number that is not negative; raise `InvalidRequest` for anything else."""
+    if isinstance(value, (int, float)) and not isinstance(value, bool):
+        if value >= 0:  # false for NaN
+            return float(value)
+    raise InvalidRequest(f"{name} must be a number of seconds, not {value!r}")
+
+
+def check_positive_seconds(value: object, name: str) -> float:
+    """Return a positive, finite number; raise `InvalidRequest` for anything else."""
+    number = check_seconds(value, name)
+    if 0 < number < math.inf:
+        return number
+    raise InvalidRequest(f"{name} must be a number of seconds above 0, not {value!r}")
+
+
+def check_positive_int(value: Any, name: str) -> int:
+    """Return an int of at least 1; raise `InvalidRequest` for anything else."""
+    if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
+        return value
+    raise InvalidRequest(f"{name} must be an int of at least 1, not {value!r}")
+
+
+def timeout_to_nanoseconds(timeout: float | None) -> int:
+    """
+    Convert the timeout of a query from seconds to nanoseconds.
+
+    :param timeout: at least 0.001 seconds; None for the agent's own timeout, which is sent as 0.
+    :raises InvalidRequest: for anything else.
+    """
+    if timeout is None:
+        return 0
+
+    minimum = _MIN_QUERY_TIMEOUT / SECOND
+    maximum = _INT64_MAX // 2 // SECOND
+    if not minimum <= check_seconds(timeout, "query: timeout") <= maximum:
+        raise InvalidRequest(
+            f"query: timeout must be from {minimum} s to {maximum} s, not {timeout}"
+        )
+    return round(timeout * SECOND)
+
+
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """
+    Return a hint such as ``" (did you mean Status?)"`` for a misspelled *word*.
+
+    :returns: an empty text if no known word is similar. Upper and lower case make no difference.
+    """
+    from difflib import get_close_matches  # imported here, because few programs need it
+
+    names_by_casefold = {name.casefold(): name for name in known}
+    matches = get_close_matches(word.casefold(), names_by_casefold, n=1)
+    if not matches:
+        return ""
+    return f" (did you mean {names_by_casefold[matches[0]]}?)"

@@ -1,0 +1,107 @@
+"""
+Decodes the bodies of replies and records into the values of `txserf._core.rpc.model`.
+
+Every function raises `ProtocolError` if the bytes do not have the expected form.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import reduce
+from operator import attrgetter, or_
+from typing import Any
+
+from msgspec import Struct, defstruct, field
+
+from txserf._core.rpc import codec
+from txserf._core.rpc.model import (
+    MEMBER_KINDS,
+    Ack,
+    Answer,
+    Coordinate,
+    Event,
+    KeyReply,
+    LogLine,
+    Member,
+    MemberEvent,
+    QueryEvent,
+    UserEvent,
+)
+
+
+class _MemberList(Struct):
+    members: tuple[Member, ...] = field(name="Members", default=())
+
+
+class _LogRecord(Struct):
+    line: str = field(name="Log")
+
+
+class _CoordinateReply(Struct):
+    ok: bool = field(name="Ok")
+    coordinate: Coordinate = field(name="Coord")
+
+
+class _JoinReply(Struct):
+    number: int = field(name="Num")
+
+
+def _member_event_struct(kind: str) -> type[Struct]:
+    return defstruct(f"_{kind}", [], bases=(_MemberList,), tag_field="Event", tag=f"member-{kind}")
+
+
+def _union_reader(*structs: Any) -> Callable[[bytes], Any]:
+    return codec.reader(reduce(or_, structs))
+
+
+# On the wire every kind of `MemberEvent` has its own ``Event``, so msgspec needs a class for each.
+_KIND_BY_STRUCT = {_member_event_struct(kind): kind for kind in MEMBER_KINDS}
+
+_read_event = _union_reader(UserEvent, QueryEvent, *_KIND_BY_STRUCT)
+_read_member_list = codec.reader(_MemberList)
+_read_log_record = codec.reader(_LogRecord)
+_read_coordinate_reply = codec.reader(_CoordinateReply)
+_read_join_reply = codec.reader(_JoinReply)
+_get_name = attrgetter("name")
+
+#: Decodes a record of ``query``, except for the last one, whose ``Type`` is ``done``. Around the
+#: deadline, agents may send records with an empty ``node``.
+read_query_record: Callable[[bytes], Ack | Answer] = _union_reader(Ack, Answer)
+
+#: Decodes the reply to a command for gossip keys.
+read_keys = codec.reader(KeyReply)
+
+#: Decodes the reply to ``stats``: ``{section: {name: text}}``.
+read_stats = codec.reader(dict[str, dict[str, str]])
+
+
+def read_members(packed: bytes) -> list[Member]:
+    """Decode a reply with members, and sort them, because agents change the order."""
+    return sorted(_read_member_list(packed).members, key=_get_name)
+
+
+def read_event(packed: bytes) -> Event:
+    """Decode a record of ``stream``."""
+    record = _read_event(packed)
+    kind = _KIND_BY_STRUCT.get(type(record))
+    if kind is not None:
+        return MemberEvent(kind, record.members)
+    return record  # type: ignore[no-any-return]  # a UserEvent or a QueryEvent
+
+
+def read_log_line(packed: bytes) -> LogLine:
+    """Decode a record of ``monitor``."""
+    return LogLine.parse(_read_log_record(packed).line)
+
+
+def read_coordinate(packed: bytes) -> Coordinate | None:
+    """Decode the reply to ``get-coordinate``; None if the agent does not know the node."""
+    reply = _read_coordinate_reply(packed)
+    if reply.ok:
+        return reply.coordinate
+    return None
+
+
+def read_joined(packed: bytes) -> int:
+    """Return the number of joined addresses from the reply to ``join``."""
+    return _read_join_reply(packed).number

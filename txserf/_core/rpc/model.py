@@ -1,0 +1,495 @@
+"""
+The values that programs receive: members, events, answers, coordinates and keys.
+
+They are immutable and can be compared. Their fields and the names on the wire are those of Serf's
+``client/const.go``.
+"""
+
+from __future__ import annotations
+
+import enum
+import ipaddress
+import math
+import re
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NoReturn
+
+import attrs
+import msgspec
+from msgspec import Meta, Struct, field
+
+from txserf._core.rpc import codec
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
+
+
+class MemberStatus(str, enum.Enum):
+    """
+    The status of a member, which equals a str: ``member.status == "alive"``.
+
+    If a newer agent sends a status that is not listed here, you get a `MemberStatus` with that
+    text.
+    """
+
+    NONE = "none"
+    ALIVE = "alive"
+    LEAVING = "leaving"
+    LEFT = "left"
+    FAILED = "failed"
+
+    @classmethod
+    def _missing_(cls, value: object) -> MemberStatus | None:
+        if not isinstance(value, str):
+            return None
+        status = str.__new__(cls, value)
+        status._name_ = value
+        status._value_ = value
+        return status
+
+    def __reduce_ex__(self, protocol: object) -> tuple[type[MemberStatus], tuple[str]]:
+        # Python 3.11.2 copies and pickles by name, and the class has no name for an unknown status.
+        return MemberStatus, (self.value,)
+
+    def __str__(self) -> str:
+        return self.value
+
+
+class Tags(dict[str, str]):
+    """The tags of a member: a dict that cannot be changed."""
+
+    __slots__ = ()
+
+    def _immutable(self, *_: object, **__: object) -> NoReturn:
+        raise TypeError(
+            "a member's tags cannot be changed here; "
+            "use set_tags() for those of the agent's own node"
+        )
+
+    __delitem__ = __ior__ = __setitem__ = clear = pop = popitem = setdefault = update = _immutable
+
+    def __reduce__(self) -> tuple[type[Tags], tuple[dict[str, str]]]:
+        return Tags, (dict(self),)  # pickle would add one item after the other
+
+
+class _Value(Struct, frozen=True, gc=False):
+    def to_wire(self) -> dict[str, Any]:
+        """Return the value in the form that an agent sends, for the embedded agent."""
+        record: dict[str, Any] = msgspec.to_builtins(self, builtin_types=(bytes,), order="sorted")
+        for name, value in record.items():
+            if value == b"":
+                record[name] = None
+        return record
+
+
+class Member(_Value, frozen=True, kw_only=True):
+    """
+    A node of the cluster, as the agent sees it.
+
+    :ivar name: the name of the node.
+    :ivar port: the port for gossip, not for the RPC.
+    :ivar status: a `MemberStatus`.
+    """
+
+    name: str = field(name="Name")
+    port: int = field(name="Port")
+    status: MemberStatus = field(name="Status")
+    _addr: bytes = field(name="Addr", default=b"")
+    _tags: dict[str, str] = field(name="Tags", default_factory=dict)
+    _protocol_min: int = field(name="ProtocolMin", default=1)
+    _protocol_max: int = field(name="ProtocolMax", default=5)
+    _protocol_cur: int = field(name="ProtocolCur", default=2)
+    _delegate_min: int = field(name="DelegateMin", default=2)
+    _delegate_max: int = field(name="DelegateMax", default=5)
+    _delegate_cur: int = field(name="DelegateCur", default=5)
+
+    @classmethod
+    def new(
+        cls,
+        name: str,
+        address: str | bytes | IPAddress | None = None,
+        *,
+        port: int = 7946,
+        tags: Mapping[str, str] = {},
+        status: str = "alive",
+    ) -> Member:
+        """Return a member for a test, as in ``Member.new("n1", tags={"role": "web"})``."""
+        packed = b""
+        if address:
+            packed = ipaddress.ip_address(address).packed
+        return cls(
+            name=name, port=port, status=MemberStatus(status), _addr=packed, _tags=dict(tags)
+        )
+
+    @property
+    def address(self) -> IPAddress | None:
+        """
+        The IP address for gossip, or None if the agent sent none.
+
+        IPv4 addresses are always an ``IPv4Address``, although some agents send them in IPv6 form.
+        """
+        if len(self._addr) == 4:
+            return ipaddress.IPv4Address(self._addr)
+        if len(self._addr) == 16:
+            address = ipaddress.IPv6Address(self._addr)
+            return address.ipv4_mapped or address
+        return None
+
+    @property
+    def tags(self) -> Mapping[str, str]:
+        """The tags. You cannot change them, but ``dict(member.tags)`` is a copy."""
+        return Tags(self._tags)
+
+    def get_tag(self, name: str) -> str | None:
+        """
+        Return the value of one tag, or None. Unlike `tags`, this does not copy all of them.
+
+        :meta private:
+        """
+        return self._tags.get(name)
+
+    @property
+    def protocol(self) -> tuple[int, int, int]:
+        """The lowest, highest and current version of the gossip protocol (memberlist)."""
+        return self._protocol_min, self._protocol_max, self._protocol_cur
+
+    @property
+    def delegate(self) -> tuple[int, int, int]:
+        """The lowest, highest and current version of Serf's own protocol."""
+        return self._delegate_min, self._delegate_max, self._delegate_cur
+
+    def as_dict(self) -> dict[str, Any]:
+        """
+        Return plain data, which every JSON library accepts: the same that
+        ``txserf members -o json`` prints.
+
+        Bytes that are not UTF-8 become escapes such as ``\\xff``, also in events. To call Serf, use
+        ``member.name``.
+        """
+        tags = {codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()}
+        return {
+            "name": codec.readable(self.name),
+            "address": self._address_text(),
+            "port": self.port,
+            "status": str(self.status),
+            "tags": tags,
+            "versions": {
+                "protocol": _versions_as_dict(*self.protocol),
+                "delegate": _versions_as_dict(*self.delegate),
+            },
+        }
+
+    def _address_text(self) -> str | None:
+        address = self.address
+        if address is None:
+            return None
+        return str(address)
+
+    def __hash__(self) -> int:
+        return hash(self.name)  # the tags are a dict, which has no hash
+
+    def __repr__(self) -> str:
+        address = self._address_text()
+        return (
+            f"Member.new({self.name!r}, {address!r}, port={self.port}, "
+            f"tags={self._tags}, status={str(self.status)!r})"
+        )
+
+
+def _versions_as_dict(lowest: int, highest: int, current: int) -> dict[str, int]:
+    return {"min": lowest, "max": highest, "current": current}
+
+
+class UserEvent(_Value, frozen=True, tag_field="Event", tag="user"):
+    """
+    A user event.
+
+    :ivar name: the name of the event.
+    :ivar payload: the payload, as bytes.
+    :ivar ltime: the Lamport time. User events have their own counter.
+    :ivar coalesce: whether agents may deliver only the last of several events with this name.
+    :ivar type: always ``user``.
+    """
+
+    type: ClassVar[str] = "user"
+
+    name: str = field(name="Name")
+    payload: bytes = field(name="Payload", default=b"")
+    ltime: int = field(name="LTime", default=0)
+    coalesce: bool = field(name="Coalesce", default=False)
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain data for ``json.dumps()``."""
+        return {**_common_fields(self), "coalesce": self.coalesce}
+
+
+class MemberEvent(Struct, frozen=True, gc=False):
+    """
+    A change of one or more members, which agents report one to three seconds late.
+
+    :ivar kind: ``join``, ``leave``, ``failed``, ``update`` or ``reap``.
+    :ivar members: the members that changed, in their new state.
+    """
+
+    kind: str
+    members: tuple[Member, ...]
+
+    @property
+    def type(self) -> str:
+        """The event type in Serf's terms, such as ``member-join``."""
+        return f"member-{self.kind}"
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain data for ``json.dumps()``."""
+        return {"type": self.type, "members": [member.as_dict() for member in self.members]}
+
+    def to_wire(self) -> dict[str, Any]:
+        """Return the event in the form that an agent sends, for the embedded agent."""
+        return {"Event": self.type, "Members": [member.to_wire() for member in self.members]}
+
+
+class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True, gc=True):
+    """
+    A query that this program received and may answer.
+
+    :ivar id: the agent's number for the query, valid only on the connection that delivered it.
+    :ivar name: the name of the query.
+    :ivar payload: the payload, as bytes.
+    :ivar ltime: the Lamport time. Queries have their own counter.
+    :ivar type: always ``query``.
+    """
+
+    type: ClassVar[str] = "query"
+
+    id: Annotated[int, Meta(ge=0)] = field(name="ID")
+    name: str = field(name="Name")
+    payload: bytes = field(name="Payload", default=b"")
+    ltime: int = field(name="LTime", default=0)
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain data for ``json.dumps()``."""
+        return {**_common_fields(self), "id": self.id}
+
+    def respond(self, payload: bytes | str = b"") -> Deferred[None]:
+        """
+        Answer this query. Each agent sends only the first answer that it gets.
+
+        :param payload: the answer, up to about 980 bytes; str is sent as UTF-8.
+        :returns: a Deferred of None, which fires when the agent has accepted the answer. There is
+            no confirmation that the answer reached the node that asked.
+        :raises InvalidRequest: immediately, if *payload* is neither bytes nor str. The Deferred
+            fails with `QueryError` if the answer is too late or too large, or if the query was
+            answered before. It fails with `ConnectionLost` if the connection that delivered the
+            query is lost.
+        """
+        responder = self.__dict__.get("responder")
+        if responder is None:
+            raise AssertionError(
+                "this QueryEvent was not received from an agent, so it cannot be answered"
+            )
+        accepted: Deferred[None] = responder(self.id, payload)
+        return accepted
+
+    def bound(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
+        """Make `respond` call *responder(id, payload)*, and return this query."""
+        # The responder is not a field, so that it does not count when queries are compared.
+        self.__dict__["responder"] = responder
+        return self
+
+
+def _common_fields(event: UserEvent | QueryEvent) -> dict[str, Any]:
+    return {
+        "type": event.type,
+        "name": codec.readable(event.name),
+        "payload": codec.readable(event.payload),
+        "ltime": event.ltime,
+    }
+
+
+Event = UserEvent | MemberEvent | QueryEvent
+
+#: The kinds of a `MemberEvent`. On the wire they begin with ``member-``.
+MEMBER_KINDS = ("join", "leave", "failed", "update", "reap")
+
+#: All event types in Serf's terms: the values of ``type``.
+EVENT_TYPES = (UserEvent.type, QueryEvent.type, *(f"member-{kind}" for kind in MEMBER_KINDS))
+
+
+@attrs.frozen
+class Gap:
+    """
+    A period in which the stream was interrupted, so that events may be missing.
+
+    :ivar lost_at: when the agent last sent something, by the reactor's clock. The loss may have
+        been noticed much later. For an :ref:`isolated agent <isolation>`, it is when the agent last
+        reached its cluster.
+    :ivar resumed_at: when the stream worked again, by the reactor's clock.
+    """
+
+    lost_at: float
+    resumed_at: float
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return plain data for ``json.dumps()``."""
+        return {"type": "gap", "seconds": self.resumed_at - self.lost_at}
+
+
+_LOG_LINE = (
+    r"(?s)(?P<time>\d{4}/\d\d/\d\d \d\d:\d\d:\d\d) "
+    r"\[(?P<level>[A-Z]+)\] +"
+    r"(?:(?P<subsystem>[\w.-]+): )?"
+    r"(?P<text>.*)"
+)
+
+
+@attrs.frozen
+class LogLine:
+    """
+    A line of an agent's log.
+
+    :ivar line: the whole line.
+    :ivar time: when the line was written, by the clock and in the time zone of the agent; None if
+        unknown.
+    :ivar level: ``TRACE``, ``DEBUG``, ``INFO``, ``WARN`` or ``ERR``; empty if unknown.
+    :ivar subsystem: the part of the agent that wrote the line, such as ``agent.ipc``; empty if
+        unknown.
+    :ivar text: the message. If the line cannot be parsed, this is the whole line.
+    """
+
+    line: str = attrs.field(repr=False)
+    time: datetime | None = None
+    level: str = ""
+    subsystem: str = ""
+    text: str = ""
+
+    @classmethod
+    def parse(cls, line: str) -> LogLine:
+        """Split a line into its parts."""
+        match = re.fullmatch(_LOG_LINE, line)
+        if match is None:
+            return cls(line, text=line)
+        try:
+            time = datetime.strptime(match["time"], "%Y/%m/%d %H:%M:%S")
+        except ValueError:
+            return cls(line, text=line)
+        return cls(line, time, match["level"], match["subsystem"] or "", match["text"])
+
+
+class Ack(Struct, frozen=True, gc=False, tag_field="Type", tag="ack"):
+    """The confirmation of a node that it has received the query."""
+
+    node: str = field(name="From")
+
+
+#: The start of an answer that reports a failure. This is a convention of txserf, not of Serf.
+ERROR_PREFIX = b"txserf-error: "
+
+
+class Answer(_Value, frozen=True, tag_field="Type", tag="response"):
+    """The answer of a node to the query."""
+
+    node: str = field(name="From")
+    payload: bytes = field(name="Payload", default=b"")
+
+    @property
+    def error(self) -> str | None:
+        """The reason if the node reports a failure, otherwise None. See :ref:`report-status`."""
+        if not self.payload.startswith(ERROR_PREFIX):
+            return None
+        return codec.readable(self.payload.removeprefix(ERROR_PREFIX))
+
+
+@attrs.frozen
+class QueryResult:
+    """
+    The acks and answers to a query.
+
+    :ivar acks: the nodes that confirmed the query, in the order of their acks.
+    :ivar responses: the answers by node, in the order in which they arrived.
+    :ivar complete: whether the query ended normally: at its timeout, or after as many answers as
+        you expected. With ``expect="all"``, whether no node is missing.
+    :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer;
+        otherwise empty.
+    :ivar errors: the reasons of the nodes that :ref:`reported a failure <report-status>`, by node.
+        These nodes are neither in *responses* nor in *missing*.
+    """
+
+    acks: list[str] = attrs.field(factory=list)
+    responses: dict[str, bytes] = attrs.field(factory=dict)
+    complete: bool = False
+    missing: list[str] = attrs.field(factory=list)
+    errors: dict[str, str] = attrs.field(factory=dict)
+
+
+class KeyReply(_Value, frozen=True):
+    """
+    The answers of the nodes to a command for gossip keys.
+
+    :ivar keys: for ``list_keys``, the number of nodes that have each gossip key (base64).
+        ``repr()`` shows only how many keys there are, because they are secret.
+    :ivar messages: messages by node. Some of them are not errors.
+    :ivar nodes: the number of nodes that were asked.
+    :ivar errors: the number of nodes that failed.
+    :ivar responses: the number of nodes that answered.
+    """
+
+    keys: dict[str, int] = field(name="Keys", default_factory=dict)
+    messages: dict[str, str] = field(name="Messages", default_factory=dict)
+    nodes: int = field(name="NumNodes", default=0)
+    errors: int = field(name="NumErr", default=0)
+    responses: int = field(name="NumResp", default=0)
+
+    def __repr__(self) -> str:
+        return (
+            f"KeyReply(keys=<{len(self.keys)}>, messages={self.messages!r}, nodes={self.nodes}, "
+            f"errors={self.errors}, responses={self.responses})"
+        )
+
+
+class Coordinate(_Value, frozen=True):
+    """
+    The position of a node in the Vivaldi model of the network, in seconds.
+
+    :ivar vec: the position in a Euclidean space.
+    :ivar error: the uncertainty of the position, without a unit.
+    :ivar adjustment: a correction from earlier round trips, which is added to distances.
+    :ivar height: the distance between the node and that space.
+    """
+
+    vec: tuple[float, ...] = field(name="Vec", default=())
+    error: float = field(name="Error", default=1.5)
+    adjustment: float = field(name="Adjustment", default=0.0)
+    height: float = field(name="Height", default=1e-05)
+
+    def distance_to(self, other: Coordinate) -> float:
+        """
+        Return the estimated round trip between this node and *other*, in seconds.
+
+        :raises ValueError: if the coordinates have different numbers of dimensions.
+
+        The formula is that of ``DistanceTo`` in Serf's ``coordinate/coordinate.go``.
+        """
+        if len(self.vec) != len(other.vec):
+            raise ValueError(
+                f"the coordinates have {len(self.vec)} and {len(other.vec)} dimensions"
+            )
+        # The pairs are added first, so that the distance is exactly the same in both directions.
+        distance = math.dist(self.vec, other.vec) + (self.height + other.height)
+        adjusted = distance + (self.adjustment + other.adjustment)
+        if adjusted > 0.0:
+            return adjusted
+        return distance
+
+
+def coordinate_to_wire(coordinate: Coordinate | None) -> dict[str, Any]:
+    """Return the reply to ``get-coordinate``, for the embedded agent."""
+    is_known = coordinate is not None
+    if coordinate is None:
+        coordinate = Coordinate(error=0.0, height=0.0)
+
+    fields = coordinate.to_wire()
+    fields["Vec"] = list(coordinate.vec) or None
+    return {"Coord": fields, "Ok": is_known}

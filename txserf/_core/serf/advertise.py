@@ -1,0 +1,273 @@
+"""Advertised tags, which are set again whenever the agent's node loses them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.python.failure import Failure
+
+from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._core.serf.call import Call
+from txserf._core.serf.watcher import MemberWatcher, Snapshot, Subscriber
+from txserf._support.log import Logger
+from txserf._support.reactors import ShutdownTrigger
+from txserf._support.text import encodable
+from txserf._support.waiters import Waiters, shield
+from txserf.errors import (
+    Closed,
+    ConnectionLost,
+    Disconnected,
+    RequestTimeout,
+    RpcError,
+    SerfError,
+    reason_text,
+)
+
+_log = Logger(namespace="txserf.serf")
+
+
+class Advertisement:
+    """
+    Tags that the agent's node keeps until you withdraw them; see `Serf.advertise`.
+
+    :ivar tags: the tags and their values.
+    """
+
+    def __init__(self, advertiser: Advertiser, state: AdvertisementState) -> None:
+        self.tags: Mapping[str, str] = state.tags
+        self._advertiser = advertiser
+        self._state = state
+
+    def __repr__(self) -> str:
+        return repr(self._state)
+
+    @property
+    def is_set(self) -> bool:
+        """Whether the agent is connected and its node had these tags at the last check."""
+        return self._state.is_set
+
+    def when_set(self, timeout: float | None = None) -> Deferred[None]:
+        """
+        Wait until the node has these tags.
+
+        :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
+            limit.
+        :returns: a Deferred of None, which you can cancel. It fails with `RpcError` if the agent
+            refuses the tags, with `AuthenticationError` if all hosts refuse the RPC key, and with
+            `RequestTimeout`. txserf tries again later in these cases. It fails with `Disconnected`
+            if the tags are withdrawn.
+        """
+        return self._state.when_set(timeout)
+
+    def withdraw(self) -> Deferred[None]:
+        """
+        Delete the tags that still have the advertised value.
+
+        An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
+        If another program advertises the same tag, that program sets it again within two seconds.
+
+        :returns: a Deferred of None, which fires when the agent has deleted the tags. If it fails
+            with `RequestTimeout` or `Disconnected`, the node may still have them. Call this method
+            again to repeat it.
+        """
+        return self._advertiser.withdraw(self._state)
+
+
+class AdvertisementState:
+    """
+    The state behind an `Advertisement`, which the `Advertiser` updates.
+
+    :ivar is_new: whether the tags were never set. Only then do they replace existing values.
+    :ivar connection: the connection to the agent that has these tags, if any.
+    :ivar checked: the connection and the node's tags after the last check.
+    :ivar checking: the check that is under way, or the last one.
+    """
+
+    def __init__(self, session: Session, tags: Mapping[str, str]) -> None:
+        self.tags = dict(tags)
+        self.is_new = True
+        self.is_withdrawn = False
+        self.connection: SerfProtocol | None = None
+        self.checked: tuple[SerfProtocol | None, Mapping[str, str]] | None = None
+        self.checking: Deferred[None] = succeed(None)
+        self._session = session
+        self._waiters: Waiters[None] = Waiters()
+
+    def __repr__(self) -> str:
+        names = encodable(", ".join(sorted(self.tags))) or "no tags"
+        if self.is_set:
+            return f"<Advertisement of {names}: its tags are set>"
+        return f"<Advertisement of {names}: its tags are not set>"
+
+    @property
+    def is_set(self) -> bool:
+        return self.connection is not None and self.connection is self._session.open_connection
+
+    def when_set(self, timeout: float | None) -> Deferred[None]:
+        if self.is_withdrawn:
+            return fail(Closed("the advertisement was withdrawn"))
+        if self.is_set:
+            return succeed(None)
+
+        return self._session.add_timeout(self._waiters.wait(), timeout, repr(self))
+
+    def notify(self, error: SerfError | None = None) -> None:
+        """Fire the Deferreds of `when_set` in a later turn, because they may withdraw the tags."""
+        self._session.clock.callLater(0, self._fire_waiters, error)
+
+    def _fire_waiters(self, error: SerfError | None) -> None:
+        if error is None:
+            self._waiters.fire(None)
+        else:
+            self._waiters.fail(error)
+
+
+class Advertiser:
+    """
+    Keeps the tags of all advertisements of a `Serf` on its agent's node.
+
+    If two advertisements have the same tag, the later one wins.
+    """
+
+    def __init__(self, session: Session, watcher: MemberWatcher) -> None:
+        self._session = session
+        self._watcher = watcher
+        self._subscriber = Subscriber(self._snapshot_received, self._notify_all)
+        self._advertisements: list[AdvertisementState] = []
+        self._closing: Deferred[None] = succeed(None)  # fires when `close` has deleted the tags
+        self._shutdown_trigger = ShutdownTrigger(self.close)
+
+    def add(self, tags: Mapping[str, str]) -> Advertisement:
+        """Start advertising *tags*."""
+        self._shutdown_trigger.add_to(self._session.clock)
+        state = AdvertisementState(self._session, tags)
+        self._advertisements.append(state)
+        self._check(state)
+        self._watcher.subscribe(self._subscriber)
+        return Advertisement(self, state)
+
+    def withdraw(self, *advertisements: AdvertisementState) -> Deferred[None]:
+        """Delete the tags of these advertisements, but keep those of the others."""
+        for advertisement in advertisements:
+            if not advertisement.is_withdrawn:
+                self._advertisements.remove(advertisement)
+                advertisement.is_withdrawn = True
+                advertisement.checking.cancel()
+                advertisement.connection = None
+                advertisement.notify(Closed("the advertisement was withdrawn"))
+
+        deleted = Deferred.fromCoroutine(self._delete_tags(advertisements))
+        for other in self._advertisements:
+            other.checked = None  # its value may apply again
+        if self._advertisements:
+            self._watcher.poll()
+        else:
+            self._watcher.unsubscribe(self._subscriber)
+        return deleted
+
+    def close(self) -> Deferred[None]:
+        """Withdraw all advertisements. Wait at most a second, because the agent may be down."""
+        if self._advertisements:
+            self._closing = self._withdraw_all()
+
+        # A second close() waits for the first.
+        self._closing.addCallback(self._remove_shutdown_trigger)
+        return shield(self._closing)
+
+    def _withdraw_all(self) -> Deferred[None]:
+        connection = self._session.open_connection
+        deleted = self.withdraw(*self._advertisements)
+        self._session.add_timeout(deleted, CLOSE_TIMEOUT, "no answer")
+        if connection is None:
+            deleted.cancel()
+        else:
+            connection.when_closed().addCallback(lambda _: deleted.cancel())
+        return deleted.addErrback(_log_deletion_failure)
+
+    def _remove_shutdown_trigger(self, _: None) -> None:
+        if not self._advertisements:
+            self._shutdown_trigger.remove()
+
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        """Check the tags after every reconnect, and whenever those of the node have changed."""
+        current = (snapshot.connection, snapshot.stats.get("tags", {}))
+        for advertisement in self._advertisements:
+            if advertisement.checked != current and advertisement.checking.called:
+                self._check(advertisement)
+
+    def _notify_all(self, reason: SerfError) -> None:
+        for advertisement in self._advertisements:
+            advertisement.notify(reason)
+
+    def _check(self, advertisement: AdvertisementState) -> None:
+        advertisement.checking = Deferred.fromCoroutine(self._set_missing_tags(advertisement))
+
+    async def _set_missing_tags(self, advertisement: AdvertisementState) -> None:
+        """Set missing tags. A new advertisement also replaces other values."""
+        found: dict[str, str] = {}
+        missing: dict[str, str] = {}
+
+        def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
+            nonlocal found, missing
+            found, missing = dict(node_tags), {}
+            for tag, value in self._effective_tags(advertisement).items():
+                if tag not in found or (advertisement.is_new and found[tag] != value):
+                    missing[tag] = value
+            return {"Tags": missing, "DeleteTags": ()}
+
+        try:
+            await self._change_tags(compute_values)
+        except (CancelledError, ConnectionLost, RequestTimeout):
+            return  # the next snapshot causes another check
+        except SerfError as error:
+            if isinstance(error, RpcError):
+                message = "the agent refused {what!r}: {why}"
+                _log.warn(message, what=advertisement, why=reason_text(error))
+                advertisement.checked = (self._session.open_connection, found)
+            advertisement.notify(error)
+            return
+
+        node_tags = found | missing
+        advertisement.is_new = False
+        advertisement.checked = (self._session.open_connection, node_tags)
+        if self._effective_tags(advertisement).items() <= node_tags.items():
+            advertisement.connection = self._session.open_connection
+            advertisement.notify()
+        else:  # another program has replaced a value
+            advertisement.connection = None
+
+    def _effective_tags(self, advertisement: AdvertisementState) -> dict[str, str]:
+        """Return the tags of an advertisement that no later one overrides."""
+        index = self._advertisements.index(advertisement)
+        overridden = {tag for later in self._advertisements[index + 1 :] for tag in later.tags}
+        return {tag: value for tag, value in advertisement.tags.items() if tag not in overridden}
+
+    async def _delete_tags(self, advertisements: Sequence[AdvertisementState]) -> None:
+        """Delete the tags that still have the advertised value."""
+        if not self._session.factory.continueTrying:
+            raise Closed("this Serf is closed")  # a request would connect again
+
+        def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
+            advertised = {item for each in advertisements for item in each.tags.items()}
+            return {"Tags": {}, "DeleteTags": [tag for tag, _ in advertised & node_tags.items()]}
+
+        await self._change_tags(compute_values)
+
+    def _change_tags(
+        self, compute_values: Callable[[Mapping[str, str]], Mapping[str, Any]]
+    ) -> Deferred[None]:
+        """Queue a change now, but compute it from the tags that earlier changes leave."""
+        values = commands.TAGS.arguments({})
+        call = Call(self._session, commands.TAGS, values, self._session.timeout)
+        call.compute_values = compute_values
+        self._session.submit([call])
+        return call.result
+
+
+def _log_deletion_failure(failure: Failure) -> None:
+    if not failure.check(Disconnected, CancelledError):
+        _log.warn("the advertised tags may still be set: {reason}", reason=reason_text(failure))

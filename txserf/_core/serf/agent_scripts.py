@@ -1,0 +1,325 @@
+"""
+End streams of events without crashing the agent.
+
+For every event, an agent copies its list of receivers and calls them in turn. If a stream for this
+event ends in the meantime, the agent still writes to it, and dies with ``panic: send on closed
+channel``. This was seen with Serf 0.9.4 and 0.10.1.
+
+That usually takes an instant, which a program hits if it sends an event and closes. It takes much
+longer if the agent has ``-event-handler`` scripts, because they are one receiver, and block.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Any
+from weakref import WeakSet
+
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.protocol import CLOSE_TIMEOUT
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._core.rpc.filters import EventFilter, parse_filter
+from txserf._core.rpc.model import LogLine
+from txserf._support.log import Logger
+from txserf._support.reactors import ShutdownTrigger
+from txserf._support.waiters import shield
+from txserf.errors import Closed, SerfError, reason_text
+
+_log = Logger(namespace="txserf.serf")
+
+OVERLAP_WARNING = (
+    "the agent at {host} has its own -event-handler script for {events}, and Serf can crash "
+    "(panic) if a stream of these events ends while the script runs; "
+    "move the script to 'txserf run --handler', or follow only other events"
+)
+
+# Seconds that a stream stays open after our own event or query. On a busy machine, 13 of 36,000
+# immediate closes crashed the agent, and none of 28,700 after 20 ms.
+_OWN_EVENT_DELAY = 0.05
+
+# The limit of that wait in seconds, for a program that sends events without a pause.
+_MAX_OWN_EVENT_WAIT = 1.0
+
+# Seconds that the end of a stream waits for scripts.
+_MAX_WAIT = 10.0
+
+# Seconds in which a busy agent would have begun with its next event.
+_POLL_INTERVAL = 0.03
+
+# Within this many seconds, an agent logs that a script has ended or is slow.
+_SLOW_SCRIPT_DELAY = 1.25
+
+# From agent.go and invoke.go in Serf's cmd/serf/command/agent.
+_EVENT_RECEIVED = re.compile(r"Received event: ([a-z-]+)(?:: (.*))?", re.DOTALL)
+_SCRIPT_ENDED = re.compile(r"Event '[a-z-]+' script output:")
+_SCRIPT_IS_SLOW = re.compile(r"Script '.*' slow, execution exceeding", re.DOTALL)
+
+
+class ScriptGuard:
+    """
+    Stops the streams of a `Serf` at the agent, as soon as no script for their events runs.
+
+    A stream *overlaps* with a script if an event can match the filters of both. Every stream is a
+    *suspect* until its agent's ``stats`` show that it does not. Only a suspect waits for scripts.
+    Every stream waits a moment after an event or query of this `Serf`.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._streams: WeakSet[Exchange] = WeakSet()
+        self._suspects: WeakSet[Exchange] = WeakSet()
+        self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
+        self._caller_gave_up = False
+        self._has_warned = False
+        self._shutdown_trigger = ShutdownTrigger(self._before_shutdown)
+
+    def add(self, stream: Exchange) -> None:
+        """Assume that a stream overlaps with a script, until `check` has asked its next agent."""
+        self._streams.add(stream)
+        self._suspects.add(stream)
+        self._shutdown_trigger.add_to(self._session.clock)
+
+    def check(self) -> None:
+        """Ask the agent which of the streams overlap with its scripts."""
+        Deferred.fromCoroutine(self._find_overlaps()).addErrback(_ignore_lost_agent)
+
+    async def _find_overlaps(self) -> list[EventFilter]:
+        """Warn about streams that overlap, forget the others, and return the scripts' filters."""
+        connection = self._session.open_connection
+        assert connection is not None
+        stats = (await connection.call("stats")).body or {}
+
+        # The keys are TYPE:NAME. The values are command lines, which may contain secrets.
+        scripts = {}
+        for key in sorted(stats.get("event_handlers") or ()):
+            event_type, _, name = key.partition(":")
+            scripts[key.removesuffix(":")] = EventFilter(event_type, name or None)
+
+        for stream in self._open_suspects():
+            wanted = _filters([stream])
+            overlaps = [key for key, script in scripts.items() if any(map(script.overlaps, wanted))]
+            if not overlaps:
+                self._suspects.remove(stream)
+            elif not self._has_warned:
+                self._has_warned = True
+                _log.warn(OVERLAP_WARNING, host=connection.host, events=", ".join(overlaps))
+        return list(scripts.values())
+
+    def _open_suspects(self) -> list[Exchange]:
+        return _open_streams(self._suspects)
+
+    def _unsafe_streams(self) -> list[Exchange]:
+        """Return the streams that must not end now."""
+        streams = _open_streams(self._streams)
+        if streams and self._own_event_delay() > 0:  # reading the clock may install a reactor
+            return streams
+        return self._open_suspects()
+
+    def _own_event_delay(self) -> float:
+        """Return the seconds until the agent has delivered our last event or query."""
+        return self._session.last_event_at + _OWN_EVENT_DELAY - self._session.clock.seconds()
+
+    # Stopping
+
+    def stop(self, stream: Exchange) -> Deferred[None]:
+        """Stop a stream at the agent. If you cancel the Deferred, this still happens."""
+        if stream in self._unsafe_streams():
+            return self._stop_when_safe([stream])
+        return self._send_stop(stream)
+
+    def close(self) -> Deferred[None]:
+        """End unsafe streams for their readers now, and at the agent as soon as possible."""
+        streams = [stream for stream in self._unsafe_streams() if not stream.done]
+        stopped = self._stop_when_safe(streams)
+        self._session.fail(streams, Closed("this program closed the connection"))
+        if self._caller_gave_up:
+            self._waiting.cancel()  # otherwise, every ``with`` block needs a Ctrl-C of its own
+        return stopped.addCallback(self._closed)
+
+    def _closed(self, _: None) -> None:
+        if not self._open_suspects():  # the `Serf` may have been started again
+            self._shutdown_trigger.remove()
+
+    def caller_cancelled(self, failure: Failure) -> Failure:
+        """Record that a caller has cancelled its wait, so that the next `close` does not wait."""
+        self._caller_gave_up = True
+        return failure
+
+    def _before_shutdown(self) -> Deferred[None]:
+        streams = self._unsafe_streams()
+        if streams:
+            # As without scripts, their readers notice nothing until the connection is closed.
+            assert self._session.open_connection is not None
+            closed = self._session.open_connection.when_closed()
+            closed.addCallback(partial(self._session.fail, streams))
+        return self._stop_when_safe(streams)
+
+    def _stop_when_safe(self, streams: list[Exchange]) -> Deferred[None]:
+        def send_stops(_: None) -> None:
+            for stream in streams:
+                self._send_stop(stream)  # not awaited: a frozen agent would cost another second
+
+        self._shared_wait().addCallback(send_stops)
+        return self.when_safe().addErrback(self.caller_cancelled)
+
+    def _send_stop(self, stream: Exchange) -> Deferred[None]:
+        self._streams.discard(stream)
+        self._suspects.discard(stream)
+        if stream.connection is None or not stream.connection.is_open:
+            return succeed(None)
+
+        assert stream.seq is not None
+        stopped = stream.connection.stop(stream.seq)
+        stopped.addTimeout(CLOSE_TIMEOUT, self._session.clock)
+        return stopped.addCallbacks(lambda _: None, _ignore_lost_agent)
+
+    # Waiting
+
+    def when_safe(self) -> Deferred[None]:
+        """Wait until the agent would survive the end of the streams. They continue until then."""
+        return shield(self._shared_wait())
+
+    def _shared_wait(self) -> Deferred[None]:
+        """Return the wait that is under way, or begin one if there is a reason."""
+        if self._waiting.called and self._unsafe_streams():
+            self._caller_gave_up = False
+            self._waiting = Deferred.fromCoroutine(self._wait_until_safe())
+            self._waiting.addTimeout(_MAX_WAIT, self._session.clock).addErrback(_log_failed_wait)
+        return self._waiting
+
+    async def _wait_until_safe(self) -> None:
+        await self._wait_for_own_events()
+        if self._open_suspects():
+            await self._wait_for_scripts()
+            await self._wait_for_own_events()  # the program may have sent more in the meantime
+
+    async def _wait_for_own_events(self) -> None:
+        clock = self._session.clock
+        deadline = clock.seconds() + _MAX_OWN_EVENT_WAIT
+        while (delay := self._own_event_delay()) > 0 and clock.seconds() < deadline:
+            await deferLater(clock, delay)
+
+    async def _wait_for_scripts(self) -> None:
+        clock = self._session.clock
+        finding = Deferred.fromCoroutine(self._find_overlaps())
+        scripts = await finding.addTimeout(CLOSE_TIMEOUT, clock)
+        if not self._open_suspects():
+            return
+
+        # A connection can have only one monitor, and the program may need that of the shared one.
+        connection = await self._session.additional_connections.open()
+        try:
+            log = _ScriptLog(scripts, clock)
+            await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
+            while True:
+                earlier_progress = log.progress
+                await deferLater(clock, _POLL_INTERVAL)
+                # This is a ping. Its answer shows that the log is not just late.
+                await connection.call("stop", {"Stop": self._session.next_seq()})
+                if log.progress == 0 or log.progress != earlier_progress:
+                    continue  # past lines are still arriving, or the next script may just begin
+                if not log.may_run_script(_filters(self._open_suspects())):
+                    return
+        finally:
+            connection.close()
+
+
+class _ScriptLog:
+    """
+    What an agent's DEBUG log says about the scripts for its latest event.
+
+    The log shows the start of an event and the end of each script, but not the end of the event.
+    Several scripts can share a filter, which ``stats`` does not show.
+
+    :param scripts: the filters of the agent's scripts.
+    :ivar progress: grows with each of the first lines, which may be past ones, and whenever a
+        script ends.
+    """
+
+    def __init__(self, scripts: list[EventFilter], clock: IReactorTime) -> None:
+        self.progress = 0
+        self._scripts = scripts
+        self._clock = clock
+        self._lines = 0
+        self._event: tuple[str, str | None] | None = None  # its type and name
+        self._ended = 0  # the scripts that have ended for this event
+        # The same number for the last event with these `_matching_scripts`: how many to expect.
+        self._ended_earlier: dict[tuple[EventFilter, ...], int] = {}
+        self._busy_since = LogLine("")
+        self._busy_since_time = 0.0  # when that line arrived
+        self._busy_for = 0.0
+
+    def record_received(self, record: Mapping[str, Any]) -> None:
+        line = LogLine.parse(record["Log"])
+        self._lines += 1
+        if self._lines <= commands.REPLAYED_LINES:
+            self.progress += 1
+
+        if received := _EVENT_RECEIVED.match(line.text):
+            self._ended_earlier[self._matching_scripts()] = self._ended
+            self._event = (received[1].removesuffix("-event"), received[2])
+            self._ended = 0
+            self._assume_busy(math.inf if self._matching_scripts() else 0, line)
+        elif _SCRIPT_IS_SLOW.match(line.text):
+            self._assume_busy(math.inf, line)
+        elif _SCRIPT_ENDED.match(line.text):
+            self.progress += 1
+            self._ended += 1
+            was_last = self._ended == self._ended_earlier.get(self._matching_scripts())
+            self._assume_busy(0 if was_last else _SLOW_SCRIPT_DELAY, line)
+        elif self._lines == 1:
+            self._assume_busy(_MAX_WAIT, line)  # a script may have begun just before the first line
+        elif _min_seconds_between(self._busy_since, line) >= self._busy_for:
+            self._busy_for = 0  # that line was an old one
+
+    def _matching_scripts(self) -> tuple[EventFilter, ...]:
+        return tuple(each for each in self._scripts if self._event and each.matches(*self._event))
+
+    def _assume_busy(self, seconds: float, line: LogLine) -> None:
+        """Assume that a script runs for this many seconds after the line."""
+        self._busy_since = line
+        self._busy_since_time = self._clock.seconds()
+        self._busy_for = seconds
+
+    def may_run_script(self, filters: Iterable[EventFilter]) -> bool:
+        """Return whether a script may be running for an event that one of *filters* selects."""
+        if self._event is None:
+            may_be_selected = self._lines >= commands.REPLAYED_LINES  # its line is gone
+        else:
+            may_be_selected = any(wanted.matches(*self._event) for wanted in filters)
+        return may_be_selected and self._clock.seconds() < self._busy_since_time + self._busy_for
+
+
+def _min_seconds_between(earlier: LogLine, later: LogLine) -> float:
+    if earlier.time is None or later.time is None:
+        return 0
+    return (later.time - earlier.time).total_seconds() - 1  # the log omits fractions
+
+
+def _open_streams(streams: Iterable[Exchange]) -> list[Exchange]:
+    return [each for each in streams if each.connection and each.connection.is_open]
+
+
+def _filters(streams: Iterable[Exchange]) -> list[EventFilter]:
+    return [each for stream in streams for each in parse_filter(stream.values["Type"])]
+
+
+def _log_failed_wait(failure: Failure) -> None:
+    if failure.check(TimeoutError, CancelledError):
+        _log.warn("ending a stream, although a script of the agent may still be running")
+    else:
+        _log.warn("cannot wait for the agent's scripts: {why}", why=reason_text(failure))
+
+
+def _ignore_lost_agent(failure: Failure) -> None:
+    """Ignore that the connection is lost or an answer is late. The stream handles that itself."""
+    failure.trap(SerfError, TimeoutError)

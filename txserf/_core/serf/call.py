@@ -1,0 +1,95 @@
+"""A single command of the typed API, from its request to its decoded reply."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from txserf._core.connection.exchange import Connection, Exchange
+from txserf._core.connection.session import Session
+from txserf._core.rpc.commands import Command
+from txserf._core.rpc.tags import BROADCAST_TIMED_OUT
+from txserf.errors import ProtocolError, SerfError
+
+
+class Call(Exchange):
+    """
+    A command with a Deferred of the decoded reply.
+
+    :param timeout: seconds until the reply, including the wait for a connection; None for no limit.
+    :ivar result: the Deferred. Cancelling it does not harm the connection.
+    """
+
+    decodes_bodies = True
+
+    def __init__(
+        self, session: Session, command: Command, values: Mapping[str, Any], timeout: float | None
+    ) -> None:
+        super().__init__(command, values)
+        self._session = session
+        self._timeout = timeout
+        self.result: Deferred[Any] = Deferred(self._cancel)
+        if timeout is not None:
+            session.deadlines.add(timeout, self)
+
+    def reply_received(self, error: str, body: bytes | None) -> None:
+        outcome: Any = None
+        try:
+            if error and error != BROADCAST_TIMED_OUT:
+                message = self.command.redact_message(error, self.values)
+                outcome = self.command.make_error(message, body)
+            elif body is not None:
+                outcome = self.command.decode(body)
+        except ProtocolError as decode_error:
+            outcome = ProtocolError(f"{self.command.name}: {decode_error}")
+
+        self._session.record_if_event(self)
+        self._session.mark_done(self)
+        if isinstance(outcome, SerfError):
+            self.result.errback(outcome)
+        else:
+            self.result.callback(outcome)
+
+    def lost(self, reason: SerfError) -> None:
+        self.result.errback(reason)
+
+    def expired(self) -> None:
+        self._session.abandon(self)
+        message = f"{self.command.name}: no answer within {self._timeout} s"
+        self.result.errback(self._session.timeout_error(message))
+
+    def _cancel(self, _: Deferred[Any]) -> None:
+        self._session.abandon(self)
+
+
+class Ping(Call):
+    """
+    A request that measures a round trip: it stops a stream that does not exist.
+
+    The time only counts if the answer arrived on the connection that was open at the call.
+    Otherwise the request may have waited for a connection, so it is sent again.
+
+    :ivar result: a Deferred of the seconds.
+    """
+
+    def __init__(
+        self, session: Session, command: Command, values: Mapping[str, Any], timeout: float | None
+    ) -> None:
+        super().__init__(session, command, values, timeout)
+        connection = session.open_connection
+        self._sent_on: Connection | None = connection._multiplexer if connection else None
+        self._sent_at = session.clock.seconds()
+        self._round_trip = 0.0
+        self.result.addCallback(lambda _: self._round_trip)
+
+    def reply_received(self, error: str, body: bytes | None) -> None:
+        now = self._session.clock.seconds()
+        if self.connection is self._sent_on:
+            self._round_trip = now - self._sent_at
+            super().reply_received(error, body)
+        else:
+            self._sent_on = self.connection
+            self._sent_at = now
+            self._session.submit([self])

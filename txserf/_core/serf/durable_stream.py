@@ -1,0 +1,135 @@
+"""The event stream of a long-running service, such as a router."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Hashable
+from functools import partial
+
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from txserf._core.connection.state import SerfState
+from txserf._core.rpc.model import Gap, QueryEvent, UserEvent
+from txserf._core.serf.serf import Serf
+from txserf._core.serf.streams import EventStream
+from txserf.errors import RpcError, SerfError
+
+# Seconds for which a replaced stream stays open, because the agent may still have events for it.
+# An agent holds back an event while its own script runs, and that script may be what reloads us.
+_OVERLAP = 1.0
+_OVERLAP_WITH_SCRIPTS = 60.0
+
+
+class DurableStream:
+    """
+    User events and queries, with a filter that can change.
+
+    Unlike an `EventStream`, it continues when a closed or failed `Serf` connects again.
+
+    :param on_event: called with every event and every gap.
+    :param on_refused: called if the agent refuses the stream.
+    :param pins_agent: whether the `Serf` stays with an isolated agent, for its later events.
+    :ivar current: the stream with the current filter, or None if there is none.
+    """
+
+    def __init__(
+        self,
+        serf: Serf,
+        on_event: Callable[[UserEvent | QueryEvent | Gap], object],
+        on_refused: Callable[[SerfError], object] = lambda reason: None,
+        *,
+        pins_agent: bool,
+    ) -> None:
+        self.current: EventStream | None = None
+        self._serf = serf
+        self._on_event = on_event
+        self._on_refused = on_refused
+        self._pins_agent = pins_agent
+        self._filter = ""
+        # The open streams, the oldest first, each with the events that another one has delivered.
+        self._streams: dict[EventStream, Counter[Hashable]] = {}
+        self._replacing: Deferred[None] = succeed(None)
+        self._stop_listening: Callable[[], None] = lambda: None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether events arrive, or none are wanted."""
+        return not self._filter or any(stream.is_active for stream in self._streams)
+
+    def follow(self, event_filter: str) -> None:
+        """Receive these events from now on. An empty filter selects none."""
+        if not event_filter:
+            self.stop()
+        elif event_filter != self._filter:
+            if not self._filter:
+                self._stop_listening = self._serf.on_state_change(self._state_changed)
+            self._filter = event_filter
+            if self._serf.state is not SerfState.CLOSED:
+                self._open()
+
+    def stop(self) -> None:
+        """Receive no more events."""
+        self._filter = ""
+        self.current = None
+        self._stop_listening()
+        self._stop_old_streams()
+
+    def _state_changed(self, _: SerfState) -> None:
+        if not self._streams and self._serf.state in (SerfState.CONNECTING, SerfState.CONNECTED):
+            self._open()
+
+    def _open(self) -> None:
+        stream = self.current = self._serf.stream(self._filter, gaps=True)
+        if not self._pins_agent:
+            self._serf.pinned_by.discard(stream)
+
+        self._replacing.cancel()
+        if self._streams:
+            self._replacing = Deferred.fromCoroutine(self._replace_with(stream))
+            self._replacing.addErrback(Failure.trap, CancelledError, SerfError)
+
+        self._streams[stream] = Counter()
+        stream.add_callback(partial(self._received, stream))
+        stream.finished.addCallback(lambda _: self._ended(stream))
+
+    async def _replace_with(self, stream: EventStream) -> None:
+        await stream.when_active(math.inf)
+        stats = await self._serf.stats(timeout=math.inf)
+        overlap = _OVERLAP
+        if stats.get("event_handlers"):
+            overlap = _OVERLAP_WITH_SCRIPTS
+        await deferLater(self._serf.clock, overlap)
+        self._stop_old_streams()
+
+    def _stop_old_streams(self) -> None:
+        for stream in list(self._streams):
+            if stream is not self.current:
+                stream.stop()
+
+    def _ended(self, stream: EventStream) -> None:
+        del self._streams[stream]
+        if not self._streams:
+            self._replacing.cancel()
+        if isinstance(stream.error, RpcError):
+            self._on_refused(stream.error)
+
+    def _received(self, stream: EventStream, event: UserEvent | QueryEvent | Gap) -> None:
+        """Pass on an event once, even if it arrives in several streams."""
+        if isinstance(event, Gap):
+            self._streams[stream].clear()  # a restarted agent uses the same LTimes again
+            if stream is next(iter(self._streams)):
+                self._on_event(event)
+            return
+
+        # Events are counted, because the queries of two nodes can be equal in all of this.
+        key = (event.type, event.ltime, event.name, event.payload)
+        if self._streams[stream][key]:
+            self._streams[stream][key] -= 1
+            return
+        for other, delivered in self._streams.items():
+            if other is not stream:
+                delivered[key] += 1
+        self._on_event(event)

@@ -1,0 +1,170 @@
+"""The base class of streams and queries, which deliver items to callbacks and to ``async for``."""
+
+from __future__ import annotations
+
+import copy
+from collections import deque
+from typing import Generic, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+from typing_extensions import Self
+
+from txserf._support.callbacks import Callback, CallbackChain, check_callables
+from txserf._support.log import Logger
+from txserf._support.waiters import Waiters
+from txserf.errors import Closed, ProtocolError, StopReceiveData
+
+_log = Logger(namespace="txserf.serf")
+
+T = TypeVar("T")
+
+
+class Feed(Generic[T]):
+    """
+    Delivers items in order, to callbacks and to ``async for``.
+
+    :param buffer: how many items may wait for a slow callback or reader before the oldest is
+        discarded.
+    :ivar finished: a Deferred of None, which fires at the end. The feed may then still have items
+        for its readers.
+    """
+
+    def __init__(self, buffer: int | None) -> None:
+        self._limit = buffer
+        self._items: deque[T] = deque()
+        self._dropped = 0
+        self._unreadable = 0
+        self._iterated = False
+        self._chain: CallbackChain[T] = CallbackChain(
+            [], self._callback_failed, limit=buffer, on_overflow=self._log_overflow
+        )
+        self._readers: Waiters[None] = Waiters()
+        self._ended = False
+        self.finished: Deferred[None] = Deferred()
+        self._error: BaseException | None = None
+
+    @property
+    def dropped(self) -> int:
+        """The number of items that were discarded because the buffer was full."""
+        return self._dropped + self._chain.dropped
+
+    @property
+    def unreadable(self) -> int:
+        """The number of records that txserf could not read. Each of them is logged."""
+        return self._unreadable
+
+    @property
+    def error(self) -> BaseException | None:
+        """The error that ended the stream or query, or None."""
+        return self._error
+
+    def __aiter__(self) -> Self:
+        self._iterated = True
+        return self
+
+    async def __anext__(self) -> T:
+        self._iterated = True
+        if not self._items:
+            await self._wait_for_item()
+        return self._items.popleft()
+
+    async def _wait_for_item(self) -> None:
+        """Wait for an item. After the last one, this raises the error or `StopAsyncIteration`."""
+        while not self._items:
+            if self._ended:
+                if self._error is not None:
+                    raise copy.copy(self._error)
+                raise StopAsyncIteration
+            await self._readers.wait()
+
+    # For subclasses
+
+    def _add_functions(self, functions: tuple[Callback[T], ...]) -> None:
+        check_callables(functions)
+        self._chain.functions += functions
+        if self._chain.functions and not self._iterated:
+            # Items may have arrived before the first function was added.
+            backlog = self._items
+            self._items = deque()
+            self._chain.put(*backlog)
+
+    def _resize_buffer(self, limit: int) -> None:
+        """Change the size of the buffer."""
+        self._limit = self._chain.limit = limit
+
+    def _deliver(self, *items: T) -> None:
+        """Deliver items that arrived together."""
+        if self._ended:
+            return
+
+        # Buffer the items first, because a callback may end the feed.
+        if self._iterated or not self._chain.functions:
+            self._items.extend(items)
+        if self._chain.functions:
+            self._chain.put(*items)
+
+        if self._items:
+            self._readers.fire(None)
+
+        # Check the limit last, so that a fast reader loses nothing.
+        while self._limit is not None and len(self._items) > self._limit:
+            self._items.popleft()
+            self._dropped += 1
+            if self._dropped == 1:
+                self._log_overflow()
+
+    def _log_overflow(self) -> None:
+        _log.warn(
+            "{feed}: {limit} items are waiting to be read; from now on, the oldest are discarded",
+            feed=repr(self),
+            limit=self._limit,
+        )
+
+    def _skip_unreadable(self, error: ProtocolError) -> None:
+        """Count and log a record that cannot be read. *error* must not contain its payload."""
+        if self._ended:
+            return
+        self._unreadable += 1
+        message = "{feed}: skipped a record that cannot be read: {why}"
+        _log.error(message, feed=repr(self), why=str(error))
+
+    def _end(self, error: BaseException | None, discard: bool = False) -> None:
+        """Accept no more items. A reader gets *error* after the last item."""
+        if self._ended:
+            return
+        self._ended = True
+        self._error = error
+        if discard:
+            self._items.clear()
+            self._chain.close()
+        self._readers.fire(None)
+        self.finished.callback(None)
+
+    def _stop_receiving(self) -> None:
+        """Stop, because a callback has raised `StopReceiveData`."""
+        raise NotImplementedError
+
+    def _callback_failed(self, failure: Failure) -> None:
+        interrupted_by_close = self._ended and isinstance(failure.value, Closed)
+        if isinstance(failure.value, StopReceiveData):
+            self._stop_receiving()
+        elif not interrupted_by_close:
+            _log.failure("a callback of {feed!r} failed", failure, feed=self)
+
+
+class EndlessFeed(Feed[T]):
+    """A feed that continues until it is stopped, unlike a query."""
+
+    def add_callback(self, *functions: Callback[T]) -> Self:
+        """
+        Add functions that receive every item, in order.
+
+        If a function returns an awaitable, the next function and the next item wait for it.
+
+        :param functions: the functions. An exception is logged, and the functions after it do not
+            receive that item. Raise `StopReceiveData` to stop everything.
+        :raises InvalidRequest: if a function cannot be called.
+        """
+        self._add_functions(functions)
+        return self

@@ -1,0 +1,379 @@
+"""Queries of the typed API."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import re
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults, succeed
+from twisted.python.failure import Failure
+from typing_extensions import Self
+
+from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import anchor_pattern
+from txserf._core.rpc.model import Ack, Answer, Member, MemberStatus, QueryResult
+from txserf._core.serf.call import Call
+from txserf._core.serf.feed import Feed
+from txserf._support.callbacks import Callback
+from txserf._support.log import Logger
+from txserf._support.waiters import Waiters
+from txserf.errors import ConnectionLost, ProtocolError, SerfError
+
+_log = Logger(namespace="txserf.serf")
+
+
+def member_filters(query: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """
+    Return the arguments of ``members-filtered`` that find the nodes of a query.
+
+    :param query: the checked arguments of ``query``.
+    :returns: the filter for the selected members. If the query has both nodes and tags, a second
+        one selects all these nodes, because a live node with other tags is not missing.
+    """
+    nodes = query["FilterNodes"]
+    tags = query["FilterTags"]
+
+    name_pattern = ""
+    if nodes:
+        # Special characters become wildcards, so the reply may contain additional members.
+        names = [re.sub("[^A-Za-z0-9_-]", ".", node) for node in nodes]
+        name_pattern = anchor_pattern("|".join(names))
+
+    by_name = {"Tags": {}, "Status": str(MemberStatus.ALIVE), "Name": name_pattern}
+    by_name_and_tags = {**by_name, "Tags": tags}
+    if nodes and tags:
+        return [by_name_and_tags, by_name]
+    return [by_name_and_tags]
+
+
+class PendingQuery(Exchange):
+    """
+    A query with the acks and answers so far.
+
+    :param expect: ends the query after this many answers. If None, it ends at its timeout, or as
+        `wait_for_all` says.
+    :param timeout: seconds that the agents wait for answers. None means their own timeout, and no
+        limit here.
+    :param on_record: called with every `Ack` and `Answer`, without duplicates.
+    :param on_unreadable: called with the error if a record cannot be decoded.
+    :param on_done: called with the `QueryResult`, or with the error that ended the query.
+    :ivar acks: the nodes that have confirmed the query, in order.
+    :ivar responses: the answers by node, in order.
+    :ivar errors: the failures that nodes have reported instead of an answer.
+    """
+
+    decodes_bodies = True
+
+    # Only queries with expect="all" need these. Starting every query with a fired Deferred instead
+    # of None would add 8 us to its 30 us.
+    _member_lookup: Deferred[Any] | None = None  # when it fires, the next two are known
+    _unanswered: set[str] | None = None  # members that have not answered yet, if known
+    _not_alive: frozenset[str] = frozenset()  # nodes of the query that are not alive
+
+    def __init__(
+        self,
+        session: Session,
+        values: Mapping[str, Any],
+        expect: int | None,
+        timeout: float | None,
+        *,
+        on_record: Callable[[Ack | Answer], None],
+        on_unreadable: Callable[[ProtocolError], None],
+        on_done: Callable[[QueryResult | BaseException], None],
+    ) -> None:
+        super().__init__(commands.QUERY, values)
+        self.acks: dict[str, None] = {}
+        self.responses: dict[str, bytes] = {}
+        self.errors: dict[str, str] = {}
+        self._session = session
+        self._expect = expect
+        self._timeout = timeout
+        self._on_record = on_record
+        self._on_unreadable = on_unreadable
+        self._on_done = on_done
+
+    def wait_for_all(self, lookup: Deferred[list[list[Member]]]) -> None:
+        """
+        End the query after the last answer of its members.
+
+        :param lookup: a Deferred of the replies to `member_filters`. If it fails, the query fails
+            with that error. It is cancelled if the query ends first.
+        """
+        self._member_lookup = lookup.addCallbacks(
+            self._members_received, self._member_lookup_failed
+        )
+
+    def abandon(self) -> None:
+        """Ignore all further records, and stop reading the members."""
+        self._session.abandon(self)
+        if self._member_lookup is not None:
+            self._member_lookup.cancel()
+
+    def result(self, complete: bool) -> QueryResult:
+        """
+        Return the acks and answers so far.
+
+        :param complete: whether the query ended normally. If nodes are missing, the result is still
+            not complete.
+        """
+        acks = list(self.acks)
+        responses = dict(self.responses)
+        errors = dict(self.errors)
+        if self._unanswered is None:
+            return QueryResult(acks, responses, complete, errors=errors)
+
+        not_alive = self._not_alive - responses.keys() - errors.keys()
+        missing = sorted(self._unanswered | not_alive)
+        return QueryResult(acks, responses, complete and not missing, missing, errors)
+
+    def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
+        if error:
+            refusal = self.command.make_error(error)
+            if "exceeds limit" in error and len(self.values["FilterNodes"]) > 1:
+                hint = "to ask many nodes, select them by tags instead of names"
+                refusal.args = (f"{refusal}; {hint}",)
+            self._on_done(refusal)
+            return
+
+        self._session.record_if_event(self)
+        self._session.deadlines.discard(self)
+        if self._timeout is not None:
+            # The agent sends the last record when the query times out.
+            self._session.deadlines.add(self._timeout + self._session.timeout, self)
+        if self._member_lookup is not None:
+            # There may be no members to wait for.
+            self._member_lookup.addCallback(self._complete_if_enough)
+
+    def records_received(self, *bodies: bytes) -> None:
+        (body,) = bodies
+        if self.at_last_record:
+            if self._member_lookup is None:
+                self._complete()
+            else:
+                self._member_lookup.addCallback(self._complete)
+            return
+
+        try:
+            record: Ack | Answer = self.command.decode_record(body)
+        except ProtocolError as error:
+            self._on_unreadable(error)
+            return
+
+        if isinstance(record, Ack):
+            self._ack_received(record)
+        else:
+            self._answer_received(record)
+
+    def _ack_received(self, ack: Ack) -> None:
+        if ack.node in self.acks:
+            return
+        self.acks[ack.node] = None
+        self._on_record(ack)
+
+    def _answer_received(self, answer: Answer) -> None:
+        if answer.node in self.responses or answer.node in self.errors:
+            return
+        if answer.error is None:
+            self.responses[answer.node] = answer.payload
+        else:
+            self.errors[answer.node] = answer.error
+        if self._unanswered is not None:
+            self._unanswered.discard(answer.node)
+        self._on_record(answer)
+        self._complete_if_enough()
+
+    def lost(self, reason: SerfError) -> None:
+        if isinstance(reason, ConnectionLost):
+            reason.result = self.result(complete=False)
+        self._on_done(reason)
+
+    def expired(self) -> None:
+        message = f"query {self.values['Name']!r}: no answer from the agent in time"
+        self._on_done(self._session.timeout_error(message))
+
+    # Ending
+
+    def _complete_if_enough(self, _: object = None) -> None:
+        if self._expect is not None:
+            enough = len(self.responses) >= self._expect
+        else:
+            enough = self._unanswered is not None and not self._unanswered
+        if enough:
+            self._complete()
+
+    def _complete(self, _: object = None) -> None:
+        if not self.done:
+            self._on_done(self.result(complete=True))
+
+    def _members_received(self, replies: list[list[Member]]) -> None:
+        # There are one or two replies; see `member_filters`.
+        selected = {member.name for member in replies[0]}
+        alive = {member.name for member in replies[-1]}
+
+        nodes = frozenset(self.values["FilterNodes"])
+        if nodes:
+            selected &= nodes
+        self._unanswered = selected - self.responses.keys() - self.errors.keys()
+        self._not_alive = nodes - alive
+
+    def _member_lookup_failed(self, failure: Failure) -> None:
+        if not self.done:
+            assert isinstance(failure.value, FirstError)
+            error = failure.value.subFailure.value
+            assert error is not None
+            self._on_done(error)
+
+
+class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
+    """
+    A query that was sent: a Deferred of its `QueryResult`. See `Serf.query`.
+
+    To receive every `Ack` and `Answer` as it arrives, use ``async for`` or `on_item`.
+    ``cancel()`` stops waiting for answers, but the nodes still receive the query.
+
+    It fails with `QueryError` if the agent refuses the query, and with `ConnectionLost` if the
+    connection is lost; the ``result`` of that error contains the answers so far. Other errors are
+    `Closed`, `Overloaded` and `RequestTimeout`. With ``expect="all"``, it also fails with
+    `RpcError` if the agent cannot list the members.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        values: Mapping[str, Any],
+        expect: int | None,
+        timeout: float | None,
+    ) -> None:
+        Feed.__init__(self, None)
+        Deferred.__init__(self, self._cancel)
+        self.name: str = values["Name"]
+        self._session = session
+        self._result: QueryResult | None = None
+        self._waiters: Waiters[None] = Waiters()
+        self._pending = PendingQuery(
+            session,
+            values,
+            expect,
+            timeout,
+            on_record=self._deliver,
+            on_unreadable=self._skip_unreadable,
+            on_done=self._finish,
+        )
+
+    def _send(self, filters: Sequence[Mapping[str, Any]]) -> None:
+        """Send the query, and look up the members that it waits for; see `member_filters`."""
+        session = self._session
+        session.deadlines.add(session.timeout, self._pending)  # for the agent's reply
+        if not filters:
+            session.submit([self._pending])
+            return
+
+        # These are sent together with the query, so that they return the members at that time.
+        calls = [
+            Call(session, commands.MEMBERS_FILTERED, arguments, session.timeout)
+            for arguments in filters
+        ]
+        lookup = gatherResults([call.result for call in calls], consumeErrors=True)
+        self._pending.wait_for_all(lookup)
+        session.submit([*calls, self._pending])
+
+    def __repr__(self) -> str:
+        acks = len(self._pending.acks)
+        responses = len(self._pending.responses)
+        return f"<Query: {self.name!r}, {acks} acks, {responses} responses>"
+
+    __str__ = __repr__
+
+    def on_item(self, *functions: Callback[Ack | Answer]) -> Self:
+        """
+        Add functions that receive every `Ack` and `Answer`, in order.
+
+        If a function returns an awaitable, the next function and the next item wait for it.
+
+        :param functions: the functions. An exception is logged, and the functions after it do not
+            receive that item. Raise `StopReceiveData` to end the query with the answers so far.
+        :raises InvalidRequest: if a function cannot be called.
+        """
+        self._add_functions(functions)
+        return self
+
+    def when_done(self) -> Deferred[QueryResult]:
+        """
+        Return another Deferred of the `QueryResult`, with the same errors.
+
+        Callbacks of the query do not change its result, and cancelling it does not cancel the
+        query.
+        """
+        if self._ended:
+            return succeed(None).addCallback(self._result_or_raise)
+        return self._waiters.wait().addCallback(self._result_or_raise)
+
+    def __await__(self) -> Generator[Any, None, QueryResult]:
+        # Twisted consumes the result of a Deferred that is awaited before it fires. Waiting for
+        # another Deferred first keeps the result for the next `await`.
+        if not self.called:
+            try:
+                yield from self._waiters.wait()
+            except CancelledError:
+                self.cancel()
+            except asyncio.CancelledError:  # in a task, see `from_twisted`
+                self.cancel()
+                raise
+        return (yield from super().__await__())
+
+    async def __anext__(self) -> Ack | Answer:
+        self._mark_error_handled()
+        return await super().__anext__()
+
+    # Ending
+
+    def _finish(self, outcome: QueryResult | BaseException, discard: bool = False) -> None:
+        if self.called:  # another call that failed in the same loss may have cancelled this one
+            return
+        self._pending.abandon()
+        if isinstance(outcome, QueryResult):
+            self._result = outcome
+            self.callback(outcome)
+        else:
+            self._fail(outcome)
+
+        self._end(self._error, discard)
+        self._waiters.fire(None)
+
+    def _fail(self, error: BaseException) -> None:
+        self._error = error
+        self.errback(error)
+        if isinstance(error, CancelledError):
+            self._mark_error_handled()
+        elif self._iterated or self._chain.functions:
+            self._mark_error_handled()
+            if not self._waiters and not self._readers:
+                _log.warn("{query!r} failed: {reason}", query=self, reason=str(error))
+
+    def _result_or_raise(self, _: None) -> QueryResult:
+        if self._error is not None:
+            self._mark_error_handled()
+            raise copy.copy(self._error)
+        assert self._result is not None
+        return self._result
+
+    def _mark_error_handled(self) -> None:
+        """Keep Twisted from logging the error of the query, but not those of its callbacks."""
+        if not self.called:
+            return
+        if isinstance(self.result, Failure) and self.result.value is self._error:
+            # Unlike an errback, awaiting leaves the failure in place for later errbacks.
+            with suppress(Exception):
+                next(super().__await__())
+
+    def _cancel(self, _: Deferred[Any]) -> None:
+        self._finish(CancelledError("the query was cancelled"))
+
+    def _stop_receiving(self) -> None:
+        self._finish(self._pending.result(complete=False), discard=True)

@@ -1,0 +1,828 @@
+"""The typed API: `Serf`, which returns values, raises exceptions and reconnects automatically."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Literal, Protocol, TypeVar, overload
+
+from msgspec import UNSET, UnsetType
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, DeferredList, fail, gatherResults
+from twisted.internet.interfaces import IReactorTime
+
+from txserf import constant
+from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.hosts import (
+    Host,
+    Hosts,
+    may_switch_nodes,
+    parse_hosts,
+    several_hosts_error,
+)
+from txserf._core.connection.session import Session
+from txserf._core.connection.state import SerfState, StateListeners
+from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import check_positive_int, check_seconds, timeout_to_nanoseconds
+from txserf._core.rpc.commands import Command
+from txserf._core.rpc.filters import parse_filter
+from txserf._core.rpc.model import Coordinate, Event, Gap, KeyReply, Member, MemberStatus
+from txserf._core.serf.advertise import Advertisement, Advertiser
+from txserf._core.serf.agent_scripts import ScriptGuard
+from txserf._core.serf.call import Call, Ping
+from txserf._core.serf.logs import LogStream
+from txserf._core.serf.other_agents import stats_of_other_agents
+from txserf._core.serf.query import Query, member_filters
+from txserf._core.serf.streams import EventStream
+from txserf._core.serf.watcher import MemberWatcher, Stats
+from txserf._support.callbacks import Callback, close_at_exit
+from txserf._support.reactors import ReactorLike
+from txserf._support.tracebacks import hides_arguments
+from txserf._support.waiters import shield
+from txserf.errors import (
+    Closed,
+    InvalidRequest,
+    JoinError,
+    Overloaded,
+    RequestTimeout,
+    RpcError,
+    SerfError,
+    failures_text,
+)
+
+_T = TypeVar("_T")
+_Service = TypeVar("_Service", covariant=True)
+
+
+class _Router(Protocol[_Service]):
+    """A `txserf.Router`, which this layer cannot import."""
+
+    def bind(self, serf: Serf) -> _Service: ...
+
+
+class Serf(Service):
+    """
+    A client that is always connected to one of your Serf agents.
+
+    ::
+
+        async with txserf.Serf("10.0.0.1,10.0.0.2") as serf:
+            print(await serf.members(status="alive"))
+
+    ``async with`` closes the connection at the end of the block. Without it, the first call
+    connects. In a Twisted application, add the `Serf` as a service.
+
+    Most methods return a Deferred, which you can cancel, and take a ``timeout`` in seconds. It
+    includes the time to connect. Bad arguments raise `InvalidRequest` immediately. Every other
+    error fails the Deferred.
+
+    The Deferred fails with `RpcError` if the agent refuses the command, and with `RequestTimeout`
+    if it does not answer in time. If a connection is lost, only commands that change something
+    fail, with `ConnectionLost`. Other errors are `AuthenticationError`, `Overloaded` if too many
+    calls are pending, and `Closed` after `close`.
+
+    :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
+        ``127.0.0.1:7373``.
+    :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
+    :param reactor: makes connections and measures time; the default is the global reactor.
+    :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
+        `constant.SERF_TIMEOUT`.
+    :param connect_timeout: seconds to connect, and again for the handshake. The default is
+        `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection; None to check it only after a
+        timeout. The default is `constant.HEARTBEAT`.
+    :raises InvalidHostURL: immediately, if the host list is not valid.
+    """
+
+    @hides_arguments
+    def __init__(
+        self,
+        hosts: Hosts = None,
+        *,
+        auth_key: str | None = None,
+        reactor: ReactorLike | None = None,
+        timeout: float | UnsetType = UNSET,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
+    ) -> None:
+        self._state = SerfState.IDLE
+        self._state_listeners = StateListeners()
+        self.session = Session(
+            parse_hosts(hosts, auth_key=auth_key),
+            reconnect=True,
+            reactor=reactor,
+            connect_timeout=connect_timeout,
+            heartbeat=heartbeat,
+            timeout=timeout,
+            report_state=self._set_state,
+        )
+        # Routers add a function that waits for their last handlers, which can still make calls.
+        self.close_hooks: list[Callable[[], Awaitable[None]]] = []
+        # While these streams are open, an isolated agent is not left: only it delivers later what
+        # it has missed.
+        self.pinned_by: set[EventStream] = set()
+        self._script_guard = ScriptGuard(self.session)
+        self.watcher = MemberWatcher(self)  # for views and routers; not public API
+        self._advertiser = Advertiser(self.session, self.watcher)
+
+    def __repr__(self) -> str:
+        return f"<Serf: {self.factory._summary}>"
+
+    # Starting and stopping
+
+    def startService(self) -> None:
+        """Start connecting."""
+        super().startService()
+        self.session.connect()
+
+    def stopService(self) -> Deferred[None]:
+        """Close the connection; see `close`."""
+        super().stopService()
+        closed = shield(Deferred.fromCoroutine(self._close()))
+        return closed.addErrback(self._script_guard.caller_cancelled)
+
+    async def _close(self) -> None:
+        """Close step by step, unless the service is started again in the meantime."""
+        if self._state is SerfState.IDLE:  # the steps would install a reactor
+            self._set_state(SerfState.CLOSED)
+            return
+
+        for hook in list(self.close_hooks):
+            await hook()
+        if not self.running:
+            self._set_state(SerfState.CLOSED)
+            # Both at the same time, because each waits a second for an agent that is gone.
+            await gatherResults([self._advertiser.close(), self._script_guard.close()])
+        if self._state is SerfState.CLOSED:
+            await self.session.disconnect()
+
+    def close(self) -> Deferred[None]:
+        """
+        Close the connection. Pending calls fail with `Closed`, and streams end.
+
+        Routers that are being stopped finish their handlers before that.
+        If you advertise tags, they are deleted first, which takes up to a second.
+        Streams wait 50 ms after your last event or query, and up to ten seconds for the agent's own
+        scripts, :ref:`so that the agent does not crash <agent-handlers>`.
+
+        If you start this `Serf` again, its views and routers continue. Streams do not, so open new
+        ones.
+
+        :returns: a Deferred of None, which fires when all sockets are closed.
+        """
+        return self.stopService()
+
+    async def __aenter__(self) -> Serf:
+        if not self.running:
+            self.startService()
+        return self
+
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        await close_at_exit(self.close, exc_type)
+
+    def when_connected(self, timeout: float | None = None) -> Deferred[Serf]:
+        """
+        Connect if necessary, and wait for the connection.
+
+        :param timeout: seconds. The default is the timeout of this `Serf`, and ``math.inf`` means
+            no limit.
+        :returns: a Deferred of this `Serf`. It fails with `RequestTimeout`, which says why there is
+            no connection, with `AuthenticationError` if all hosts refuse the RPC key, or with
+            `Closed`.
+        """
+        if self._state is SerfState.CLOSED:
+            return fail(Closed("this Serf is closed"))
+
+        self._ensure_started()
+        self.session.connect()  # it may have given up
+        connected = self.session.factory.when_connected().addCallback(lambda _: self)
+        return self.session.add_timeout(connected, timeout, "not connected")
+
+    # The state
+
+    @property
+    def state(self) -> SerfState:
+        """What this `Serf` is doing, as a `SerfState`."""
+        return self._state
+
+    def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:
+        """
+        Call a function whenever `state` changes. This does not start the `Serf`.
+
+        :param function: receives every new `SerfState`, in order, shortly after the change.
+            Exceptions are logged.
+        :returns: a function that ends these calls.
+        :raises InvalidRequest: if *function* is not callable.
+        """
+        return self._state_listeners.add(function)
+
+    def _set_state(self, state: SerfState) -> None:
+        stays_closed = self._state is SerfState.CLOSED and not self.running
+        if state is not self._state and not stays_closed:
+            self._state = state
+            if self._state_listeners:  # reading the clock may install a reactor
+                self._state_listeners.notify(state, self.clock)
+
+    @property
+    def hosts(self) -> tuple[Host, ...]:
+        """The agents to which this `Serf` may connect."""
+        return self.factory.hosts
+
+    @property
+    def connected_host(self) -> Host | None:
+        """The agent to which this `Serf` is connected, or None."""
+        return self.factory.connected_host
+
+    @property
+    def connections(self) -> int:
+        """How many times this `Serf` has connected."""
+        return self.factory.connections
+
+    @property
+    def failovers(self) -> int:
+        """How many times this `Serf` has switched to another agent."""
+        return self.factory.failovers
+
+    @property
+    def factory(self) -> SerfClientFactory:
+        """The connection factory. Its attributes, such as ``maxDelay``, control the backoff."""
+        return self.session.factory
+
+    @property
+    def clock(self) -> IReactorTime:
+        """
+        The source of time, an ``IReactorTime``: your reactor or the global one.
+
+        As with all interfaces of Twisted, mypy needs the plugin mypy-zope to accept calls of its
+        methods.
+        """
+        return self.session.clock
+
+    @property
+    def why_disconnected(self) -> str | None:
+        """The reason why there is no connection, or None if there is one."""
+        if self.factory.open_connection is not None:
+            return None
+        failures = failures_text(self.session.last_failures)
+        if failures:
+            return f"not connected: {failures}"
+        return "not connected"
+
+    # Members
+
+    def members(
+        self,
+        *,
+        name: str | None = None,
+        status: str | None = None,
+        tags: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+    ) -> Deferred[list[Member]]:
+        """
+        Return the members, sorted by name.
+
+        The filters are regular expressions (Go's RE2) that must match the whole value. All of them
+        must match.
+
+        :param name: the name of the member.
+        :param status: ``alive``, ``leaving``, ``left`` or ``failed``.
+        :param tags: tags and their values, such as ``{"role": "web|db"}``. A member without the tag
+            never matches.
+        :returns: a Deferred of a list of `Member`. It fails with `RpcError` if a filter is not a
+            valid regular expression.
+        :raises InvalidRequest: immediately, if *name* is empty, or no member can have this
+            *status*.
+
+        Wire: ``members``, or ``members-filtered`` with patterns in the form ``^(?:pattern)$``.
+        """
+        if name is None and status is None and tags is None:
+            return self._call(commands.MEMBERS, timeout).result
+
+        _check_member_filters(name, status)
+        arguments = {"name": name, "status": status, "tags": tags}
+        filters = {key: value for key, value in arguments.items() if value is not None}
+        call = self._call(commands.MEMBERS_FILTERED, timeout, **filters)
+        return call.result.addCallback(_members_with_tags, tags or {})
+
+    def me(self, *, timeout: float | None = None) -> Deferred[Member]:
+        """
+        Return the agent's own member.
+
+        :returns: a Deferred of a `Member`.
+
+        Wire: ``stats`` for the name of the node, then ``members-filtered``.
+        """
+
+        async def find_member() -> Member:
+            stats = await self.stats(timeout=timeout)
+            name = stats["agent"]["name"]
+            (member,) = await self.members(name=re.escape(name), timeout=timeout)
+            return member
+
+        return Deferred.fromCoroutine(find_member())
+
+    def join(
+        self, addresses: Iterable[str], *, replay: bool = False, timeout: float | None = None
+    ) -> Deferred[int]:
+        """
+        Make the agent join a cluster.
+
+        :param addresses: gossip addresses of members, as ``HOST:PORT``. An address that does not
+            answer can take 10 seconds or more. Other calls do not have to wait, but an agent
+            carries out one join after another.
+        :param replay: whether streams also receive past user events.
+        :returns: a Deferred of the number of joined addresses. It fails with `JoinError` unless all
+            of them were joined.
+
+        Wire: ``join``.
+        """
+        call = self._call(commands.JOIN, timeout, addresses=addresses, replay=replay)
+        requested = len(call.values["Existing"])
+
+        def check_all_joined(joined: int) -> int:
+            if joined < requested:
+                message = f"only {joined} of {requested} addresses were joined"
+                raise JoinError(command="join", message=message, joined=joined)
+            return joined
+
+        return call.result.addCallback(check_all_joined)
+
+    def leave(self, *, timeout: float | None = None) -> Deferred[None]:
+        """
+        Make the agent leave its cluster and exit.
+
+        :returns: a Deferred of None. It fails with `ConnectionLost` if the agent exits before it
+            has answered, for example because another program has sent ``leave``, too.
+
+        Wire: ``leave``. The agent answers after a second or more, then closes all connections.
+        """
+        return self._call(commands.LEAVE, timeout).result
+
+    def force_leave(
+        self, node: str, *, prune: bool = False, timeout: float | None = None
+    ) -> Deferred[None]:
+        """
+        Mark a failed member as left.
+
+        :param node: the name of the member. An unknown name is not an error.
+        :param prune: whether to remove the member from the list. Never prune a live member,
+            because this blocks the agent for several seconds.
+
+        Wire: ``force-leave``.
+        """
+        return self._call(commands.FORCE_LEAVE, timeout, node=node, prune=prune).result
+
+    def set_tags(
+        self,
+        tags: Mapping[str, str] = {},
+        *,
+        delete: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> Deferred[None]:
+        """
+        Change tags of the agent's node. Other tags stay as they are.
+
+        Changes take effect in :ref:`the order of the calls <order-of-calls>`.
+
+        :param tags: tags and their values.
+        :param delete: tags to delete. A tag that is also in *tags* is set.
+
+        Wire: ``tags``. All tags of a node together can have 512 bytes when encoded. After a
+        refusal, an empty ``tags`` removes the oversized ones from the agent's ``-tags-file``.
+        A busy agent answers "timeout waiting for update broadcast" after five seconds. It has set
+        the tags and continues to gossip them, so the call succeeds.
+        """
+        return self._call(commands.TAGS, timeout, tags=tags, delete=delete).result
+
+    def advertise(self, tags: Mapping[str, str], *, any_node: bool = False) -> Advertisement:
+        """
+        Set tags of the agent's node, and keep them until you withdraw them.
+
+        Existing values are replaced. Later, a tag is set again whenever it is missing, for example
+        after the agent was restarted. `Advertisement.withdraw` and `close` delete the tags that
+        still have the advertised value.
+
+        If several programs advertise a tag, it remains until the last of them ends, with
+        interruptions of a second or two. If you advertise a tag twice, the later value counts
+        until it is withdrawn.
+
+        :param tags: tags and their values.
+        :param any_node: allow several hosts. Every node that is used then gets the tags, and only
+            the last one loses them at the end. See :ref:`any-node`.
+        :returns: an `Advertisement`, immediately. Failures are logged, and txserf tries again
+            later.
+        :raises InvalidRequest: for a bad argument, or for several hosts without *any_node*;
+            `Closed` after `close`.
+
+        Wire: ``stats`` for the current tags of the node, then ``tags`` for the differences.
+        """
+        values = commands.TAGS.typed_arguments({"tags": tags})
+        commands.TAGS.body(values)  # raises now if the tags cannot be encoded
+        if may_switch_nodes(self.hosts) and not any_node:
+            raise several_hosts_error("advertise()")
+        self._ensure_started()
+        return self._advertiser.add(values["Tags"])
+
+    # Events and queries
+
+    def event(
+        self,
+        name: str,
+        payload: bytes | str = b"",
+        *,
+        coalesce: bool = False,
+        timeout: float | None = None,
+    ) -> Deferred[None]:
+        """
+        Send a user event to all nodes.
+
+        :param name: the name of the event.
+        :param payload: the payload; str is sent as UTF-8. Name and payload together can have 512
+            bytes by default.
+        :param coalesce: whether agents may deliver only the last of several events with this name
+            that are sent within a second.
+        :returns: a Deferred of None, which fires when the agent has accepted the event.
+
+        Wire: ``event``.
+        """
+        call = self._call(commands.EVENT, timeout, name=name, payload=payload, coalesce=coalesce)
+        return call.result
+
+    def query(
+        self,
+        name: str,
+        payload: bytes | str = b"",
+        *,
+        nodes: Iterable[str] | None = None,
+        tags: Mapping[str, str] = {},
+        acks: bool = True,
+        timeout: float | None = None,
+        relay_factor: int = 0,
+        expect: int | Literal["all"] | None = None,
+    ) -> Query:
+        """
+        Ask the nodes a question.
+
+        :param name: the name of the query.
+        :param payload: the payload; str is sent as UTF-8.
+        :param nodes: the names of the nodes to ask. None asks all; an empty list is refused.
+        :param tags: regular expressions by tag, as for `members`. If one of them is not valid, no
+            node answers. An empty pattern is refused, because it would reach every node without the
+            tag.
+        :param acks: whether nodes confirm that they have received the query.
+        :param timeout: seconds for the answers, at least 0.001. The default is the agent's own
+            timeout, which grows with the cluster and is about 3 s for up to nine nodes.
+        :param relay_factor: how many other nodes also carry each answer back, from 0 to 255.
+        :param expect: when to end before the timeout: after this many answers, or with ``"all"``
+            when all live nodes that the query selects have answered. ``QueryResult.missing`` then
+            names the others. A reported failure ends the wait for its node, but does not count
+            toward a number.
+        :returns: a `Query`, which is a Deferred of the `QueryResult`. You can also iterate over its
+            `Ack` and `Answer` items.
+        :raises InvalidRequest: immediately, for a bad argument.
+
+        Wire: ``query``, with patterns in the form ``^(?:pattern)$``. With ``expect="all"``, one or
+        two ``members-filtered`` are sent first.
+        """
+        expected_count = _check_expect(expect)
+        arguments: dict[str, object] = {
+            "name": name,
+            "payload": payload,
+            "tags": tags,
+            "acks": acks,
+            "timeout": timeout_to_nanoseconds(timeout),
+            "relay_factor": relay_factor,
+        }
+        if nodes is not None:
+            arguments["nodes"] = nodes
+        values = commands.QUERY.typed_arguments(arguments)
+
+        if nodes is not None and not values["FilterNodes"]:
+            raise InvalidRequest("query: nodes is empty; leave it out to ask all nodes")
+        if "" in values["FilterNodes"]:
+            raise InvalidRequest("query: nodes contains an empty name")
+        if "" in tags or "" in tags.values():
+            raise InvalidRequest("query: tags contains an empty name or pattern")
+
+        filters = []
+        if expect == "all":
+            filters = member_filters(values)
+
+        query = Query(self.session, values, expected_count, timeout)
+        try:
+            self._ensure_started()
+            self.session.check_capacity(1 + len(filters))
+        except (Closed, Overloaded) as error:
+            query._finish(error)
+        else:
+            query._send(filters)
+        return query
+
+    def handling(self, router: _Router[_Service], **options: Any) -> _Service:
+        """
+        Run the handlers of a `Router` during an ``async with`` block.
+
+        The block begins when they receive every event, and its end waits for them.
+
+        :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
+        :returns: the service of the router.
+        :raises InvalidRequest: for an invalid option.
+        """
+        return router.bind(self, **options)
+
+    @overload
+    def stream(
+        self, type: str = "*", *, buffer: int | None = None, gaps: Literal[False] = False
+    ) -> EventStream[Event]: ...
+    @overload
+    def stream(
+        self, type: str = "*", *, buffer: int | None = None, gaps: bool
+    ) -> EventStream[Event | Gap]: ...
+    def stream(
+        self, type: str = "*", *, buffer: int | None = None, gaps: bool = False
+    ) -> EventStream:
+        """
+        Follow events.
+
+        :param type: event types, such as ``user:deploy,member-failed,query``; ``*`` selects
+            everything.
+        :param buffer: how many events may wait for a slow reader before the oldest is discarded.
+            The default is ``constant.STREAM_BUFFER``, which is 8,192.
+        :param gaps: whether to deliver a `Gap` where events may be missing.
+        :returns: an `EventStream`, immediately. It is opened again after every loss.
+        :raises InvalidRequest: for a bad argument, such as an unknown event type; `Closed`
+            after `close`. If the agent refuses the stream, `EventStream.when_active` and the
+            iteration fail with `RpcError`.
+
+        Wire: ``stream``.
+        """
+        values = commands.STREAM.typed_arguments({"type": type})
+        try:
+            parse_filter(values["Type"])
+        except InvalidRequest as error:
+            raise InvalidRequest(f"stream: {error}") from None
+        if not isinstance(gaps, bool):
+            raise InvalidRequest(f"stream: gaps must be bool, not {gaps!r}")
+        buffer = _check_buffer("stream", buffer)
+
+        self._ensure_started()
+        self.session.check_capacity()
+        stream: EventStream = EventStream(self.session, self._script_guard, values, buffer, gaps)
+        self.pinned_by.add(stream)
+        stream.finished.addCallback(lambda _: self.pinned_by.discard(stream))
+        return stream
+
+    def monitor(self, level: str = "INFO", *, buffer: int | None = None) -> LogStream:
+        """
+        Follow the agent's log, beginning with the last 512 lines.
+
+        :param level: the lowest level: ``TRACE``, ``DEBUG``, ``INFO``, ``WARN`` or ``ERR``.
+        :param buffer: see `stream`.
+        :returns: a `LogStream` of `LogLine`, immediately.
+        :raises InvalidRequest: for a bad argument; `Closed` after `close`.
+
+        Wire: ``monitor``. An agent allows one for each connection, so a second stream needs another
+        `Serf`.
+        """
+        values = commands.MONITOR.typed_arguments({"level": level})
+        log_level = values["LogLevel"].upper()
+        if log_level not in commands.LOG_LEVELS:
+            choices = ", ".join(commands.LOG_LEVELS)
+            raise InvalidRequest(f"monitor: {level!r} is not a level; use {choices}")
+        buffer = _check_buffer("monitor", buffer)
+
+        self._ensure_started()
+        self.session.check_capacity()
+        return LogStream(self.session, self._script_guard, log_level, buffer)
+
+    # Gossip keys
+
+    @hides_arguments
+    def install_key(self, key: str, *, timeout: float | None = None) -> Deferred[KeyReply]:
+        """
+        Add a gossip key to the keyring of every node.
+
+        :param key: 16, 24 or 32 bytes in base64.
+        :returns: a Deferred of a `KeyReply`. It fails with `KeyringError` if a node fails or does
+            not answer.
+
+        Wire: ``install-key``.
+        """
+        return self._call(commands.INSTALL_KEY, timeout, key=key).result
+
+    @hides_arguments
+    def use_key(self, key: str, *, timeout: float | None = None) -> Deferred[KeyReply]:
+        """Encrypt with this gossip key from now on; see `install_key`. Wire: ``use-key``."""
+        return self._call(commands.USE_KEY, timeout, key=key).result
+
+    @hides_arguments
+    def remove_key(self, key: str, *, timeout: float | None = None) -> Deferred[KeyReply]:
+        """Remove a gossip key from every keyring; see `install_key`. Wire: ``remove-key``."""
+        return self._call(commands.REMOVE_KEY, timeout, key=key).result
+
+    def list_keys(self, *, timeout: float | None = None) -> Deferred[KeyReply]:
+        """
+        Return the gossip keys of all nodes in ``KeyReply.keys``; see `install_key`.
+
+        Wire: ``list-keys``. With 20 or more gossip keys, it crashes agents older than 0.9.8.
+        """
+        return self._call(commands.LIST_KEYS, timeout).result
+
+    # The agent and the network
+
+    def stats(self, *, timeout: float | None = None) -> Deferred[dict[str, dict[str, str]]]:
+        """
+        Return information about the agent: ``{section: {name: text}}``.
+
+        Wire: ``stats``.
+        """
+        return self._call(commands.STATS, timeout).result
+
+    def coordinate(self, node: str, *, timeout: float | None = None) -> Deferred[Coordinate | None]:
+        """
+        Return the coordinate of a node.
+
+        :param node: the name of the node, not an address.
+        :returns: a Deferred of a `Coordinate`, or None if the agent does not know it yet.
+
+        Wire: ``get-coordinate``.
+        """
+        return self._call(commands.GET_COORDINATE, timeout, node=node).result
+
+    def rtt(self, a: str, b: str, *, timeout: float | None = None) -> Deferred[float]:
+        """
+        Estimate the round trip between two nodes.
+
+        :param a: the name of a node.
+        :param b: the name of another node.
+        :returns: a Deferred of the seconds. It fails with `RpcError` if the agent does not know
+            both coordinates, or if they have different numbers of dimensions.
+
+        Wire: ``get-coordinate`` for both nodes.
+        """
+        # Check the second name before the request for the first one is sent.
+        commands.GET_COORDINATE.typed_arguments({"node": b})
+
+        lookups = [self.coordinate(node, timeout=timeout) for node in (a, b)]
+        return DeferredList(lookups, consumeErrors=True).addCallback(_estimate_rtt, a, b)
+
+    def ping(self, *, timeout: float | None = None) -> Deferred[float]:
+        """
+        Measure a round trip to the agent.
+
+        :returns: a Deferred of the seconds, without the time to connect.
+
+        Wire: ``stop`` for a stream that does not exist.
+        """
+        seq = self.session.next_seq()
+        return self._call(commands.STOP, timeout, Ping, seq=seq).result
+
+    # For the other packages of txserf
+
+    def replace_hosts(self, hosts: tuple[Host, ...]) -> None:
+        """
+        Use these hosts and their RPC keys from the next connection on.
+
+        :meta private:
+        """
+        self.factory.hosts = hosts
+
+    def set_backoff(self, max_delay: float, max_retries: int | None = None) -> None:
+        """
+        Limit the seconds between two rounds over the hosts, and the number of further rounds.
+
+        :meta private:
+        """
+        self.factory.maxDelay = max_delay
+        self.factory.maxRetries = max_retries
+
+    def stats_of_other_agents(self) -> Deferred[list[tuple[Host, Stats]]]:
+        """
+        Return the ``stats`` of the other hosts that answer, in the order of a failover.
+
+        :meta private:
+        """
+        return Deferred.fromCoroutine(stats_of_other_agents(self.session))
+
+    def switch_to(self, host: Host, reason: SerfError) -> None:
+        """
+        Drop the connection because of *reason*, and try *host* next.
+
+        :meta private:
+        """
+        self.session.switch_to(host, reason)
+
+    def when_safe_to_switch(self) -> Deferred[None]:
+        """
+        Wait until the agent would survive the end of all streams; see `ScriptGuard`.
+
+        :meta private:
+        """
+        return self._script_guard.when_safe()
+
+    def add_timeout(self, deferred: Deferred[_T], timeout: float | None, what: str) -> Deferred[_T]:
+        """
+        Limit a wait; see `Session.add_timeout`.
+
+        :meta private:
+        """
+        return self.session.add_timeout(deferred, timeout, what)
+
+    def timeout_error(self, message: str) -> RequestTimeout:
+        """
+        Return an error that also says why there is no connection.
+
+        :meta private:
+        """
+        return self.session.timeout_error(message)
+
+    # Internals
+
+    def _ensure_started(self) -> None:
+        if self._state is SerfState.CLOSED:
+            raise Closed("this Serf is closed")
+        if self._state is SerfState.IDLE:
+            self.startService()
+
+    def _call(
+        self,
+        command: Command,
+        timeout: float | None,
+        call_class: type[Call] = Call,
+        /,
+        **arguments: Any,
+    ) -> Call:
+        """Check the arguments, and send the command. Only a bad argument raises."""
+        values: Mapping[str, Any] = {}
+        if command.args:
+            values = command.typed_arguments(arguments)
+        if timeout is None:
+            timeout = self.session.timeout
+        else:
+            timeout = check_seconds(timeout, f"{command.name}: timeout")
+
+        try:
+            self._ensure_started()
+            self.session.check_capacity()
+        except (Closed, Overloaded) as error:
+            call = call_class(self.session, command, values, None)
+            call.lost(error)
+            return call
+
+        call = call_class(self.session, command, values, timeout)
+        self.session.submit([call])
+        return call
+
+
+def _check_member_filters(name: object, status: object) -> None:
+    if name == "":
+        raise InvalidRequest("members: name is empty; leave it out to select all")
+    if status == "":
+        raise InvalidRequest("members: status is empty; leave it out to select all")
+
+    is_plain_word = isinstance(status, str) and status.isalpha()
+    if is_plain_word and status not in list(MemberStatus):
+        raise InvalidRequest(
+            f"members: {str(status)!r} is not a status; use alive, leaving, left or failed"
+        )
+
+
+def _check_expect(value: object) -> int | None:
+    """Return the number of answers that ends a query, or None if there is no fixed number."""
+    if value is None or value == "all":
+        return None
+    try:
+        return check_positive_int(value, "query: expect")
+    except InvalidRequest:
+        message = f"query: expect must be an int of at least 1, or 'all', not {value!r}"
+        raise InvalidRequest(message) from None
+
+
+def _check_buffer(command: str, value: object) -> int:
+    if value is None:
+        return constant.STREAM_BUFFER
+    return check_positive_int(value, f"{command}: buffer")
+
+
+def _members_with_tags(members: list[Member], tags: Mapping[str, str]) -> list[Member]:
+    # Agents treat a missing tag as an empty string, which ".*" matches.
+    return [member for member in members if member.tags.keys() >= tags.keys()]
+
+
+def _estimate_rtt(results: list[tuple[bool, Any]], a: str, b: str) -> float:
+    """Return the distance of the coordinates of *a* and *b*, from a `DeferredList` of both."""
+    command = commands.GET_COORDINATE.name
+    coordinates: list[Coordinate] = []
+    for node, (succeeded, result) in zip((a, b), results, strict=True):
+        if not succeeded:
+            result.raiseException()
+        if result is None:
+            raise RpcError(command=command, message=f"the agent has no coordinate of {node!r}")
+        coordinates.append(result)
+
+    first, second = coordinates
+    try:
+        return first.distance_to(second)
+    except ValueError as error:  # their agents are configured differently
+        message = f"cannot compare {a!r} and {b!r}: {error}"
+        raise RpcError(command=command, message=message) from None

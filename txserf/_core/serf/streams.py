@@ -1,0 +1,317 @@
+"""Streams that survive the loss of an agent: their base class, and the stream of events."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.python.failure import Failure
+from typing_extensions import Self, TypeVar
+
+from txserf._core.connection.exchange import Connection, Exchange, Reply
+from txserf._core.connection.session import Session
+from txserf._core.rpc import commands
+from txserf._core.rpc.commands import Command
+from txserf._core.rpc.model import Gap, QueryEvent
+from txserf._core.serf.agent_scripts import ScriptGuard
+from txserf._core.serf.call import Call
+from txserf._core.serf.feed import EndlessFeed
+from txserf._support.callbacks import Callback, close_at_exit
+from txserf._support.log import Logger
+from txserf._support.waiters import Waiters
+from txserf.errors import (
+    Closed,
+    ConnectionLost,
+    Overloaded,
+    ProtocolError,
+    SerfError,
+    reason_text,
+)
+
+_log = Logger(namespace="txserf.serf")
+
+T = TypeVar("T", default=Any)
+
+
+class Subscription(Exchange):
+    """
+    A ``stream`` or ``monitor`` request that is sent again after every loss.
+
+    :param on_active: called whenever an agent has registered the subscription.
+    :param on_records: called with the decoded records that arrived together.
+    :param on_unreadable: called with the error if a record cannot be decoded.
+    :param on_interrupted: called after a loss, with the time from which records may be missing.
+    :param on_error: called with the error that ends the subscription.
+    """
+
+    decodes_bodies = True
+
+    def __init__(
+        self,
+        session: Session,
+        guard: ScriptGuard,
+        command: Command,
+        values: Mapping[str, Any],
+        *,
+        on_active: Callable[[], None],
+        on_records: Callable[..., None],
+        on_unreadable: Callable[[ProtocolError], None],
+        on_interrupted: Callable[[float], None],
+        on_error: Callable[[SerfError], None],
+    ) -> None:
+        super().__init__(command, values)
+        self._session = session
+        self._guard = guard
+        self._on_active = on_active
+        self._on_records = on_records
+        self._on_unreadable = on_unreadable
+        self._on_interrupted = on_interrupted
+        self._on_error = on_error
+        self._add_to_guard()
+
+    def _add_to_guard(self) -> None:
+        if self.command is commands.STREAM:
+            self._guard.add(self)
+
+    def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
+        if error:
+            self._on_error(self.command.make_error(error))
+            return
+
+        if self.command is commands.STREAM:
+            self._guard.check()
+
+        # The agent replies shortly before it registers the stream, but processes the next request
+        # only after that.
+        assert self.connection is not None
+        self.connection.ping().addCallbacks(self._confirmed, _ignore_connection_error)
+
+    def _confirmed(self, _: Reply) -> None:
+        if not self.done:
+            self._on_active()
+
+    def records_received(self, *bodies: bytes) -> None:
+        decode = self.command.decode_record
+        records = []
+        for body in bodies:
+            try:
+                record = decode(body)
+            except ProtocolError as error:
+                self._on_unreadable(error)
+                continue
+            if type(record) is QueryEvent:
+                # Only the connection that delivered a query can answer it.
+                assert self.connection is not None
+                record = record.bound(partial(self._respond, self.connection))
+            records.append(record)
+        self._on_records(*records)
+
+    def _respond(self, connection: Connection, id: int, payload: bytes) -> Deferred[None]:
+        values = commands.RESPOND.typed_arguments({"id": id, "payload": payload})
+        if not connection.is_open:
+            message = (
+                f"cannot answer, because the connection to {connection.host} "
+                "that delivered the query was lost"
+            )
+            return fail(ConnectionLost(message, host=connection.host))
+
+        try:
+            self._session.check_capacity()
+        except Overloaded as error:
+            return fail(error)
+
+        call = Call(self._session, commands.RESPOND, values, self._session.timeout)
+        call.connection = connection
+        connection.send([call])
+        return call.result
+
+    def interrupted(self, gap_start: float) -> None:
+        self._add_to_guard()  # the next agent may have other scripts
+        self._on_interrupted(gap_start)
+
+    def lost(self, reason: SerfError) -> None:
+        if isinstance(reason, ConnectionLost):
+            # Streams survive a loss, so the program has closed the `Serf` at the same moment.
+            reason = Closed("this program closed the connection")
+        self._on_error(reason)
+
+    def stop(self) -> Deferred[None]:
+        """Stop the subscription at the agent. The Deferred fires when that is done."""
+        was_done = self.done
+        self._session.mark_done(self)
+        if was_done:
+            return succeed(None)
+        return self._guard.stop(self)
+
+
+def _ignore_connection_error(failure: Failure) -> None:
+    failure.trap(SerfError)
+
+
+class Stream(EndlessFeed[T], Generic[T]):
+    """The base class of streams of events and of log lines."""
+
+    def __init__(
+        self,
+        session: Session,
+        guard: ScriptGuard,
+        command: Command,
+        values: Mapping[str, Any],
+        buffer: int,
+    ) -> None:
+        super().__init__(buffer)
+        self._session = session
+        self._is_active = False
+        self._was_active = False
+        self._waiters: Waiters[None] = Waiters()
+        self._subscription = Subscription(
+            session,
+            guard,
+            command,
+            values,
+            on_active=self._activated,
+            on_records=self._records_received,
+            on_unreadable=self._skip_unreadable,
+            on_interrupted=self._interrupted,
+            on_error=self._failed,
+        )
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        await close_at_exit(self.stop, exc_type)
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the stream receives everything that is sent now."""
+        return self._is_active and not self._ended
+
+    async def _wait_for_item(self) -> None:
+        try:
+            if not self._was_active:
+                await self.when_active()
+            await super()._wait_for_item()
+        except Closed:
+            raise StopAsyncIteration from None
+
+    def when_active(self, timeout: float | None = None) -> Deferred[None]:
+        """
+        Wait until the stream receives everything that is sent from then on.
+
+        :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
+            limit.
+        :returns: a Deferred of None, which you can cancel. It fails with `RequestTimeout` if no
+            agent answers in time, with `RpcError` if the agent refuses the stream, or with the
+            error that ended it.
+        """
+        if self._ended:
+            return fail(self._end_reason())
+        if self._is_active:
+            return succeed(None)
+        return self._session.add_timeout(self._waiters.wait(), timeout, f"{self!r}: not open")
+
+    def stop(self) -> Deferred[None]:
+        """
+        Stop the stream, also at the agent. Items that wait for a reader are discarded.
+
+        :returns: a Deferred of None, which fires when the agent has stopped the stream. It never
+            fails. It waits for up to ten seconds while this :ref:`could crash the agent
+            <agent-handlers>`.
+        """
+        stopping = self._subscription.stop()
+        self._finish(None, discard=True)
+        return stopping
+
+    def _stop_receiving(self) -> None:
+        self.stop()
+
+    # Called by the `Subscription`
+
+    def _activated(self) -> None:
+        self._is_active = True
+        self._was_active = True
+        self._waiters.fire(None)
+
+    def _interrupted(self, gap_start: float) -> None:
+        self._is_active = False
+
+    def _records_received(self, *records: T) -> None:
+        self._deliver(*records)
+
+    def _failed(self, reason: SerfError) -> None:
+        caller_gets_error = self._iterated or bool(self._waiters)
+        if not caller_gets_error and not isinstance(reason, Closed):
+            _log.error("{stream!r} has ended: {reason}", stream=self, reason=reason_text(reason))
+        self._finish(reason)
+
+    def _finish(self, error: SerfError | None, discard: bool = False) -> None:
+        self._end(error, discard)
+        self._waiters.fail(self._end_reason())
+
+    def _end_reason(self) -> BaseException:
+        if self._error is None:
+            return Closed("the stream has ended")
+        return copy.copy(self._error)
+
+
+class EventStream(Stream[T]):
+    """
+    The events that match a filter, in order; see `Serf.stream`.
+
+    Iterate over them with ``async for``, or add callbacks. ``async with`` stops the stream at the
+    end of the block.
+
+    :ivar lost_at: the start of the current `Gap`, in seconds of the reactor's clock. None while
+        events arrive, and without ``gaps=True``.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        guard: ScriptGuard,
+        values: Mapping[str, Any],
+        buffer: int,
+        gaps: bool,
+    ) -> None:
+        super().__init__(session, guard, commands.STREAM, values, buffer)
+        self.type: str = values["Type"]
+        self._report_gaps = gaps
+        self.lost_at: float | None = None
+
+        session.submit([self._subscription])
+
+    def __repr__(self) -> str:
+        return f"<EventStream: {self.type}>"
+
+    if TYPE_CHECKING:
+        # A function may be for one type of event, because the filter selects only that type.
+        def add_callback(self, *functions: Callback[Any]) -> Self: ...
+
+    # Called by the `Subscription`
+
+    def _activated(self) -> None:
+        self._deliver_gap()
+        super()._activated()
+
+    def _interrupted(self, gap_start: float) -> None:
+        if self._report_gaps and self.lost_at is None:
+            self.lost_at = gap_start
+        super()._interrupted(gap_start)
+
+    def _records_received(self, *records: T) -> None:
+        self._deliver_gap()  # nothing is missed after the first event
+        super()._records_received(*records)
+
+    def _failed(self, reason: SerfError) -> None:
+        self._deliver_gap()
+        super()._failed(reason)
+
+    def _deliver_gap(self) -> None:
+        if self.lost_at is not None:
+            gap: Any = Gap(self.lost_at, self._session.clock.seconds())
+            self.lost_at = None
+            self._deliver(gap)

@@ -1,0 +1,134 @@
+"""
+Callbacks that run beside the reactor, in tasks or threads.
+
+The end of the program would cut them off, so closing an object waits for its callbacks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import Context, ContextVar, copy_context
+from functools import wraps
+from typing import Any
+from weakref import WeakSet
+
+from twisted.internet.defer import Deferred, TimeoutError
+
+from txserf import constant
+from txserf._support.log import Logger
+from txserf._support.reactors import time_source
+from txserf._support.waiters import Waiters
+
+_log = Logger(namespace="txserf.serf")
+
+#: Whether the caller is a callback or a handler.
+in_callback: ContextVar[bool] = ContextVar("in_callback", default=False)
+
+
+def callback_context() -> Context:
+    """Return the context for a function that the caller adds."""
+    context = copy_context()
+    context.run(in_callback.set, True)
+    return context
+
+
+class CallbackGroup:
+    """
+    The running callbacks of a `Serf`, view or stream. Use it only on the reactor.
+
+    :param parent: the group of the owner. Closing that also closes this group.
+    :param endless: whether new items may arrive all the time, so that closing has to discard them.
+    :ivar closed: fires whenever the group has been closed.
+    """
+
+    def __init__(self, parent: CallbackGroup | None = None, *, endless: bool = False) -> None:
+        self.closed: Waiters[None] = Waiters()
+        self._endless = endless
+        self._discarding = False
+        self._running: set[Deferred[Any]] = set()
+        self._finished: Waiters[None] = Waiters()
+        self._parent = parent  # keeps it alive, so that its own parent still finds this group
+        self._children: WeakSet[CallbackGroup] = WeakSet()
+        if parent is not None:
+            parent._children.add(self)
+
+    def track(self, start: Callable[..., object]) -> Callable[..., object]:
+        """Return a callback for the Twisted object. *start* returns a Deferred if it continues."""
+        return wraps(start)(lambda *args: self._call(start, *args))
+
+    def _call(self, start: Callable[..., object], *args: object) -> Deferred[Any] | None:
+        if self._discarding:
+            return None
+        running = start(*args)
+        if not isinstance(running, Deferred):
+            return None
+
+        self._running.add(running)
+        done: Deferred[Any] = Deferred()
+
+        def finish(result: object) -> None:
+            was_abandoned = running not in self._running
+            self._running.discard(running)
+            done.callback(None if was_abandoned else result)  # this may start the next callback
+            self._finished.fire(None)
+
+        running.addBoth(finish)
+        return done
+
+    async def close(
+        self, close_object: Callable[[], Deferred[None] | None], reactor: object, wait: bool
+    ) -> None:
+        """
+        Let the callbacks finish while they can still make calls, and then close their object.
+
+        :param reactor: None for that of the running event loop.
+        :param wait: false if the caller is a callback, which must not wait for itself.
+        """
+        for group in self._with_descendants():
+            group._discarding = group._endless
+
+        try:
+            drained = wait and await self._drain(reactor)
+        finally:  # the caller may cancel the wait, but not the closing
+            closing = close_object()
+            for group in self._with_descendants():
+                group.closed.fire(None)
+
+        if closing is not None:
+            await closing
+        if drained:
+            await self._drain(reactor)  # closing calls the functions of `on_state_change`
+
+    async def _drain(self, reactor: object) -> bool:
+        """Return whether all callbacks finish in time. Give up on those that do not."""
+        if not self._busy_groups():
+            return True
+
+        clock = time_source(reactor)
+        timeout = constant.DRAIN_TIMEOUT
+        deadline = clock.seconds() + timeout
+        try:
+            while busy := self._busy_groups():
+                remaining = max(0, deadline - clock.seconds())
+                await busy[0]._finished.wait().addTimeout(remaining, clock)
+            return True
+        except TimeoutError:
+            _log.warn("a callback has not finished within {timeout} s; closing", timeout=timeout)
+            return False
+        finally:
+            for group in self._with_descendants():
+                group._abandon()
+
+    def _abandon(self) -> None:
+        abandoned, self._running = self._running, set()
+        for running in abandoned:
+            running.cancel()
+
+    def _busy_groups(self) -> list[CallbackGroup]:
+        return [group for group in self._with_descendants() if group._running]
+
+    def _with_descendants(self) -> list[CallbackGroup]:
+        groups = [self]
+        for child in list(self._children):
+            groups += child._with_descendants()
+        return groups

@@ -1,0 +1,55 @@
+"""The logger of all modules. It escapes control characters, which may come from the cluster."""
+
+from __future__ import annotations
+
+import io
+import sys
+from contextvars import ContextVar
+from typing import IO, Any
+
+from twisted.python.failure import Failure
+from twisted.python.reflect import safe_repr, safe_str
+
+from twisted import logger
+from txserf._support.text import printable
+
+# If a thread sets this, its events go there instead of to Twisted's global observers.
+thread_observer: ContextVar[logger.ILogObserver | None] = ContextVar("observer", default=None)
+
+
+class Logger(logger.Logger):
+    """A logger that escapes every field of an event, whichever observer writes it."""
+
+    def emit(self, level: Any, format: str | None = None, **fields: object) -> None:
+        escaped = {name: _escape(value) for name, value in fields.items()}
+        observer = thread_observer.get()
+        if observer is None:
+            super().emit(level, format, **escaped)
+        else:
+            logger.Logger(self.namespace, observer=observer).emit(level, format, **escaped)
+
+
+def _escape(value: object) -> object:
+    """Return the value itself if it is safe to show, and otherwise a replacement."""
+    if isinstance(value, Failure):
+        return _EscapedFailure(value)
+    text = safe_str(value)
+    if text.isprintable() and safe_repr(value).isprintable():
+        return value
+    return printable(text)
+
+
+class _EscapedFailure(Failure):
+    """A failure whose text is escaped. Trial and error trackers still get the real exception."""
+
+    def __init__(self, original: Failure) -> None:
+        vars(self).update(vars(original))
+
+    def getErrorMessage(self) -> str:
+        return printable(super().getErrorMessage())
+
+    def printTraceback(self, file: IO[str] | None = None, *args: Any, **kwargs: Any) -> None:
+        traceback = io.StringIO()
+        super().printTraceback(traceback, *args, **kwargs)
+        for line in traceback.getvalue().removesuffix("\n").split("\n"):
+            print(printable(line), file=file or sys.stderr)

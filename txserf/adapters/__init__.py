@@ -1,1 +1,0 @@
-"""What `txserf.aio` and `txserf.blocking` have in common."""

@@ -1,0 +1,261 @@
+"""`txserf.Client` with blocking calls: the API of serf-python."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from msgspec import UNSET, UnsetType
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+from typing_extensions import Self
+
+from txserf import errors
+from txserf._core.client.batch import Batch, QueuedCommand, send_batch
+from txserf._core.client.client import BaseClient
+from txserf._core.client.requests import Response, Responses
+from txserf._core.connection.hosts import Hosts, parse_hosts
+from txserf._core.connection.session import Session
+from txserf._core.rpc.arguments import check_seconds
+from txserf._support.callbacks import Callback
+from txserf._support.tracebacks import hides_arguments
+from txserf.blocking._endpoint import check_hosts
+from txserf.blocking._proxy import Proxy
+from txserf.blocking._thread import Inbox, reactor_thread
+from txserf.blocking._workers import check_plain_functions
+from txserf.errors import Closed, ConnectError, StopReceiveData
+
+T = TypeVar("T")
+
+
+# serf-python raises its ConnectionError, our ConnectError, whenever it has no agent.
+class ConnectionLost(errors.ConnectionLost, ConnectError):
+    """The connection of a `Client` was lost."""
+
+
+class RequestTimeout(errors.RequestTimeout, ConnectError):
+    """A `Client` with ``auto_reconnect`` has not reached an agent in time."""
+
+
+class _ThreadState(threading.local):
+    """A thread's connection and queue. The connection is closed when the thread ends."""
+
+    def __init__(self) -> None:
+        self.session: Proxy[Session] | None = None  # None until the thread needs a connection
+        self.commands: list[QueuedCommand] = []
+        self.close_after = False
+        self.dispatchers: list[_CallbackDispatcher] = []  # several, if a callback makes a request
+
+
+class Client(BaseClient):
+    """
+    A replacement for serf-python's client.
+
+    ::
+
+        responses = txserf.blocking.Client().members(Status="alive").request()
+
+    It has the arguments, commands and errors of `txserf.Client`. Every thread and every process has
+    its own queue of commands and its own connection. If there is no connection, the error is also a
+    `ConnectError`, which serf-python calls ``ConnectionError``.
+    """
+
+    @hides_arguments
+    def __init__(
+        self,
+        hosts: Hosts = None,
+        *,
+        auth_key: str | None = None,
+        auto_reconnect: bool = False,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
+    ) -> None:
+        create_session = partial(
+            Session,
+            reconnect=bool(auto_reconnect),
+            connect_timeout=connect_timeout,
+            heartbeat=heartbeat,
+        )
+        parsed_hosts = parse_hosts(hosts, auth_key=auth_key)
+        create_session(parsed_hosts)  # this checks the other arguments
+        check_hosts(parsed_hosts)
+        self._create_session = partial(create_session, parsed_hosts)
+        self._local = _ThreadState()
+
+    @property
+    def _queued(self) -> list[QueuedCommand]:
+        return self._local.commands
+
+    @_queued.setter
+    def _queued(self, commands: list[QueuedCommand]) -> None:
+        self._local.commands = commands
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.disconnect()
+
+    def add_callback(self, *functions: Callback[Response]) -> Self:
+        """
+        Add callbacks to the command that was queued last; see `txserf.Client.add_callback`.
+
+        They run in the thread that calls `request` or `watch`, and may use the client. If they
+        leave commands in the queue, these are sent immediately.
+        """
+        check_plain_functions(*functions)
+        return super().add_callback(*functions)
+
+    def request(self, timeout: float | None = None, watch: bool = False) -> Responses:
+        """
+        Send the commands that this thread has queued; see `txserf.Client.request`.
+
+        :param timeout: seconds for all answers. The time of callbacks does not count.
+        :param watch: see `watch`.
+        """
+        if timeout is not None:
+            timeout = check_seconds(timeout, "timeout")
+        queued = self._queued
+        close_after = self._local.close_after
+        self._queued = []
+        self._local.close_after = False
+
+        dispatcher = _CallbackDispatcher(watch, self._run_callbacks)
+        for command in queued:
+            dispatcher.intercept(command)
+
+        def send(session: Session) -> Deferred[Responses]:
+            batch = send_batch(session, queued, timeout, watch, set())
+            if any(sent.command.streams for sent in queued):
+                batch.result.addErrback(_succeed_if_closed, batch)
+            return batch.result
+
+        self._local.dispatchers.append(dispatcher)
+        try:
+            return self._call(send, dispatcher.inbox)
+        finally:
+            self._local.dispatchers.remove(dispatcher)
+            if close_after:
+                self.disconnect()
+
+    def _run_callbacks(self, functions: Sequence[Callback[Response]], response: Response) -> None:
+        try:
+            for function in functions:
+                function(response)
+        finally:
+            if self._queued:  # in serf-python, a callback needs no request() after stop()
+                self.request()
+
+    def watch(self, timeout: float | None = None) -> Responses:
+        """
+        Send the queued commands, and wait until their streams end.
+
+        To end them, raise `StopReceiveData` in a callback, or call `disconnect` in a callback or a
+        signal handler.
+
+        :param timeout: seconds for the first replies; None for no limit. It never ends an open
+            stream.
+        :returns: the first replies.
+        """
+        return self.request(timeout, watch=True)
+
+    def connect(self) -> Self:
+        """Connect, and wait for the connection; see `txserf.Client.when_connected` for errors."""
+        return self.when_connected()
+
+    def when_connected(self, timeout: float | None = None) -> Self:
+        """Like `connect`, with a *timeout* in seconds."""
+
+        def connect(session: Session) -> Deferred[Any]:
+            session.connect()
+            return session.add_timeout(session.factory.when_connected(), timeout, "not connected")
+
+        self._call(connect)
+        return self
+
+    def disconnect(self, wait: bool = False) -> Self:
+        """
+        Close the connection of this thread, and end its streams. Other threads are not affected.
+
+        :param wait: whether to close it only after the next `request` of this thread.
+        """
+        self._local.close_after = wait
+        if not wait:
+            self._queued = []
+            for dispatcher in self._local.dispatchers:
+                dispatcher.stopped = True
+            if self._local.session is not None:
+                self._local.session.call(Session.disconnect)
+        return self
+
+    def _call(self, function: Callable[[Session], Deferred[T]], inbox: Inbox | None = None) -> T:
+        """Call a function with this thread's session, and wait for the result."""
+        if self._local.session is None:
+            create = self._create_session  # the proxy must not keep this client alive
+            self._local.session = Proxy(lambda reactor: create(reactor=reactor), Session.disconnect)
+
+        def call(session: Session) -> Deferred[T]:
+            return function(session).addErrback(_as_connect_error, session)
+
+        return self._local.session.call(call, inbox)
+
+
+def _succeed_if_closed(failure: Failure, batch: Batch) -> object:
+    """Return the responses so far, because in serf-python ``disconnect()`` ends a stream."""
+    if isinstance(failure.value, Closed):
+        return batch.sorted_responses()
+    return failure
+
+
+def _as_connect_error(failure: Failure, session: Session) -> Failure:
+    """Make an error a `ConnectError` too, if its reason is a missing connection."""
+    error = failure.value
+    if isinstance(error, errors.ConnectionLost):
+        raise ConnectionLost(str(error), host=error.host)
+    if isinstance(error, errors.RequestTimeout) and session.open_connection is None:
+        raise RequestTimeout(str(error), responses=error.responses)
+    return failure
+
+
+class _CallbackDispatcher:
+    """
+    Moves the callbacks of a request to the thread that waits for it.
+
+    :ivar stopped: whether to skip the callbacks of responses that are already in the inbox.
+    """
+
+    def __init__(
+        self, watch: bool, run_callbacks: Callable[[Sequence[Callback[Response]], Response], None]
+    ) -> None:
+        self.inbox = Inbox()
+        self._thread = reactor_thread()
+        self._watch = watch
+        self._run_callbacks = run_callbacks
+        self.stopped = False
+
+    def intercept(self, queued: QueuedCommand) -> None:
+        """Replace the callbacks of a command."""
+        if queued.callbacks is None:
+            return
+        functions = queued.callbacks.functions
+
+        def pass_to_caller(response: Response) -> Deferred[None] | None:
+            done: Deferred[None] = Deferred()
+            self.inbox.put(partial(run_in_caller, response, done))
+            if self._watch and queued.command.subscribes:
+                return done  # so that an endless stream waits in its bounded buffer
+            return None  # so that a slow callback causes no timeout
+
+        def run_in_caller(response: Response, done: Deferred[None]) -> None:
+            if self.stopped:
+                return
+            try:
+                self._run_callbacks(functions, response)
+            except StopReceiveData:
+                self.stopped = True
+                self._thread.submit(queued.batch.finish)
+            self._thread.submit(done.callback, None)
+
+        queued.callbacks.functions = (pass_to_caller,)

@@ -1,0 +1,59 @@
+"""Hosts that the private reactor can connect to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import cast
+
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
+from zope.interface import implementer
+
+from txserf._core.connection.hosts import Host
+from txserf._support.reactors import IReactor
+from txserf.blocking._thread import reactor_thread
+from txserf.embedded._memory import MemoryEndpoint
+from txserf.errors import InvalidHostURL
+
+
+@implementer(IStreamClientEndpoint)
+class Endpoint:
+    """
+    A host that needs an endpoint of Twisted, for example for TLS or a UNIX socket.
+
+    :param create: receives the private reactor, and returns an `IStreamClientEndpoint`.
+    :param name: the host in error messages and in the log.
+    :param auth_key: the RPC key; the default is ``$SERF_RPC_AUTH``.
+    """
+
+    def __init__(
+        self,
+        create: Callable[[IReactor], IStreamClientEndpoint],
+        name: str = "a custom endpoint",
+        auth_key: str | None = None,
+    ) -> None:
+        self.auth_key = auth_key
+        self._create = create
+        self._name = name
+
+    def __repr__(self) -> str:
+        return self._name
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        thread = reactor_thread()
+        if not thread.is_current:
+            return fail(InvalidHostURL("only the classes of txserf.blocking can use this host"))
+        return self._create(cast(IReactor, thread.reactor)).connect(protocolFactory)
+
+
+def check_hosts(hosts: Iterable[Host]) -> None:
+    """Raise `InvalidHostURL` for an endpoint of another reactor, which would never connect."""
+    for host in hosts:
+        if isinstance(host.endpoint, MemoryEndpoint):
+            raise InvalidHostURL(
+                f"{host.label} is on another reactor; use txserf.blocking.EmbeddedCluster"
+            )
+        if host.endpoint is not None and not isinstance(host.endpoint, Endpoint):
+            raise InvalidHostURL(
+                f"{host.label} is on another reactor; use txserf.blocking.Endpoint"
+            )

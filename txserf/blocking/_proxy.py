@@ -1,0 +1,163 @@
+"""Access from any thread to objects that live on the private reactor."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache
+from types import EllipsisType
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+
+from twisted.internet.defer import Deferred
+
+from txserf._support.docstrings import copy_help
+from txserf._support.reactors import IReactor
+from txserf.blocking._thread import Inbox, ReactorThread, reactor_thread
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Target = TypeVar("Target")
+
+
+class Proxy(Generic[Target]):
+    """
+    Passes calls to a Twisted object. Every process creates its own object at its first call.
+
+    :param create: receives the reactor, and returns the object.
+    :param finalize: receives the object when this proxy is garbage collected.
+    :param thread: if given, only the process of this thread can use the proxy.
+    """
+
+    def __init__(
+        self,
+        create: Callable[[IReactor], Target],
+        finalize: Callable[[Target], object] | None = None,
+        thread: ReactorThread | None = None,
+    ) -> None:
+        self._create = create
+        self._finalize = finalize
+        self._thread = thread
+        self._targets: dict[ReactorThread, Target] = {}
+        self._closed_in: int | None = None  # a process ID
+
+    def __del__(self) -> None:
+        if self._finalize is not None:
+            for thread, target in self._targets.items():
+                thread.submit(self._finalize, target)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether only a parent process can use this proxy."""
+        return self._thread is not None and self._thread.is_inherited
+
+    @property
+    def is_used(self) -> bool:
+        """Whether this process has created its Twisted object."""
+        return any(not thread.is_inherited for thread in list(self._targets))
+
+    @property
+    def is_closed_unused(self) -> bool:
+        """Whether this process has called `close_if_unused`, and nothing else."""
+        return self._closed_in == os.getpid() and not self.is_used
+
+    def close_if_unused(self) -> bool:
+        """Return whether there is no Twisted object. If so, it will be finalized when created."""
+        self._closed_in = os.getpid()  # first, because another thread may just be creating it
+        return not self.is_used
+
+    def target(self) -> Target:
+        """Return the Twisted object. Unless `is_used`, call this only on the reactor."""
+        thread = reactor_thread()
+        if thread not in self._targets:
+            self._targets[thread] = self._create(cast(IReactor, thread.reactor))
+            if self._closed_in == os.getpid() and self._finalize is not None:
+                self._finalize(self._targets[thread])
+        return self._targets[thread]
+
+    @overload
+    def call(self, function: Callable[[Target], Deferred[T]], inbox: Inbox | None = None) -> T: ...
+    @overload
+    def call(self, function: Callable[[Target], T], inbox: Inbox | None = None) -> T: ...
+    def call(self, function: Callable[[Target], object], inbox: Inbox | None = None) -> Any:
+        """Call a function with the Twisted object; see `ReactorThread.call`."""
+        thread = self._thread or reactor_thread()
+        return thread.call(lambda: function(self.target()), inbox)
+
+
+def proxy_of(target: Target, finalize: Callable[[Target], object] | None = None) -> Proxy[Target]:
+    """Return a proxy of an existing object, such as a stream. A forked child cannot use it."""
+    proxy = Proxy(lambda _: target, finalize, reactor_thread())
+    proxy.target()  # so that it is finalized even if nobody calls it
+    return proxy
+
+
+def read_now(argument: T) -> T:
+    """Read a lazy collection, such as a QuerySet, in the caller's thread and transaction."""
+    if isinstance(argument, (str, bytes, bytearray, memoryview)):
+        return argument
+    if isinstance(argument, Mapping):
+        return cast(T, dict(argument))
+    if isinstance(argument, Iterable):
+        return cast(T, list(argument))
+    return argument
+
+
+def forward(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Return a method that calls a method of the Twisted object behind ``self.proxy``."""
+
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        values = [read_now(value) for value in args]
+        options = {name: read_now(value) for name, value in kwargs.items()}
+        # Look the method up by name, because a subclass may override it.
+        return self.proxy.call(lambda target: getattr(target, method.__name__)(*values, **options))
+
+    copy_help(method, call)
+    return call
+
+
+def forward_and_wait(
+    method: Callable[Concatenate[Any, P], Deferred[T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """Like `forward`, for a method that returns a Deferred."""
+    return forward(method)  # type: ignore[arg-type]  # `Proxy.call` waits for the result
+
+
+class ForwardedAttribute(Generic[T]):
+    """See the attribute of the same name in the Twisted API."""
+
+    def __init__(self, *, unused: T | EllipsisType = ...) -> None:
+        """:param unused: the value before the first call, so that reading it starts nothing."""
+        self._unused = unused
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: Any, owner: type | None = None) -> T:
+        if instance is None:
+            return cast(T, self)
+        if self._unused is not ... and not instance.proxy.is_used:
+            return self._unused
+        return cast(T, instance.proxy.call(lambda target: getattr(target, self._name)))
+
+    def __set__(self, instance: Any, value: T) -> None:
+        value = read_now(value)
+        instance.proxy.call(lambda target: setattr(target, self._name, value))
+
+
+class LazyMapping(Mapping[str, T]):
+    """An attribute of an unused object. Inspecting the object does not start it; reading does."""
+
+    def __init__(self, read: Callable[[], Mapping[str, T]]) -> None:
+        self._read = cache(read)
+
+    def __repr__(self) -> str:
+        return repr(self._read())
+
+    def __getitem__(self, name: str) -> T:
+        return self._read()[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._read())
+
+    def __len__(self) -> int:
+        return len(self._read())

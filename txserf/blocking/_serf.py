@@ -1,0 +1,339 @@
+"""`txserf.Serf` with blocking calls."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Literal, overload
+
+from msgspec import UNSET, UnsetType
+from twisted.internet.defer import Deferred
+from typing_extensions import Self
+
+from txserf._cluster.handlers import service as router_service
+from txserf._cluster.handlers.router import Router
+from txserf._cluster.handlers.routes import Routes
+from txserf._core.connection.hosts import Host, Hosts
+from txserf._core.connection.state import SerfState
+from txserf._core.rpc.model import Gap, MemberEvent, QueryResult, UserEvent
+from txserf._core.serf import advertise, serf
+from txserf._support.callback_group import CallbackGroup, in_callback
+from txserf._support.callbacks import Callback
+from txserf._support.tracebacks import hides_arguments
+from txserf.blocking._endpoint import check_hosts
+from txserf.blocking._proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of, read_now
+from txserf.blocking._streams import (
+    EventStream,
+    LogStream,
+    QueryEvent,
+    add_listener,
+    close_after,
+    wrap_in_worker,
+)
+from txserf.blocking._thread import reactor_thread
+from txserf.blocking._workers import WorkerPool
+
+
+class Advertisement:
+    """Tags that the agent's node keeps, with the methods of `txserf.Advertisement`."""
+
+    def __init__(self, target: advertise.Advertisement) -> None:
+        self.proxy = proxy_of(target)
+        self.tags = target.tags
+
+    is_set = ForwardedAttribute[bool]()
+    when_set = forward_and_wait(advertise.Advertisement.when_set)
+    withdraw = forward_and_wait(advertise.Advertisement.withdraw)
+
+
+class RouterService:
+    """The running handlers of `Serf.handling`, like `txserf.handlers.RouterService`."""
+
+    def __init__(self, target: router_service.RouterService, workers: WorkerPool) -> None:
+        self.proxy = proxy_of(target)
+        self._workers = workers
+
+    queued = ForwardedAttribute[int]()
+    working = ForwardedAttribute[int]()
+    dropped = ForwardedAttribute[int]()
+    unreadable = ForwardedAttribute[int]()
+    unready = ForwardedAttribute[str | None]()
+    concurrency = ForwardedAttribute[int]()
+    handler_timeout = ForwardedAttribute[float | None]()
+    when_active = forward_and_wait(router_service.RouterService.when_active)
+
+    def replace(self, routes: Routes) -> None:
+        """Use the handlers of ``router.routes()`` from now on, also for the events that wait."""
+        routes = routes.with_wrapper(partial(wrap_in_worker, self._workers))
+        self.proxy.call(lambda target: target.replace(routes))
+
+
+class Serf:
+    """
+    A client for Serf agents, with blocking calls.
+
+    ::
+
+        with txserf.blocking.Serf("10.0.0.1,10.0.0.2") as serf:
+            print(serf.members(status="alive"))
+
+    It has the methods of `txserf.Serf`, with the same arguments and errors. They wait for their
+    result, so ``query()`` returns the `QueryResult`.
+
+    Creating it starts nothing. The first call of a process opens a connection, which all its
+    threads share.
+
+    :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
+        ``127.0.0.1:7373``.
+    :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
+    :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
+        `constant.SERF_TIMEOUT`.
+    :param connect_timeout: seconds to connect, and again for the handshake. The default is
+        `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection; None to check it only after a
+        timeout. The default is `constant.HEARTBEAT`.
+    :raises InvalidHostURL: if the host list is not valid.
+    """
+
+    @hides_arguments
+    def __init__(
+        self,
+        hosts: Hosts = None,
+        *,
+        auth_key: str | None = None,
+        timeout: float | UnsetType = UNSET,
+        connect_timeout: float | UnsetType = UNSET,
+        heartbeat: float | UnsetType | None = UNSET,
+    ) -> None:
+        create = partial(
+            serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
+        )
+        parsed_hosts = create(hosts, auth_key=auth_key).hosts  # this checks all arguments
+        check_hosts(parsed_hosts)
+        self.hosts = parsed_hosts
+        self._callbacks = Proxy(lambda _: CallbackGroup())
+        self.proxy: Proxy[serf.Serf] = Proxy(
+            lambda reactor: create(parsed_hosts, reactor=reactor), partial(_close, self._callbacks)
+        )
+
+    def __repr__(self) -> str:
+        hosts = ",".join(host.label for host in self.hosts)
+        return f"<blocking.Serf: {hosts}>"
+
+    def __enter__(self) -> Self:
+        self.proxy.call(serf.Serf.startService)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """
+        Let running callbacks finish, withdraw the tags of this process, and close its connection.
+
+        Streams end, and calls raise `Closed` until the next ``with``.
+        During `handling`, a call from a handler or callback only starts the closing.
+        """
+        if self.proxy.close_if_unused():
+            return
+        wait = not in_callback.get()
+
+        def close(target: serf.Serf) -> object:
+            closed = _close(self._callbacks, target, wait)
+            if not wait and target.close_hooks:
+                return None  # the closing may wait for the caller
+            return closed
+
+        self.proxy.call(close)
+
+    def _close_at_exit(self, target: serf.Serf) -> None:
+        """Let callbacks finish and streams end in order, even if the program calls no `close`."""
+        close = partial(_close, self._callbacks, target)
+        reactor_thread().at_exit.setdefault(self._callbacks, close)
+
+    def when_connected(self, timeout: float | None = None) -> Self:
+        """Connect, and wait until the agent answers; see `txserf.Serf.when_connected`."""
+        self.ping(timeout=timeout)
+        return self
+
+    @property
+    def state(self) -> SerfState:
+        """What this `Serf` is doing in this process, as a `SerfState`."""
+        if self.proxy.is_closed_unused:
+            return SerfState.CLOSED
+        if not self.proxy.is_used:
+            return SerfState.IDLE
+        return self.proxy.call(lambda target: target.state)
+
+    def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:
+        """Report every new `state` in a worker thread; see `txserf.Serf.on_state_change`."""
+
+        def subscribe(callback: Callback[SerfState]) -> Callable[[], None]:
+            return self.proxy.target().on_state_change(callback)
+
+        return add_listener(self, self._callbacks, subscribe, function)
+
+    connected_host = ForwardedAttribute[Host | None](unused=None)
+    connections = ForwardedAttribute[int](unused=0)
+    failovers = ForwardedAttribute[int](unused=0)
+    why_disconnected = ForwardedAttribute[str | None](unused="not connected")
+
+    members = forward_and_wait(serf.Serf.members)
+    me = forward_and_wait(serf.Serf.me)
+    join = forward_and_wait(serf.Serf.join)
+    leave = forward_and_wait(serf.Serf.leave)
+    force_leave = forward_and_wait(serf.Serf.force_leave)
+    set_tags = forward_and_wait(serf.Serf.set_tags)
+    event = forward_and_wait(serf.Serf.event)
+    install_key = hides_arguments(forward_and_wait(serf.Serf.install_key))
+    use_key = hides_arguments(forward_and_wait(serf.Serf.use_key))
+    remove_key = hides_arguments(forward_and_wait(serf.Serf.remove_key))
+    list_keys = forward_and_wait(serf.Serf.list_keys)
+    stats = forward_and_wait(serf.Serf.stats)
+    coordinate = forward_and_wait(serf.Serf.coordinate)
+    rtt = forward_and_wait(serf.Serf.rtt)
+    ping = forward_and_wait(serf.Serf.ping)
+
+    def query(
+        self,
+        name: str,
+        payload: bytes | str = b"",
+        *,
+        nodes: Iterable[str] | None = None,
+        tags: Mapping[str, str] = {},
+        acks: bool = True,
+        timeout: float | None = None,
+        relay_factor: int = 0,
+        expect: int | Literal["all"] | None = None,
+    ) -> QueryResult:
+        """Ask the nodes a question, and wait for the answers; see `txserf.Serf.query`."""
+        nodes = read_now(nodes)
+        tags = read_now(tags)
+
+        def ask(target: serf.Serf) -> Deferred[QueryResult]:
+            return target.query(
+                name,
+                payload,
+                nodes=nodes,
+                tags=tags,
+                acks=acks,
+                timeout=timeout,
+                relay_factor=relay_factor,
+                expect=expect,
+            )
+
+        return self.proxy.call(ask)
+
+    def advertise(self, tags: Mapping[str, str], *, any_node: bool = False) -> Advertisement:
+        """Keep tags until `close`, or until this process exits; see `txserf.Serf.advertise`."""
+        tags = read_now(tags)
+
+        def start(target: serf.Serf) -> Advertisement:
+            advertisement = Advertisement(target.advertise(tags, any_node=any_node))
+            # This refers to `self`, so that garbage collection does not withdraw the tags.
+            reactor_thread().at_exit[self._callbacks] = lambda: _close(self._callbacks, target)
+            return advertisement
+
+        return self.proxy.call(start)
+
+    @overload
+    def stream(
+        self,
+        type: str = "*",
+        *,
+        buffer: int | None = None,
+        gaps: Literal[False] = False,
+        timeout: float | None = None,
+    ) -> EventStream[UserEvent | MemberEvent | QueryEvent]: ...
+    @overload
+    def stream(
+        self,
+        type: str = "*",
+        *,
+        buffer: int | None = None,
+        gaps: bool,
+        timeout: float | None = None,
+    ) -> EventStream[UserEvent | MemberEvent | QueryEvent | Gap]: ...
+    def stream(
+        self,
+        type: str = "*",
+        *,
+        buffer: int | None = None,
+        gaps: bool = False,
+        timeout: float | None = None,
+    ) -> EventStream:
+        """
+        Follow events; see `txserf.Serf.stream`.
+
+        :param timeout: seconds to wait for each event; see `Feed`.
+        """
+
+        def start(target: serf.Serf) -> EventStream:
+            events = target.stream(type, buffer=buffer, gaps=gaps)
+            self._close_at_exit(target)
+            return EventStream(self, self._callbacks.target(), events, timeout)
+
+        return self.proxy.call(start)
+
+    def monitor(
+        self, level: str = "INFO", *, buffer: int | None = None, timeout: float | None = None
+    ) -> LogStream:
+        """
+        Follow the agent's log; see `txserf.Serf.monitor`.
+
+        :param timeout: seconds to wait for each line; see `Feed`.
+        """
+
+        def start(target: serf.Serf) -> LogStream:
+            lines = target.monitor(level, buffer=buffer)
+            self._close_at_exit(target)
+            return LogStream(self, self._callbacks.target(), lines, timeout)
+
+        return self.proxy.call(start)
+
+    @contextmanager
+    def handling(self, router: Router, **options: Any) -> Iterator[RouterService]:
+        """
+        Run the handlers of a router in worker threads, during a ``with`` block.
+
+        The block begins when they receive every event, and its end waits for them.
+        ``router.serf`` also blocks. A function that exceeds its timeout continues, because
+        Python cannot stop a thread, but its result is ignored.
+
+        :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
+        :raises InvalidRequest: for an invalid option, and if a handler is a coroutine function.
+        """
+        workers = WorkerPool()
+
+        def bind(target: serf.Serf) -> RouterService:
+            service = router.bind(target, **options)
+            self._close_at_exit(target)
+            # The handlers run in worker threads, which must not call the Twisted `Serf`.
+            router.serf = self
+            return RouterService(service, workers)
+
+        def stop(service: router_service.RouterService) -> Deferred[None]:
+            workers.close()
+            return service.stopService()
+
+        service = self.proxy.call(bind)
+        service.replace(router.routes())
+        self.when_connected()
+        try:
+            service.proxy.call(router_service.RouterService.startService)
+            service.when_active()
+            yield service
+        finally:
+            if not service.proxy.is_inherited:
+                service.proxy.call(stop)
+
+
+def _close(callbacks: Proxy[CallbackGroup], target: serf.Serf, wait: bool = True) -> Deferred[None]:
+    """Close a Twisted `Serf` after its callbacks. Call this only on the reactor."""
+
+    def remove_exit_hook(_: None) -> None:
+        if not target.running:  # another thread may have opened it again
+            reactor_thread().at_exit.pop(callbacks, None)
+
+    return close_after(callbacks.target(), target.close, wait).addCallback(remove_exit_hook)

@@ -1,0 +1,228 @@
+"""Events, log lines and changes, for a ``for`` loop or for callbacks."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections import deque
+from collections.abc import Callable
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Generic, NoReturn
+
+from twisted.internet.defer import Deferred
+from typing_extensions import Self, TypeVar
+
+from txserf._core.rpc import model
+from txserf._core.rpc.arguments import check_seconds
+from txserf._core.serf import feed, streams
+from txserf._support.callback_group import CallbackGroup, callback_context, in_callback
+from txserf._support.callbacks import Callback
+from txserf.blocking._proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
+from txserf.blocking._thread import reactor_thread
+from txserf.blocking._workers import WorkerPool, check_plain_functions
+from txserf.errors import RequestTimeout
+
+T = TypeVar("T", default=Any)
+
+
+class QueryEvent(model.QueryEvent, frozen=True):
+    """A `txserf.QueryEvent` that was received by `txserf.blocking`."""
+
+    def respond(self, payload: bytes | str = b"") -> None:  # type: ignore[override]  # it waits
+        """Answer, and wait until the agent has accepted it; see `txserf.QueryEvent.respond`."""
+        super().respond(payload)
+
+
+def make_thread_safe(item: Any) -> Any:
+    """Return an item that any thread can use. Only a query needs a replacement."""
+    if not isinstance(item, model.QueryEvent):
+        return item
+    thread = reactor_thread()
+    query = QueryEvent(item.id, item.name, item.payload, item.ltime)
+
+    def respond(query_id: int, payload: bytes) -> Any:
+        return thread.call(partial(item.respond, payload))
+
+    return query.bound(respond)
+
+
+def wrap_in_worker(
+    workers: WorkerPool, function: Callable[..., object]
+) -> Callable[..., Deferred[Any]]:
+    """Return a callback for the reactor, which runs *function* in the context of the caller."""
+    check_plain_functions(function)
+    context = callback_context()
+    # Every worker keeps its copy, because libraries store their connections in the context.
+    worker = threading.local()
+
+    @wraps(function, updated=())
+    def run(*args: object) -> object:
+        if not hasattr(worker, "context"):
+            worker.context = context.copy()
+        return worker.context.run(function, *args)
+
+    return wraps(run)(lambda *args: workers.submit(run, *map(make_thread_safe, args)))
+
+
+def add_listener(
+    owner: object,
+    callbacks: Proxy[CallbackGroup],
+    subscribe: Callable[[Callable[..., object]], Callable[[], None]],
+    function: Callable[..., object],
+) -> Callable[[], None]:
+    """
+    Give a listener of a `Serf` or view its own worker, and return a function that ends the calls.
+
+    :param subscribe: runs on the reactor, and adds a callback to the Twisted object.
+    """
+    workers = WorkerPool(owner)
+    start = wrap_in_worker(workers, function)
+
+    def add(group: CallbackGroup) -> Callable[[], None]:
+        unsubscribe = subscribe(group.track(start))
+        closed = group.closed.wait().addBoth(lambda _: workers.close())
+
+        def remove() -> None:
+            unsubscribe()
+            closed.cancel()
+
+        return partial(reactor_thread().call, remove)
+
+    return callbacks.call(add)
+
+
+def close_after(callbacks: CallbackGroup, close: Callable[[], Any], wait: bool) -> Deferred[None]:
+    """Close an object after its running callbacks. Call this only on the reactor."""
+    return Deferred.fromCoroutine(callbacks.close(close, reactor_thread().reactor, wait))
+
+
+class Feed(Generic[T]):
+    """
+    Items in order, such as the changes of a view. Iterate over them, or add callbacks.
+
+    ``with`` stops the feed at the end of the block. A feed without callbacks also stops when it
+    is garbage collected. In a forked child, its methods raise `Disconnected`.
+
+    :ivar timeout: seconds to wait for the next item; None for no limit. After that, the iteration
+        raises `RequestTimeout`, and you can continue it. You can change this attribute.
+    """
+
+    dropped = ForwardedAttribute[int]()
+    unreadable = ForwardedAttribute[int]()
+    error = ForwardedAttribute[BaseException | None]()
+
+    def __init__(
+        self,
+        owner: object,
+        callbacks: CallbackGroup,
+        target: feed.EndlessFeed[Any],
+        timeout: float | None,
+    ) -> None:
+        self.proxy = proxy_of(target, _stop)
+        self.timeout = timeout
+        self._check_timeout()
+        self._owner = owner  # it would be closed if it were garbage collected
+        self._repr = repr(target)
+        self._callbacks = CallbackGroup(callbacks, endless=True)
+        self._workers = workers = WorkerPool()
+        target.finished.addCallback(lambda _: workers.close())
+        # Items wait here, because Ctrl-C would lose them if they were the result of a call.
+        self._received: deque[T] = deque()
+
+    def __repr__(self) -> str:
+        return self._repr
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if not self.proxy.is_inherited:
+            self.stop()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        while True:
+            try:
+                # Python checks for Ctrl-C after a call of popleft(), but not after a step of `for`.
+                for item in iter(self._received.popleft, None):
+                    return item
+            except IndexError:
+                pass
+            if not self.proxy.call(self._receive):
+                raise StopIteration
+
+    def _receive(self, target: feed.EndlessFeed[T]) -> Deferred[bool]:
+        """Move the next item to `_received`. The result is False after the last one."""
+        timeout = self._check_timeout()
+
+        async def receive() -> bool:
+            async for item in target:
+                self._received.append(make_thread_safe(item))
+                return True
+            return False
+
+        def timed_out(*_: object) -> NoReturn:
+            raise RequestTimeout(f"{target!r}: nothing arrived within {timeout} s")
+
+        received = Deferred.fromCoroutine(receive())
+        if timeout < math.inf:
+            received.addTimeout(timeout, reactor_thread().reactor, timed_out)
+        return received
+
+    def _check_timeout(self) -> float:
+        if self.timeout is None:
+            return math.inf
+        return check_seconds(self.timeout, "timeout")
+
+    def add_callback(self, *functions: Callback[T]) -> Self:
+        """
+        Add functions that receive every item, in order, in a thread of this feed.
+
+        :param functions: they may block and call txserf. An exception is logged, and
+            `StopReceiveData` stops the feed.
+        :raises InvalidRequest: for anything but a plain function.
+        """
+        starters = [wrap_in_worker(self._workers, function) for function in functions]
+
+        def add(target: feed.EndlessFeed[T]) -> None:
+            self._workers.owner = self
+            target.add_callback(*map(self._callbacks.track, starters))
+
+        self.proxy.call(add)
+        return self
+
+    def stop(self) -> None:
+        """Let a running callback finish, discard the waiting items, and end every iteration."""
+        wait = not in_callback.get()
+        self.proxy.call(lambda target: close_after(self._callbacks, partial(_stop, target), wait))
+        self._received.clear()
+
+
+def _stop(target: Any) -> object:
+    return target.stop()
+
+
+class Stream(Feed[T]):
+    """A `Feed` of events or log lines."""
+
+    is_active = ForwardedAttribute[bool]()
+    when_active = forward_and_wait(streams.Stream.when_active)
+
+
+class EventStream(Stream[T]):
+    """A `Stream` of events, like `txserf.EventStream`."""
+
+    type = ForwardedAttribute[str]()
+    lost_at = ForwardedAttribute[float | None]()
+
+    if TYPE_CHECKING:  # as in `txserf.EventStream`
+
+        def add_callback(self, *functions: Callback[Any]) -> Self: ...
+
+
+class LogStream(Stream[model.LogLine]):
+    """A `Stream` of log lines, like `txserf.LogStream`."""
+
+    level = ForwardedAttribute[str]()

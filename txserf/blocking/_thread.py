@@ -1,0 +1,204 @@
+"""The thread of the private reactor. Every process starts its own at its first blocking call."""
+
+from __future__ import annotations
+
+import atexit
+import multiprocessing.util
+import os
+import queue
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.python.failure import Failure
+
+from txserf._support.log import thread_observer
+from txserf.blocking._log import LoggingObserver
+from txserf.blocking._reactor import create_reactor
+from txserf.errors import Disconnected
+
+# Seconds after which a waiting thread notices a signal that was delivered to another thread.
+_SIGNAL_CHECK_INTERVAL = 0.25
+
+
+class Inbox:
+    """Brings callbacks, and finally the result of a call, to the thread that waits for it."""
+
+    def __init__(self) -> None:
+        self._callbacks: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._result: object = None
+
+    def put(self, callback: Callable[[], None]) -> None:
+        """Let the waiting thread call a function."""
+        self._callbacks.put(callback)
+
+    def finish(self, result: object) -> None:
+        """End the wait, after all callbacks."""
+        self._result = result
+        self._callbacks.put(None)
+
+    def wait(self, thread: ReactorThread) -> object:
+        """Run the callbacks, and return the result."""
+        while True:
+            try:
+                callback = self._callbacks.get(timeout=_SIGNAL_CHECK_INTERVAL)
+            except queue.Empty:
+                thread.check_not_inherited()  # a callback or a signal handler may have forked
+                continue
+            if callback is None:
+                return self._result
+            callback()
+
+
+class ReactorThread:
+    """
+    A private reactor in a daemon thread.
+
+    :ivar at_exit: functions that run on the reactor when the process exits normally, by owner.
+    """
+
+    def __init__(self) -> None:
+        # If the reactor imported these during a fork, the child would wait for the import forever.
+        with suppress(ImportError):  # the first attempt to connect reports it
+            import_module("twisted.internet.endpoints")
+        import_module("encodings.idna")
+        self.reactor = create_reactor()
+        self.at_exit: dict[object, Callable[[], Deferred[None]]] = {}
+        self._pid = os.getpid()
+        self._thread = threading.Thread(target=self._run_reactor, name="txserf", daemon=True)
+        self._observer = LoggingObserver()
+        self._thread.start()
+
+    def _run_reactor(self) -> None:
+        thread_observer.set(self._observer)
+        self.reactor.run(installSignalHandlers=False)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the thread belongs to a parent process."""
+        return self._pid != os.getpid()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in this thread."""
+        return self._thread.ident == threading.get_ident()
+
+    def check_not_inherited(self) -> None:
+        """Raise `Disconnected` in a forked child."""
+        if self.is_inherited:
+            raise Disconnected("this was opened before fork(); open it again in this process")
+
+    def run_exit_hooks(self) -> Deferred[Any]:
+        """Call the functions in `at_exit`. Call this only on the reactor."""
+        return DeferredList([function() for function in list(self.at_exit.values())])
+
+    def submit(self, function: Callable[..., object], *args: object) -> None:
+        """Call a function on the reactor without waiting. In a forked child, do nothing."""
+        if not self.is_inherited:
+            self.reactor.callFromThread(function, *args)
+
+    def call(self, function: Callable[[], object], inbox: Inbox | None = None) -> Any:
+        """
+        Call a function on the reactor, and return its result or that of its Deferred.
+
+        An exception during the wait, such as ``KeyboardInterrupt``, cancels the Deferred. The
+        caller holds no lock, so a signal handler can make calls, too.
+        """
+        self.check_not_inherited()
+        _check_not_finalizing()
+        if self.is_current:
+            raise RuntimeError(
+                "a predicate or observer cannot make blocking calls, "
+                "because it runs in txserf's thread"
+            )
+
+        inbox = inbox or Inbox()
+        pending: Deferred[None] | None = None
+
+        def start() -> None:
+            nonlocal pending
+            try:
+                result = function()
+            except BaseException:
+                result = Failure()
+            if isinstance(result, Deferred):
+                pending = result.addBoth(inbox.finish)
+            else:
+                inbox.finish(result)
+
+        def cancel() -> None:
+            if pending is not None:
+                pending.cancel()
+
+        try:
+            self.reactor.callFromThread(start)
+            result = inbox.wait(self)
+        except BaseException:
+            self.submit(cancel)
+            raise
+
+        if isinstance(result, Failure):
+            assert result.value is not None
+            raise result.value
+        return result
+
+
+# By process ID, because some servers fork without running the hooks of Python.
+_threads: dict[int, ReactorThread] = {}
+_locks: dict[int, threading.RLock] = {}
+
+# These are never collected, because their coroutines would clean up the parent's work.
+_abandoned: list[ReactorThread] = []
+
+
+def reactor_thread() -> ReactorThread:
+    """Return the thread of this process, and start it if necessary."""
+    pid = os.getpid()
+    if pid in _threads:
+        return _threads[pid]
+
+    _check_not_finalizing()
+    with _locks.setdefault(pid, threading.RLock()):
+        if pid not in _threads:
+            _threads.setdefault(pid, ReactorThread())  # a signal handler may have been faster
+            if multiprocessing.parent_process() is not None:
+                # A forked child of multiprocessing skips the atexit functions of its parent.
+                multiprocessing.util.Finalize(None, _before_exit, exitpriority=0)
+    return _threads[pid]
+
+
+def _check_not_finalizing() -> None:
+    if sys.is_finalizing():  # daemon threads no longer run
+        raise RuntimeError("cannot make a blocking call while Python exits; use 'with' or atexit")
+
+
+def _before_exit() -> None:
+    thread = _threads.get(os.getpid())
+    if thread is not None and thread.at_exit:
+        thread.call(thread.run_exit_hooks)
+
+
+def _before_fork() -> None:
+    thread = _threads.get(os.getpid())
+    if thread is not None and thread.reactor.threadpool is not None:
+        # The pool resolves a host name, after which HostnameEndpoint imports the global reactor.
+        # Finish that import, because the child could not.
+        import_module("twisted.internet.reactor")
+
+
+def _after_fork() -> None:
+    _locks.clear()
+    while _threads:
+        _, thread = _threads.popitem()
+        _abandoned.append(thread)
+        thread.reactor.abandon()
+
+
+# Registered at import, so that it runs after the program's own atexit functions.
+atexit.register(_before_exit)
+if sys.platform != "win32":
+    os.register_at_fork(before=_before_fork, after_in_child=_after_fork)

@@ -1,0 +1,248 @@
+"""`txserf.ClusterView` with blocking calls."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Literal, cast
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+from typing_extensions import Self
+
+from txserf._cluster.membership import view
+from txserf._cluster.membership.changes import Change
+from txserf._cluster.membership.matching import MemberMatcher, TagMatch
+from txserf._cluster.membership.members import Members
+from txserf._cluster.membership.ring import Ring
+from txserf._cluster.membership.tracker import DEFAULT_GRACE
+from txserf._core.connection.hosts import Host
+from txserf._core.rpc.arguments import check_positive_int, check_seconds
+from txserf._core.rpc.model import Member
+from txserf._core.serf.serf import Serf as TwistedSerf
+from txserf._support.callback_group import CallbackGroup, in_callback
+from txserf.blocking._proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
+from txserf.blocking._serf import Serf
+from txserf.blocking._streams import Feed, add_listener, close_after
+from txserf.blocking._thread import Inbox
+from txserf.blocking._workers import check_plain_functions
+from txserf.errors import InvalidRequest, SerfError
+
+
+class _EnoughMembers(Exception):
+    """Ends the wait of `ClusterView.wait_for`."""
+
+    def __init__(self, members: list[Member]) -> None:
+        self.members = members
+
+
+class ClusterView:
+    """
+    The members of a cluster, kept up to date in the background.
+
+    ::
+
+        view = txserf.blocking.ClusterView(txserf.blocking.Serf())
+        print(view.select(role="web"))
+
+    It has the arguments, methods and errors of `txserf.ClusterView`, and starts at its first use in
+    every process. `members`, `select` and `ring` wait until the members are known, like
+    `when_ready`. After that, they read from memory.
+
+    The predicates of a call run in your thread. Those in the view's own *tags* run in the
+    background, so they must be quick, and cannot call txserf.
+    """
+
+    def __init__(
+        self,
+        serf: Serf,
+        *,
+        status: str | None = None,
+        tags: Mapping[str, TagMatch] | None = None,
+        resync: float | Literal["auto"] = "auto",
+        grace: float = DEFAULT_GRACE,
+    ) -> None:
+        if not isinstance(serf, Serf):
+            raise InvalidRequest("ClusterView: serf must be a txserf.blocking.Serf")
+        tags = read_now(tags)
+        create = partial(view.ClusterView, status=status, tags=tags, resync=resync, grace=grace)
+        create(TwistedSerf(Host()))  # this checks all arguments
+        self.serf = serf
+        self._callbacks = Proxy(lambda _: CallbackGroup(serf._callbacks.target()))
+        self.proxy = Proxy(lambda _: create(serf.proxy.target()), view.ClusterView.stopService)
+
+    def __repr__(self) -> str:
+        return f"<blocking.ClusterView of {self.serf!r}>"
+
+    def __enter__(self) -> Self:
+        self.proxy.call(view.ClusterView.startService)  # also after `close`
+        try:
+            return self.when_ready()
+        except BaseException:
+            self.close()
+            raise
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Let running callbacks finish, and stop in this process. The `Serf` stays open."""
+        if self.proxy.close_if_unused():
+            return
+        wait = not in_callback.get()
+        self.proxy.call(lambda target: close_after(self._callbacks.target(), target.close, wait))
+
+    def when_ready(self, timeout: float | None = None) -> Self:
+        """Wait until the members are known; see `txserf.ClusterView.when_ready`."""
+        self.proxy.call(lambda target: target.when_ready(timeout))
+        return self
+
+    @property
+    def members(self) -> Mapping[str, Member]:
+        """A snapshot of the members by name; see `txserf.ClusterView.members`."""
+        if self.proxy.is_used:
+            return self._read_members()
+        return LazyMapping(self._read_members)
+
+    def select(
+        self,
+        *,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> list[Member]:
+        """Return the members with this status and these tags; see `txserf.ClusterView.select`."""
+        matcher = MemberMatcher("select", status, tags, more_tags)
+        return self._read_members().select(matcher)
+
+    def ring(
+        self,
+        *,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> Ring[Member]:
+        """Return a `Ring` of the members that match; see `txserf.ClusterView.ring`."""
+        return Ring(self.select(status=status, tags=tags, **more_tags))
+
+    def nearest(
+        self,
+        node: str | None = None,
+        *,
+        count: int | None = None,
+        within: float | None = None,
+        status: str | None = "alive",
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> list[tuple[Member, float]]:
+        """Return members and round trips, the nearest first; see `txserf.ClusterView.nearest`."""
+        matcher = MemberMatcher("nearest", status, tags, more_tags)
+        patterns = _patterns(tags, more_tags)
+        if count is not None:
+            count = check_positive_int(count, "nearest: count")
+
+        candidates = self.proxy.call(
+            lambda target: target.nearest(node, within=within, status=status, tags=patterns)
+        )
+        return [(member, rtt) for member, rtt in candidates if matcher.matches(member)][:count]
+
+    def wait_for(
+        self,
+        count: int | Callable[[list[Member]], object],
+        *,
+        status: str | None = "alive",
+        timeout: float | None = None,
+        tags: Mapping[str, TagMatch] = {},
+        **more_tags: TagMatch,
+    ) -> list[Member]:
+        """Wait until enough members match, and return them; see `txserf.ClusterView.wait_for`."""
+        tags = read_now(tags)
+        matcher = MemberMatcher("wait_for", status, tags, more_tags)
+        patterns = _patterns(tags, more_tags)
+        if timeout is not None:
+            timeout = check_seconds(timeout, "wait_for: timeout")
+        if callable(count):
+            check_plain_functions(count)
+        else:
+            check_positive_int(count, "wait_for: count")
+
+        def check(candidates: list[Member]) -> None:
+            members = [member for member in candidates if matcher.matches(member)]
+            is_enough = count(members) if callable(count) else len(members) >= count
+            if is_enough:
+                raise _EnoughMembers(members)
+
+        def pass_to_caller(candidates: list[Member]) -> bool:
+            inbox.put(partial(check, candidates))
+            return False  # `check` ends the wait
+
+        def wait(target: view.ClusterView) -> Deferred[list[Member]]:
+            wait_for = partial(target.wait_for, status=status, tags=patterns)
+            if not callable(count) and not matcher.predicates:
+                return wait_for(count, timeout=timeout)
+            if timeout is None:
+                return wait_for(pass_to_caller)
+            # The view's own error would also count the members that a predicate has rejected.
+            waiting = wait_for(pass_to_caller, timeout=math.inf)
+            return target.serf.add_timeout(waiting, timeout, "wait_for: too few members matched")
+
+        inbox = Inbox()
+        try:
+            return self.proxy.call(wait, inbox)
+        except _EnoughMembers as enough:
+            return enough.members
+
+    def _read_members(self) -> Members:
+        """Wait until the view is ready. A live view is read directly, without a thread switch."""
+        if not self.proxy.is_used or self.proxy.target().stale:
+            self.when_ready()
+        return cast(Members, self.proxy.target().members)
+
+    stale = ForwardedAttribute[bool](unused=True)
+    isolated = ForwardedAttribute[bool](unused=False)
+
+    def changes(self, *, buffer: int | None = None, timeout: float | None = None) -> Feed[Change]:
+        """
+        Iterate over the changes from now on; see `txserf.ClusterView.changes`.
+
+        :param timeout: seconds to wait for each change; see `Feed`.
+        """
+
+        def start(target: view.ClusterView) -> Feed[Change]:
+            changes = target.changes(buffer=buffer)
+            self.serf._close_at_exit(target.serf)
+            return Feed(self, self._callbacks.target(), changes, timeout)
+
+        return self.proxy.call(start)
+
+    def on_change(
+        self, function: Callable[[Member | None, Member | None], object]
+    ) -> Callable[[], None]:
+        """
+        Call a function for every change, in a worker thread; see `txserf.ClusterView.on_change`.
+
+        :returns: a function that ends the calls.
+        """
+
+        def subscribe(callback: Callable[..., object]) -> Callable[[], None]:
+            target = _ensure_started(self.proxy.target())
+            unsubscribe = target.on_change(callback)
+            self.serf._close_at_exit(target.serf)
+            return unsubscribe
+
+        return add_listener(self, self._callbacks, subscribe, function)
+
+
+def _patterns(tags: Mapping[str, TagMatch] | None, more: Mapping[str, TagMatch]) -> dict[str, str]:
+    """Return the tags without the predicates, which may depend on the caller's thread."""
+    criteria = {**(tags or {}), **more}
+    return {tag: criterion for tag, criterion in criteria.items() if isinstance(criterion, str)}
+
+
+def _ensure_started(target: view.ClusterView) -> view.ClusterView:
+    """Start a view without waiting for it. Unlike ``startService()``, this reopens nothing."""
+    ready = target.when_ready(math.inf)
+    ready.addErrback(Failure.trap, CancelledError, SerfError)
+    ready.cancel()
+    return target

@@ -1,0 +1,320 @@
+"""`EmbeddedCluster`: a simulated cluster for tests and first steps."""
+
+from __future__ import annotations
+
+import ipaddress
+import random
+from collections.abc import Iterable, Mapping
+from types import MappingProxyType
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IListeningPort, IStreamClientEndpoint
+from twisted.internet.task import Clock
+
+from txserf._core.rpc.tags import TAGS_LIMIT, tags_fit
+from txserf._support.reactors import Poll, ReactorLike
+from txserf._support.tracebacks import hides_arguments
+from txserf.embedded import _member_commands
+from txserf.embedded._agent import EmbeddedAgent
+from txserf.embedded._agent_process import AgentConfig
+from txserf.embedded._keyring import Keyring
+from txserf.embedded._membership import MembershipState
+from txserf.embedded._network import Network
+from txserf.embedded._node import SimulatedHost
+from txserf.embedded._scheduler import Scheduler
+
+_FIRST_PORT = 7946
+
+# Seconds until all streams have reported a change. Agents coalesce events for up to three seconds.
+_REPORTING_DELAY = 4.0
+
+# Seconds between two polls in `settle`. Waiting for a long *resync* would let timeouts expire.
+_POLL_INTERVAL = 1.0
+
+# RFC 5737 reserves these networks for examples, so a program that connects to a member reaches
+# nobody. Larger clusters use the addresses again, with the next port.
+_NETWORKS = ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
+_ADDRESSES = [host for network in _NETWORKS for host in ipaddress.IPv4Network(network).hosts()]
+
+
+def _check_tags(name: str, tags: Mapping[str, str]) -> None:
+    if not tags_fit(tags):
+        raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
+
+
+def _hasten_polls(clock: Clock, deadline: float) -> None:
+    """Let every poll happen within a second, if that is before the deadline."""
+    soon = clock.seconds() + _POLL_INTERVAL
+    for call in clock.calls:
+        if isinstance(call.func, Poll) and soon < min(call.getTime(), deadline):
+            call.reset(_POLL_INTERVAL)
+    clock.calls.sort(key=lambda call: call.getTime())
+
+
+class EmbeddedCluster:
+    """
+    A simulated Serf cluster in this process, for tests and first steps.
+
+    Its first agents are already in the same cluster. With a `Clock` as its reactor, your test
+    controls the time.
+
+    :param reactor: the source of time. None: the global reactor.
+    :param nodes: how many agents to start. Their names are ``n1``, ``n2`` and so on.
+    :param auth_key: the RPC key that the agents require. None: they require none.
+    :param seed: makes runs under a `Clock` repeatable, because random values are then the same.
+    :param encrypt_key: the gossip key, from ``serf keygen``. None: no encryption, so the commands
+        for gossip keys fail.
+    :param default_bind: whether the agents behave as if they were started without ``-bind``. Each
+        then has a separate address (``192.0.2.1`` and so on), which it sends in 16 bytes.
+        Otherwise, all use 127.0.0.1, and send 4 bytes.
+    """
+
+    @hides_arguments
+    def __init__(
+        self,
+        reactor: ReactorLike | None = None,
+        *,
+        nodes: int = 1,
+        auth_key: str | None = None,
+        seed: int | None = None,
+        encrypt_key: str | None = None,
+        default_bind: bool = False,
+    ) -> None:
+        self._auth_key = auth_key or ""
+        self._encrypt_key = encrypt_key
+        self._default_bind = default_bind
+        self._scheduler = Scheduler(reactor)
+        self._network = Network(self._scheduler, random.Random(seed))
+        self._agents: dict[str, EmbeddedAgent] = {}
+        self._pending_leaves: list[Deferred[None]] = []
+        for number in range(1, nodes + 1):
+            agent = self._create_agent(f"n{number}", {})
+            # These agents seem to have run forever, so that their coordinates are known.
+            agent.start(self._network.default_pool, started_at=float("-inf"))
+
+    def __repr__(self) -> str:
+        return f"<EmbeddedCluster: {len(self._agents)} agents>"
+
+    # -- agents
+
+    @property
+    def agents(self) -> Mapping[str, EmbeddedAgent]:
+        """All agents by name, including those that have failed or left."""
+        return MappingProxyType(self._agents)
+
+    def endpoints(self) -> list[IStreamClientEndpoint]:
+        """Return an endpoint for each agent. Pass the list to `Serf` as its hosts."""
+        return [agent.endpoint() for agent in self._agents.values()]
+
+    def listen(
+        self, port: int = 0, *, interface: str = "127.0.0.1"
+    ) -> Deferred[list[IListeningPort]]:
+        """
+        Also accept connections on real TCP ports.
+
+        :param port: the port of the first agent. The others use the ports after it. 0: free ports.
+        :param interface: the address to listen on. Every program that can reach it can control the
+            agents, unless they require an RPC key.
+        :returns: a Deferred of the ports, in the order of the agents. It fails if a port is not
+            available.
+        """
+        reactor = self._scheduler.clock
+
+        from twisted.internet.endpoints import TCP4ServerEndpoint  # late, because it loads TLS
+
+        async def listen_all() -> list[IListeningPort]:
+            ports: list[IListeningPort] = []
+            for offset, agent in enumerate(self._agents.values()):
+                number = 0
+                if port:
+                    number = port + offset
+                endpoint = TCP4ServerEndpoint(reactor, number, interface=interface)
+                ports.append(await agent.listen(endpoint))
+            return ports
+
+        return Deferred.fromCoroutine(listen_all())
+
+    def add(
+        self, name: str, tags: Mapping[str, str] | None = None, *, join: bool = True
+    ) -> EmbeddedAgent:
+        """
+        Start another agent.
+
+        :param tags: the tags of its node after each start.
+        :param join: whether it joins the others. If not, use ``Serf.join()`` with its
+            `EmbeddedAgent.bind`.
+        :raises ValueError: if the name is in use, or the tags are too large for Serf.
+        """
+        if name in self._agents:
+            raise ValueError(f"the cluster already has a node {name!r}")
+        tags = tags or {}
+        _check_tags(name, tags)
+
+        if join:
+            pool = self._network.default_pool
+        else:
+            pool = MembershipState()
+        agent = self._create_agent(name, tags)
+        agent.start(pool, self._scheduler.seconds())
+        return agent
+
+    def _create_agent(self, name: str, tags: Mapping[str, str]) -> EmbeddedAgent:
+        keyring = None
+        if self._encrypt_key is not None:
+            keyring = Keyring(self._encrypt_key)
+        config = AgentConfig(dict(tags), self._auth_key, keyring)
+
+        address, port = self._next_address()
+        host = SimulatedHost(name, address, port, self._network.rng)
+        self._network.topology.hosts[name] = host
+
+        agent = EmbeddedAgent(self._network, host, config)
+        self._agents[name] = agent
+        return agent
+
+    def _next_address(self) -> tuple[ipaddress.IPv4Address, int]:
+        number = len(self._agents)
+        if not self._default_bind:
+            return ipaddress.IPv4Address("127.0.0.1"), _FIRST_PORT + number
+        port_offset, index = divmod(number, len(_ADDRESSES))
+        return _ADDRESSES[index], _FIRST_PORT + port_offset
+
+    # -- failures, leaves and partitions
+
+    def _get_agent(self, name: str) -> EmbeddedAgent:
+        agent = self._agents.get(name)
+        if agent is None:
+            raise KeyError(f"the cluster has no node {name!r}")
+        return agent
+
+    def fail(self, name: str) -> None:
+        """
+        Let an agent crash. Its connections are lost, and it refuses new ones.
+
+        The others notice this after `failure_detection` seconds, and report it a second later.
+        """
+        agent = self._get_agent(name)
+        if agent.process is not None:
+            agent.process.exit(abort=True)
+
+    def recover(self, name: str) -> None:
+        """
+        Restart an agent that has failed or left.
+
+        It joins the others, with its first tags, and listens on the same ports as before.
+        """
+        agent = self._get_agent(name)
+        if agent.process is None:
+            agent.start(self._network.default_pool, self._scheduler.seconds())
+
+    def restart(self, name: str, tags: Mapping[str, str] | None = None) -> None:
+        """
+        Restart an agent so quickly that the others send no event, as in a rolling upgrade.
+
+        Only their lists of members show the new tags. Like real agents, they do send a join if
+        their last event about this node was not a join.
+
+        :param tags: the tags of its node after this and every later start. None: its first tags.
+        :raises ValueError: if the tags are too large for Serf.
+        """
+        agent = self._get_agent(name)
+        if tags is not None:
+            _check_tags(name, tags)
+            agent.config.initial_tags = dict(tags)
+        process = agent.process
+        if process is not None:
+            process.broadcast_dead()
+            process.exit(abort=False)
+        self.recover(name)
+
+    def leave(self, name: str) -> Deferred[None]:
+        """
+        Let an agent leave the cluster and exit, like ``serf leave``.
+
+        :returns: a Deferred that fires when the agent has exited, after just over a second.
+        """
+        process = self._get_agent(name).process
+        if process is None:
+            return succeed(None)
+        process.activate()
+        self._scheduler.add_observer()
+
+        def exit_process(_: object) -> None:
+            process.exit(abort=False)
+            self._scheduler.remove_observer()
+
+        leaving = Deferred.fromCoroutine(_member_commands.leave(process)).addBoth(exit_process)
+        self._pending_leaves.append(leaving)
+        return leaving
+
+    def partition(self, *sides: Iterable[str]) -> None:
+        """
+        Split the network. Nodes on different sides cannot reach each other.
+
+        A side with at least half of the nodes fails all others after `failure_detection` seconds.
+        A smaller side notices later, and fails them one by one. This replaces an earlier partition.
+
+        :param sides: lists of names, such as ``["n1", "n2"], ["n3"]``. All other nodes form one
+            more side.
+        :raises KeyError: for an unknown name.
+        """
+        groups = [tuple(side) for side in sides]
+        for group in groups:
+            for name in group:
+                self._get_agent(name)
+        self._network.partition(groups)
+
+    def heal(self) -> None:
+        """End a partition. All nodes find each other again, and receive the events they missed."""
+        self._network.heal()
+
+    @property
+    def failure_detection(self) -> float:
+        """Seconds until an unreachable node counts as failed: 1.0, unless you change it."""
+        return self._network.failure_detector.timeout
+
+    @failure_detection.setter
+    def failure_detection(self, seconds: float) -> None:
+        self._network.failure_detector.timeout = seconds
+
+    # -- in tests
+
+    def settle(self, clock: Clock) -> None:
+        """
+        Advance a `Clock` until everything has happened.
+
+        Call this after each step of a test. It runs all timers of the next `failure_detection` plus
+        four seconds. After that, programs are connected, requests and queries are answered, and all
+        streams and views know who has joined, left or failed. In a partition, it continues until
+        the small side has failed its last peer.
+
+        In this time, views and routers read the members every second, whatever their *resync*.
+
+        :param clock: the reactor of the cluster and of the program that you test.
+        """
+        last_failure = self._network.failure_detector.last_failure_time()
+        detected_at = max(clock.seconds() + self.failure_detection, last_failure)
+        deadline = detected_at + _REPORTING_DELAY
+
+        _hasten_polls(clock, deadline)
+        while clock.calls and clock.calls[0].getTime() < deadline:
+            delay = clock.calls[0].getTime() - clock.seconds()
+            clock.advance(max(0.0, delay))
+            _hasten_polls(clock, deadline)
+        clock.advance(deadline - clock.seconds())
+
+    def close(self) -> Deferred[None]:
+        """
+        Close all connections and ports. Nothing is left in the reactor.
+
+        :returns: a Deferred that fires when all ports are closed.
+        """
+
+        async def close_all() -> None:
+            for agent in self._agents.values():
+                agent.drop_connections()
+                await agent.close_ports()
+            for leaving in self._pending_leaves:
+                leaving.cancel()
+
+        return Deferred.fromCoroutine(close_all())

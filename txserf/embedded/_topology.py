@@ -1,0 +1,57 @@
+"""Which nodes exist, and which of them can reach each other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from txserf.embedded._membership import MembershipState
+from txserf.embedded._node import Node, SimulatedHost
+
+
+class Topology:
+    """
+    The hosts of the network, and its current partition.
+
+    :ivar hosts: all hosts by name, including those whose agent is not running.
+    :ivar active_nodes: the running nodes that have their own membership state, by name.
+    :ivar partitioned_at: the time at which the last partition began.
+    """
+
+    def __init__(self) -> None:
+        self.hosts: dict[str, SimulatedHost] = {}
+        self.active_nodes: dict[str, Node] = {}
+        self.partitioned_at = 0.0
+        self._side_of: dict[str, tuple[str, ...]] = {}
+
+    def running_nodes(self) -> list[Node]:
+        return [host.node for host in self.hosts.values() if host.node is not None]
+
+    def nodes_in(self, pool: MembershipState) -> list[Node]:
+        """Return the running nodes of a gossip pool."""
+        return [node for node in self.running_nodes() if node.pool is pool]
+
+    def node_at(self, ip: str, port: int) -> Node | None:
+        """Return the running node whose gossip has this address, or None."""
+        for host in self.hosts.values():
+            if host.port == port and str(host.address) == ip:
+                return host.node
+        return None
+
+    @property
+    def partitioned(self) -> bool:
+        return bool(self._side_of)
+
+    def partition(self, sides: Iterable[tuple[str, ...]], now: float) -> None:
+        """Separate the nodes of different sides. All others form one more side."""
+        self.partitioned_at = now
+        self._side_of.clear()
+        for side in sides:
+            for name in side:
+                self._side_of[name] = side
+
+    def heal(self) -> None:
+        self._side_of.clear()
+
+    def connected(self, name: str, other_name: str) -> bool:
+        """Return whether two nodes are on the same side."""
+        return self._side_of.get(name) == self._side_of.get(other_name)
