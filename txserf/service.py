@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from txserf.errors import reason_text
+from txserf._support.reasons import reason_text
 
 if TYPE_CHECKING:
     from txserf._app.service.options import Options as Options

@@ -9,13 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf._core.rpc.arguments import (
-    anchor_pattern,
-    check_positive_int,
-    check_seconds,
-    did_you_mean,
-    timeout_to_nanoseconds,
-)
+from txserf._core.rpc.arguments import anchor_pattern, timeout_to_nanoseconds
+from txserf._support.checks import check_positive_int, check_seconds
+from txserf._support.text import did_you_mean
 from txserf.embedded._re2 import BadPattern, compile_pattern
 from txserf.errors import InvalidRequest
 

@@ -1,6 +1,8 @@
-"""Escapes for text that may come from the cluster."""
+"""Text for messages: escapes for what may come from the cluster, and hints."""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 
 def printable(text: str) -> str:
@@ -13,3 +15,18 @@ def printable(text: str) -> str:
 def encodable(text: str) -> str:
     """Return *text* with escapes for surrogates, which would disable a log observer."""
     return text.encode("utf-8", "backslashreplace").decode("utf-8")
+
+
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """
+    Return a hint such as ``" (did you mean Status?)"`` for a misspelled *word*.
+
+    :returns: an empty text if no known word is similar. Upper and lower case make no difference.
+    """
+    from difflib import get_close_matches  # imported here, because few programs need it
+
+    names_by_casefold = {name.casefold(): name for name in known}
+    matches = get_close_matches(word.casefold(), names_by_casefold, n=1)
+    if not matches:
+        return ""
+    return f" (did you mean {names_by_casefold[matches[0]]}?)"

@@ -18,8 +18,8 @@ from txserf._core.client.client import BaseClient
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Hosts, parse_hosts
 from txserf._core.connection.session import Session
-from txserf._core.rpc.arguments import check_seconds
 from txserf._support.callbacks import Callback
+from txserf._support.checks import check_seconds
 from txserf._support.tracebacks import hides_arguments
 from txserf.blocking._endpoint import check_hosts
 from txserf.blocking._proxy import Proxy

@@ -13,10 +13,10 @@ from twisted.internet.defer import Deferred
 from typing_extensions import Self, TypeVar
 
 from txserf._core.rpc import model
-from txserf._core.rpc.arguments import check_seconds
 from txserf._core.serf import feed, streams
 from txserf._support.callback_group import CallbackGroup, callback_context, in_callback
 from txserf._support.callbacks import Callback
+from txserf._support.checks import check_seconds
 from txserf.blocking._proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
 from txserf.blocking._thread import reactor_thread
 from txserf.blocking._workers import WorkerPool, check_plain_functions

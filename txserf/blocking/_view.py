@@ -18,10 +18,10 @@ from txserf._cluster.membership.members import Members
 from txserf._cluster.membership.ring import Ring
 from txserf._cluster.membership.tracker import DEFAULT_GRACE
 from txserf._core.connection.hosts import Host
-from txserf._core.rpc.arguments import check_positive_int, check_seconds
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf as TwistedSerf
 from txserf._support.callback_group import CallbackGroup, in_callback
+from txserf._support.checks import check_positive_int, check_seconds
 from txserf.blocking._proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
 from txserf.blocking._serf import Serf
 from txserf.blocking._streams import Feed, add_listener, close_after

@@ -15,10 +15,11 @@ from txserf import constant
 from txserf._app.cli.output import CommandOutput, StderrLog
 from txserf._app.config.agents import MAX_RECONNECT_DELAY
 from txserf._core.connection.hosts import HostItem
-from txserf._core.rpc.arguments import did_you_mean
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf
-from txserf.errors import ConnectError, InvalidRequest, SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf._support.text import did_you_mean
+from txserf.errors import ConnectError, InvalidRequest, SerfError
 
 #: The coroutine function of a command, with its arguments already bound.
 Command: TypeAlias = "Callable[[CommandContext], Coroutine[Any, Any, None]]"

@@ -60,7 +60,7 @@ class SectionedGroup(click.Group):
         """Return the command. If it is unknown, suggest a similar name."""
         name = args[0]
         if name not in self.commands and not ctx.resilient_parsing:
-            from txserf._core.rpc.arguments import did_you_mean
+            from txserf._support.text import did_you_mean
 
             ctx.fail(f"there is no command {name!r}{did_you_mean(name, self.commands)}")
         return super().resolve_command(ctx, args)
@@ -116,7 +116,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         _print_error(f"cannot write the output: {error.strerror}")
         return 1
     except ImportError as error:
-        from txserf.errors import reason_text
+        from txserf._support.reasons import reason_text
 
         _print_error(reason_text(error))
         return 1

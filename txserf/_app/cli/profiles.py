@@ -10,7 +10,7 @@ from typing import Any
 import click
 import msgspec
 
-from txserf._core.rpc.arguments import did_you_mean
+from txserf._support.text import did_you_mean
 
 
 class ClusterProfile(msgspec.Struct, rename="kebab", forbid_unknown_fields=True):

@@ -9,9 +9,8 @@ import click
 
 from txserf._app.formatting.members import name_order
 from txserf._cluster.membership.matching import MemberMatcher
-from txserf._core.rpc.arguments import did_you_mean
 from txserf._core.rpc.model import Member, MemberStatus
-from txserf._support.text import printable
+from txserf._support.text import did_you_mean, printable
 
 # A message lists at most this many values.
 _MAX_LISTED_VALUES = 10

@@ -14,8 +14,8 @@ import click
 from msgspec import Meta, ValidationError, convert, toml
 
 from txserf import constant
-from txserf._core.rpc.arguments import did_you_mean
 from txserf._support.files import special_file_type
+from txserf._support.text import did_you_mean
 
 
 class ConfigError(ValueError):

@@ -16,7 +16,8 @@ from txserf._app.service.signals import exit_with_failure
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global, use_steady_clock
-from txserf.errors import SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import SerfError
 
 _log = Logger(namespace="txserf.service")
 

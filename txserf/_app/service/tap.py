@@ -29,8 +29,8 @@ from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
 from txserf._support.output import BackgroundWriter
 from txserf._support.reactors import time_of_day
+from txserf._support.reasons import reason_text
 from txserf._support.tracebacks import hides_arguments
-from txserf.errors import reason_text
 
 # These modules are imported late, because only --embedded and --http need them.
 if TYPE_CHECKING:

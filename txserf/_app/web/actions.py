@@ -23,7 +23,8 @@ from txserf._core.rpc.model import MemberStatus
 from txserf._core.serf.query import Query
 from txserf._support.log import Logger
 from txserf._support.reactors import time_of_day
-from txserf.errors import SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import SerfError
 
 _log = Logger(namespace="txserf.service")
 

@@ -11,9 +11,10 @@ from twisted.python.failure import Failure
 from twisted.web import http
 from twisted.web.server import Request
 
-from txserf._core.rpc.arguments import did_you_mean
 from txserf._support.log import Logger
-from txserf.errors import InvalidRequest, RequestTimeout, RpcError, SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf._support.text import did_you_mean
+from txserf.errors import InvalidRequest, RequestTimeout, RpcError, SerfError
 
 _log = Logger(namespace="txserf.service")
 

@@ -19,15 +19,9 @@ from txserf._cluster.membership.view import ClusterView
 from txserf._core.connection.hosts import Host, port_number
 from txserf._core.rpc.model import Member
 from txserf._support.log import Logger
+from txserf._support.reasons import failures_text, reason_text
 from txserf._support.text import encodable
-from txserf.errors import (
-    ConnectError,
-    InvalidRequest,
-    NoMember,
-    SerfError,
-    failures_text,
-    reason_text,
-)
+from txserf.errors import ConnectError, InvalidRequest, NoMember, SerfError
 
 T = TypeVar("T")
 

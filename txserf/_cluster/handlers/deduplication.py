@@ -21,7 +21,8 @@ from txserf._core.rpc.model import Member, MemberStatus, UserEvent
 from txserf._core.serf.serf import Serf
 from txserf._core.serf.watcher import Snapshot
 from txserf._support.log import Logger
-from txserf.errors import SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import SerfError
 
 _log = Logger(namespace="txserf.handlers")
 

@@ -9,7 +9,8 @@ import attrs
 from txserf._core.connection.hosts import Host
 from txserf._core.serf.serf import Serf
 from txserf._support.processes import ScriptFailed
-from txserf.errors import SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import SerfError
 
 # Seconds for which a script waits for the current tags.
 _STATS_TIMEOUT = 2.0

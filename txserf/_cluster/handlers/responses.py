@@ -10,7 +10,8 @@ import attrs
 from txserf._core.rpc.codec import as_bytes
 from txserf._core.rpc.model import ERROR_PREFIX, QueryEvent
 from txserf._support.processes import tail
-from txserf.errors import SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import SerfError
 
 # The limit is a setting of the agent, which only this refusal reveals.
 _TOO_LONG = re.compile(r"response exceeds limit of (\d+) bytes")

@@ -27,8 +27,9 @@ from txserf._core.serf.serf import Serf
 from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
 from txserf._support.callbacks import close_at_exit
 from txserf._support.log import Logger
+from txserf._support.reasons import reason_text
 from txserf._support.waiters import Waiters, shield
-from txserf.errors import Closed, Disconnected, SerfError, reason_text
+from txserf.errors import Closed, Disconnected, SerfError
 
 _log = Logger(namespace="txserf.handlers")
 

@@ -26,7 +26,8 @@ from txserf._core.rpc.model import Event, MemberEvent, QueryEvent
 from txserf._support.callbacks import as_deferred
 from txserf._support.log import Logger
 from txserf._support.processes import ScriptCancelled, ScriptFailed, with_last_output
-from txserf.errors import SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import SerfError
 
 _log = Logger(namespace="txserf.handlers")
 

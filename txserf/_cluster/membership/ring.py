@@ -8,8 +8,8 @@ from heapq import nlargest
 from typing import Generic, TypeVar
 
 from txserf._core.rpc import codec
-from txserf._core.rpc.arguments import check_positive_int
 from txserf._core.rpc.model import Member
+from txserf._support.checks import check_positive_int
 from txserf.errors import InvalidRequest
 
 M = TypeVar("M", Member, str)

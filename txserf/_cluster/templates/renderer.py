@@ -12,7 +12,8 @@ from txserf._core.rpc import codec
 from txserf._core.rpc.model import Member
 from txserf._support.files import special_file_type
 from txserf._support.log import Logger
-from txserf.errors import InvalidRequest, SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import InvalidRequest, SerfError
 
 if TYPE_CHECKING:
     import jinja2

@@ -29,8 +29,9 @@ from txserf._core.rpc.model import Member
 from txserf._support.log import Logger
 from txserf._support.processes import run_command
 from txserf._support.reactors import IReactor
+from txserf._support.reasons import reason_text
 from txserf._support.waiters import shield
-from txserf.errors import Disconnected, SerfError, reason_text
+from txserf.errors import Disconnected, SerfError
 
 _log = Logger(namespace="txserf.cluster")
 

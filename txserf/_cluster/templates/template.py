@@ -12,7 +12,7 @@ from txserf._cluster.membership.view import ClusterView
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import TemplateRenderer
 from txserf._cluster.templates.runner import TemplateRunner
-from txserf._core.rpc.arguments import check_positive_seconds, check_seconds
+from txserf._support.checks import check_positive_seconds, check_seconds
 from txserf._support.processes import require_posix
 from txserf.errors import InvalidRequest
 

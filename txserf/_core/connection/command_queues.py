@@ -22,7 +22,8 @@ from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.tag_changes import change_tags
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
-from txserf.errors import ConnectError, SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import ConnectError, SerfError
 
 # The number of connections for each command whose order does not matter.
 _PARALLEL_CONNECTIONS = 8

@@ -42,16 +42,10 @@ from txserf._core.connection.timeouts import check_timeouts
 from txserf._core.rpc import commands
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
+from txserf._support.reasons import failures_text, reason_text
 from txserf._support.tracebacks import hides_arguments
 from txserf._support.waiters import Waiters
-from txserf.errors import (
-    AuthenticationError,
-    Closed,
-    ConnectError,
-    SerfError,
-    failures_text,
-    reason_text,
-)
+from txserf.errors import AuthenticationError, Closed, ConnectError, SerfError
 
 _log = Logger(namespace="txserf.connection")
 

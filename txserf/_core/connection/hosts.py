@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.python.reflect import safe_repr
 
 from txserf import constant
+from txserf._support.reasons import failures_text
 from txserf._support.tracebacks import hides_arguments
 from txserf.errors import InvalidHostURL, InvalidRequest
 
@@ -300,3 +301,11 @@ def _invalid_entry_error(entry: str, last_entry_with_key: str) -> InvalidHostURL
     else:
         forms = "HOST, HOST:PORT, [IPV6]:PORT or serf://HOST:PORT?AuthKey=KEY"
     return InvalidHostURL(f"{subject} is not a host; use {forms}")
+
+
+def unreachable_text(failures: Iterable[tuple[str, BaseException]]) -> str:
+    """Return why no agent could be reached, and what to do."""
+    text = f"cannot connect to {failures_text(failures)}"
+    if text.endswith("connection refused"):
+        text += "; is 'serf agent' running there?"
+    return text

@@ -6,8 +6,8 @@ import copy
 import random
 from typing import Protocol
 
-from txserf._core.connection.hosts import Host
-from txserf.errors import AuthenticationError, ConnectError, SerfError, unreachable_text
+from txserf._core.connection.hosts import Host, unreachable_text
+from txserf.errors import AuthenticationError, ConnectError, SerfError
 
 # A connection that is lost within this many seconds does not reset the delay.
 _MIN_UPTIME = 1.0

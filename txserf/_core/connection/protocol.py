@@ -29,11 +29,12 @@ from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import check_timeouts, connect_timeout_or_default
 from txserf._core.rpc import commands
-from txserf._core.rpc.arguments import check_seconds
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, check_callables
+from txserf._support.checks import check_seconds
 from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, time_source
+from txserf._support.reasons import reason_text
 from txserf._support.tracebacks import hides_arguments
 from txserf._support.waiters import Waiters
 from txserf.errors import (
@@ -46,7 +47,6 @@ from txserf.errors import (
     ProtocolError,
     RequestTimeout,
     SerfError,
-    reason_text,
 )
 
 _log = Logger(namespace="txserf.connection")

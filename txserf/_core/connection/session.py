@@ -22,11 +22,11 @@ from txserf._core.connection.command_queues import CommandQueues
 from txserf._core.connection.deadlines import Deadlines
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
-from txserf._core.connection.hosts import Host, Hosts
+from txserf._core.connection.hosts import Host, Hosts, unreachable_text
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc import commands
-from txserf._core.rpc.arguments import check_seconds
+from txserf._support.checks import check_seconds
 from txserf._support.reactors import IReactor, ReactorLike
 from txserf._support.waiters import shield
 from txserf.errors import (
@@ -36,7 +36,6 @@ from txserf.errors import (
     Overloaded,
     RequestTimeout,
     SerfError,
-    unreachable_text,
 )
 
 _BAD_FILTER = (

@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec import UNSET, UnsetType
 
 from txserf import constant
-from txserf._core.rpc.arguments import check_seconds
+from txserf._support.checks import check_seconds
 from txserf.errors import InvalidRequest
 
 

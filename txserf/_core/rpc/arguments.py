@@ -1,14 +1,12 @@
 """
-Checks for the arguments of commands, numbers of seconds and counts.
+Checks for the arguments of commands.
 
-The functions for command arguments raise TypeError or ValueError, which `txserf._core.rpc.commands` turns
-into an `InvalidRequest` with the name of the command. All other checks raise `InvalidRequest`
-themselves.
+They raise TypeError or ValueError, which ``commands.py`` turns into an `InvalidRequest` with the
+name of the command.
 """
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
@@ -18,6 +16,7 @@ import attrs
 
 from txserf import constant
 from txserf._core.rpc import codec
+from txserf._support.checks import check_seconds
 from txserf.errors import InvalidRequest
 
 _INT64_MAX = 2**63 - 1
@@ -256,29 +255,6 @@ class Arg:
         return self.default is REQUIRED
 
 
-def check_seconds(value: object, name: str) -> float:
-    """Return a number that is not negative; raise `InvalidRequest` for anything else."""
-    if isinstance(value, (int, float)) and not isinstance(value, bool):
-        if value >= 0:  # false for NaN
-            return float(value)
-    raise InvalidRequest(f"{name} must be a number of seconds, not {value!r}")
-
-
-def check_positive_seconds(value: object, name: str) -> float:
-    """Return a positive, finite number; raise `InvalidRequest` for anything else."""
-    number = check_seconds(value, name)
-    if 0 < number < math.inf:
-        return number
-    raise InvalidRequest(f"{name} must be a number of seconds above 0, not {value!r}")
-
-
-def check_positive_int(value: Any, name: str) -> int:
-    """Return an int of at least 1; raise `InvalidRequest` for anything else."""
-    if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
-        return value
-    raise InvalidRequest(f"{name} must be an int of at least 1, not {value!r}")
-
-
 def timeout_to_nanoseconds(timeout: float | None) -> int:
     """
     Convert the timeout of a query from seconds to nanoseconds.
@@ -296,18 +272,3 @@ def timeout_to_nanoseconds(timeout: float | None) -> int:
             f"query: timeout must be from {minimum} s to {maximum} s, not {timeout}"
         )
     return round(timeout * SECOND)
-
-
-def did_you_mean(word: str, known: Iterable[str]) -> str:
-    """
-    Return a hint such as ``" (did you mean Status?)"`` for a misspelled *word*.
-
-    :returns: an empty text if no known word is similar. Upper and lower case make no difference.
-    """
-    from difflib import get_close_matches  # imported here, because few programs need it
-
-    names_by_casefold = {name.casefold(): name for name in known}
-    matches = get_close_matches(word.casefold(), names_by_casefold, n=1)
-    if not matches:
-        return ""
-    return f" (did you mean {names_by_casefold[matches[0]]}?)"

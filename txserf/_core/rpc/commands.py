@@ -36,8 +36,8 @@ from txserf._core.rpc.arguments import (
     UINT64,
     VERSION,
     Arg,
-    did_you_mean,
 )
+from txserf._support.text import did_you_mean
 from txserf.errors import InvalidRequest, JoinError, KeyringError, QueryError, RpcError
 
 #: The levels of an agent's log, from the lowest to the highest. Agents also accept lower case.

@@ -15,17 +15,10 @@ from txserf._core.serf.call import Call
 from txserf._core.serf.watcher import MemberWatcher, Snapshot, Subscriber
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
+from txserf._support.reasons import reason_text
 from txserf._support.text import encodable
 from txserf._support.waiters import Waiters, shield
-from txserf.errors import (
-    Closed,
-    ConnectionLost,
-    Disconnected,
-    RequestTimeout,
-    RpcError,
-    SerfError,
-    reason_text,
-)
+from txserf.errors import Closed, ConnectionLost, Disconnected, RequestTimeout, RpcError, SerfError
 
 _log = Logger(namespace="txserf.serf")
 

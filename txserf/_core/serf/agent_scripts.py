@@ -31,8 +31,9 @@ from txserf._core.rpc.filters import EventFilter, parse_filter
 from txserf._core.rpc.model import LogLine
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
+from txserf._support.reasons import reason_text
 from txserf._support.waiters import shield
-from txserf.errors import Closed, SerfError, reason_text
+from txserf.errors import Closed, SerfError
 
 _log = Logger(namespace="txserf.serf")
 

@@ -23,7 +23,7 @@ from txserf._core.connection.hosts import (
 from txserf._core.connection.session import Session
 from txserf._core.connection.state import SerfState, StateListeners
 from txserf._core.rpc import commands
-from txserf._core.rpc.arguments import check_positive_int, check_seconds, timeout_to_nanoseconds
+from txserf._core.rpc.arguments import timeout_to_nanoseconds
 from txserf._core.rpc.commands import Command
 from txserf._core.rpc.filters import parse_filter
 from txserf._core.rpc.model import Coordinate, Event, Gap, KeyReply, Member, MemberStatus
@@ -36,7 +36,9 @@ from txserf._core.serf.query import Query, member_filters
 from txserf._core.serf.streams import EventStream
 from txserf._core.serf.watcher import MemberWatcher, Stats
 from txserf._support.callbacks import Callback, close_at_exit
+from txserf._support.checks import check_positive_int, check_seconds
 from txserf._support.reactors import ReactorLike
+from txserf._support.reasons import failures_text
 from txserf._support.tracebacks import hides_arguments
 from txserf._support.waiters import shield
 from txserf.errors import (
@@ -47,7 +49,6 @@ from txserf.errors import (
     RequestTimeout,
     RpcError,
     SerfError,
-    failures_text,
 )
 
 _T = TypeVar("_T")

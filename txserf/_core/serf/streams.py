@@ -21,15 +21,9 @@ from txserf._core.serf.call import Call
 from txserf._core.serf.feed import EndlessFeed
 from txserf._support.callbacks import Callback, close_at_exit
 from txserf._support.log import Logger
+from txserf._support.reasons import reason_text
 from txserf._support.waiters import Waiters
-from txserf.errors import (
-    Closed,
-    ConnectionLost,
-    Overloaded,
-    ProtocolError,
-    SerfError,
-    reason_text,
-)
+from txserf.errors import Closed, ConnectionLost, Overloaded, ProtocolError, SerfError
 
 _log = Logger(namespace="txserf.serf")
 

@@ -23,7 +23,8 @@ from txserf._core.rpc.model import Member
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
 from txserf._support.reactors import Poll
-from txserf.errors import Closed, ConnectionLost, SerfError, reason_text
+from txserf._support.reasons import reason_text
+from txserf.errors import Closed, ConnectionLost, SerfError
 
 _log = Logger(namespace="txserf.serf")
 

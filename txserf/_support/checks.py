@@ -1,0 +1,31 @@
+"""Checks of the numbers that a program passes."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from txserf.errors import InvalidRequest
+
+
+def check_seconds(value: object, name: str) -> float:
+    """Return a number that is not negative; raise `InvalidRequest` for anything else."""
+    if isinstance(value, (int, float)) and not isinstance(value, bool):
+        if value >= 0:  # false for NaN
+            return float(value)
+    raise InvalidRequest(f"{name} must be a number of seconds, not {value!r}")
+
+
+def check_positive_seconds(value: object, name: str) -> float:
+    """Return a positive, finite number; raise `InvalidRequest` for anything else."""
+    number = check_seconds(value, name)
+    if 0 < number < math.inf:
+        return number
+    raise InvalidRequest(f"{name} must be a number of seconds above 0, not {value!r}")
+
+
+def check_positive_int(value: Any, name: str) -> int:
+    """Return an int of at least 1; raise `InvalidRequest` for anything else."""
+    if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
+        return value
+    raise InvalidRequest(f"{name} must be an int of at least 1, not {value!r}")
