@@ -11,6 +11,7 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import attrs
@@ -316,17 +317,35 @@ def readme_program(containing: str) -> str:
     return program
 
 
-def test_the_tac_file_of_the_readme_receives_an_event(tmp_path: Path, agent: Agent) -> None:
-    source = readme_program("Application(").replace("127.0.0.1:7373", agent.rpc)
-    (tmp_path / "deploy.tac").write_text(source)
-    with run_program("twistd", "-ny", "deploy.tac", folder=tmp_path, agents=[agent]) as program:
-        program.wait_for_output("connected to")
+@pytest.mark.real
+def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    readme = (ROOT / "README.rst").read_text()
+    (twistd,) = re.findall(r"^    (twistd .+)", readme, re.MULTILINE)
+    deploys = tmp_path / "deploys.txt"
 
-        def deploys() -> bool:
-            agent.serf("event", "-coalesce=false", "deploy", "v2")
-            return "deploying v2" in program.output
+    with cluster(2, rpc_auth="s3cret") as agents, ExitStack() as stack:
+        name_program = with_addresses(agents, readme_program("auth_key="))
+        protocol_program = with_addresses(agents, readme_program("SerfProtocol"))
+        assert run_python(name_program, tmp_path, environment()) == "n1\n"
 
-        assert holds_in_time(deploys), program.output
+        monkeypatch.setenv("SERF_RPC_AUTH", "s3cret")
+        printer = stack.enter_context(
+            run_program(sys.executable, "-uc", protocol_program, folder=tmp_path, agents=[])
+        )
+        stack.enter_context(
+            run_program(*shlex.split(twistd), folder=tmp_path, agents=agents[1:], log="twistd")
+        )
+
+        def receive(version: str) -> bool:
+            agents[1].serf("event", "-coalesce=false", "deploy", version)
+            return version in printer.output and deploys.exists() and version in deploys.read_text()
+
+        assert holds_in_time(lambda: receive("v1")), printer.output
+        agents[0].kill()
+        assert holds_in_time(lambda: receive("v2")), printer.output
+        assert run_python(name_program, tmp_path, environment()) == "n2\n"
 
 
 @pytest.mark.subprocess

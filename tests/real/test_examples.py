@@ -97,6 +97,31 @@ async def run_example(name: str, *arguments: str, agents: list[Agent], exit_code
 
 
 @in_reactor
+async def test_the_protocol_subclass_prints_events_after_a_failover(
+    two_agents: list[Agent], programs: list[Program]
+) -> None:
+    printer = Program("protocol_subclass.py", agents=two_agents)
+    programs.append(printer)
+    first, second = two_agents
+    await printer.wait_for_output(f"subscribed to {first.rpc}")
+    first.kill()
+    await printer.wait_for_output(f"(?s)disconnected: .*subscribed to {second.rpc}")
+
+    second.serf("event", "-coalesce=false", "deploy", "v2")
+    await printer.wait_for_output("event 'deploy': b'v2'")
+    await printer.interrupt()
+
+
+@in_reactor
+async def test_the_client_lists_the_members_and_receives_its_own_event(
+    two_agents: list[Agent],
+) -> None:
+    output = await run_example("client_commands.py", agents=two_agents)
+    assert "alive: 'n2'" in output
+    assert re.search("received .*'hello'", output), output
+
+
+@in_reactor
 async def test_the_deploy_listener_runs_its_command_for_each_event(
     two_agents: list[Agent], programs: list[Program]
 ) -> None:

@@ -1,0 +1,58 @@
+"""
+Print user events with a subclass of the Protocol and its factory, and survive the loss of an agent.
+
+    SERF_RPC_ADDR=127.0.0.1:7373,127.0.0.1:7374 python protocol_subclass.py
+
+Send an event with ``serf event deploy v2``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IConnector, IReactorTime
+from twisted.internet.task import react
+from twisted.python.failure import Failure
+
+import txserf
+
+
+class EventPrinter(txserf.SerfProtocol):
+    def connectionMade(self) -> None:
+        # Every connection has a new protocol, so this subscribes again after a failover.
+        subscribed = self.call("stream", {"Type": "user"}, on_record=self.event_received)
+        subscribed.addCallback(lambda reply: show(reply.error or f"subscribed to {self.host}"))
+        subscribed.addErrback(lambda failure: show(failure.getErrorMessage()))
+
+    def event_received(self, record: Mapping[str, Any]) -> None:
+        show(f"event {record['Name']!r}: {record['Payload']!r}")
+
+
+class EventPrinterFactory(txserf.SerfClientFactory):
+    protocol = EventPrinter
+    maxDelay = 2
+
+    def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
+        show(f"cannot connect: {reason.getErrorMessage()}")
+        super().clientConnectionFailed(connector, reason)
+
+    def clientConnectionLost(self, connector: IConnector, reason: Failure) -> None:
+        show(f"disconnected: {reason.getErrorMessage()}")
+        super().clientConnectionLost(connector, reason)
+
+
+def show(text: str) -> None:
+    print(text, flush=True)
+
+
+async def main(reactor: IReactorTime) -> None:
+    factory = EventPrinterFactory(reactor=reactor)
+    factory.start()
+    await factory.when_connected()  # this fails if the agents refuse the RPC key
+    await Deferred()  # run until Ctrl-C
+
+
+if __name__ == "__main__":
+    react(main)
