@@ -14,7 +14,6 @@ from typing import Any, TextIO
 import click
 from click import Context, HelpFormatter
 
-from txserf import __version__
 from txserf._app.cli.commands.advertise import advertise
 from txserf._app.cli.commands.agent import force_leave, info, join, leave, monitor, tags
 from txserf._app.cli.commands.completion import completion
@@ -30,6 +29,7 @@ from txserf._app.cli.completion import COMPLETION_VARIABLE, print_completion
 from txserf._app.cli.options import ALL_FORMATS, common_options
 from txserf._support.text import printable
 from txserf._support.tracebacks import hides_arguments
+from txserf._version import __version__
 
 
 class SectionedGroup(click.Group):
