@@ -165,7 +165,7 @@ def test_a_handler_can_close_the_serf_while_the_program_waits_for_it(
         @router.user_event("quit")
         def close(event):
             started.set()
-            while service.unready is None:
+            while service.why_not_ready is None:
                 pass
             serf.close()
         serf.advertise({"role": "web"}).when_set()

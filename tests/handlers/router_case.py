@@ -52,7 +52,7 @@ class RouterCase(SynchronousTestCase):
         service.startService()
         self.addCleanup(service.stopService)
         self.advance(0.5)
-        self.assertIs(service.unready, None)
+        self.assertIs(service.why_not_ready, None)
         return service
 
     def send(self, *names: str, payload: bytes = b"") -> None:

@@ -100,7 +100,7 @@ class LifecycleTests(RouterCase):
         self.advance(0.5)
         self.send("b", "a")
         self.advance(2.5)
-        self.assertEqual(service.working, 0)
+        self.assertEqual(service.in_progress, 0)
         self.assert_logged("stop was cancelled after 2.0")
         self.successResultOf(service.stopService())
 
@@ -116,7 +116,7 @@ class LifecycleTests(RouterCase):
         self.advance(0.5)
         self.send("b")
         self.advance(3.0)
-        self.assertEqual(service.working, 1)
+        self.assertEqual(service.in_progress, 1)
         self.assertEqual(service.queued, 1)
         self.assertEqual(len(pending), 1)
 
@@ -141,7 +141,7 @@ class LifecycleTests(RouterCase):
 
         first.callback(None)
         self.assertEqual([event.ltime for event in self.received], list(range(1, 3001)))
-        self.assertEqual(service.working, 0)
+        self.assertEqual(service.in_progress, 0)
 
     def test_the_service_can_be_restarted(self) -> None:
         self.router.user_event()(self.received.append)
@@ -165,7 +165,7 @@ class LifecycleTests(RouterCase):
             self.advance(0.5)
             self.send(name)
         self.assertEqual(self.received_names(), ["a", "b"])
-        self.assertIsNone(service.unready)
+        self.assertIsNone(service.why_not_ready)
 
         self.serf.close()
         self.advance(0.5)
@@ -174,7 +174,7 @@ class LifecycleTests(RouterCase):
         self.advance(0.5)
         self.send("not for it")
         self.assertEqual(self.received_names(), ["a", "b"])
-        self.assertEqual(service.unready, "not running")
+        self.assertEqual(service.why_not_ready, "not running")
 
     def test_the_service_starts_its_serf_but_never_closes_it(self) -> None:
         pending: list[Deferred[None]] = []
@@ -233,7 +233,7 @@ class LifecycleTests(RouterCase):
         self.advance(1.0)
         self.send("a")
         self.assertEqual(self.received_names(), ["a"])
-        self.assertIsNone(service.unready)
+        self.assertIsNone(service.why_not_ready)
         self.assert_logged("interrupted for up to 0.480 s; events may be missing")
 
     def test_when_active_fires_after_subscribing(self) -> None:
@@ -301,15 +301,15 @@ class LifecycleTests(RouterCase):
         self.assertEqual(self.received_names(), ["a", "old a", "b", "c"])
         self.assertEqual(len(pending), 1)
 
-    def test_unready_gives_the_reason(self) -> None:
+    def test_a_service_says_why_it_is_not_ready(self) -> None:
         self.router.user_event()(self.received.append)
         service = self.bind()
 
         self.cluster.fail("n1")
         self.advance(1.0)
-        self.assertIn("not connected", str(service.unready))
+        self.assertIn("not connected", str(service.why_not_ready))
         self.successResultOf(service.stopService())
-        self.assertEqual(service.unready, "not running")
+        self.assertEqual(service.why_not_ready, "not running")
 
     def test_starting_twice_opens_one_stream(self) -> None:
         self.router.query()(self.received.append)

@@ -61,7 +61,7 @@ class SubscriptionTests(RouterCase):
             serf.query("load", str(number))
             if number in (1, 2, 20):
                 service.replace(self.routes_for("deploy", f"other{number}"))
-                self.assertIsNone(service.unready)
+                self.assertIsNone(service.why_not_ready)
             self.advance(0.1)
         for name in ("deploy", "load"):
             numbers = [int(event.payload) for event in self.received if event.name == name]

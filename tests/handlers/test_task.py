@@ -189,7 +189,7 @@ class UserErrorTests(RouterCase):
         self.send("a")
         self.advance(1.0)
         self.assertEqual(self.received_names(), ["a"])
-        self.assertEqual(service.working, 0)
+        self.assertEqual(service.in_progress, 0)
         for error in (SystemExit, asyncio.CancelledError):
             self.assertEqual(len(self.flushLoggedErrors(error)), 3)
 

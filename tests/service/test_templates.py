@@ -98,9 +98,9 @@ class TemplateServiceTests(ViewCase):
 
     def test_the_service_is_unhealthy_while_a_file_cannot_be_written(self) -> None:
         templates = self.start_templates(self.make_config("missing/a"))
-        self.assertEqual(templates.unready, "a template has failed; see the log")
+        self.assertEqual(templates.why_not_ready, "a template has failed; see the log")
 
         (self.folder / "missing").mkdir()
         self.run_for(61.0)
-        self.assertIsNone(templates.unready)
+        self.assertIsNone(templates.why_not_ready)
         self.stop()

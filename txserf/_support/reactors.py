@@ -86,8 +86,8 @@ def time_source(reactor: object | None) -> IReactorTime:
     return IReactorTime(reactor_or_global(reactor))
 
 
-class Poll(partial[None]):
-    """Marks the function of a timer that may run early; see `EmbeddedCluster.settle`."""
+class MayRunEarly(partial[None]):
+    """Wraps the function of a timer, so that `EmbeddedCluster.settle` may call it sooner."""
 
 
 class ShutdownTrigger:

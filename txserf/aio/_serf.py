@@ -46,10 +46,10 @@ class RouterService(Wrapper[router_service.RouterService]):
     """The running handlers of `Serf.handling`, like `txserf.handlers.RouterService`."""
 
     queued = ForwardedAttribute[int]()
-    working = ForwardedAttribute[int]()
+    in_progress = ForwardedAttribute[int]()
     dropped = ForwardedAttribute[int]()
     unreadable = ForwardedAttribute[int]()
-    unready = ForwardedAttribute[str | None]()
+    why_not_ready = ForwardedAttribute[str | None]()
     concurrency = ForwardedAttribute[int]()
     handler_timeout = ForwardedAttribute[float | None]()
     when_active = forward_and_wait(router_service.RouterService.when_active)

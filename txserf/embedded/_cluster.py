@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IListeningPort, IStreamClientEndpoint
 from twisted.internet.task import Clock
 
 from txserf._core.rpc.tags import TAGS_LIMIT, tags_fit
-from txserf._support.reactors import Poll, ReactorLike
+from txserf._support.reactors import MayRunEarly, ReactorLike
 from txserf._support.tracebacks import hides_arguments
 from txserf.embedded import _member_commands
 from txserf.embedded._agent import EmbeddedAgent
@@ -46,7 +46,7 @@ def _hasten_polls(clock: Clock, deadline: float) -> None:
     """Let every poll happen within a second, if that is before the deadline."""
     soon = clock.seconds() + _POLL_INTERVAL
     for call in clock.calls:
-        if isinstance(call.func, Poll) and soon < min(call.getTime(), deadline):
+        if isinstance(call.func, MayRunEarly) and soon < min(call.getTime(), deadline):
             call.reset(_POLL_INTERVAL)
     clock.calls.sort(key=lambda call: call.getTime())
 

@@ -8,7 +8,7 @@ from twisted.application.service import Service
 
 from txserf._app.formatting.members import name_order
 from txserf._app.formatting.records import Format
-from txserf._cluster.membership.isolation import detect_isolation
+from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._core.rpc.model import Event, Gap, Member
 from txserf._core.serf.durable_stream import DurableStream
@@ -40,7 +40,7 @@ class EventPrinter(Service):
         """Start to follow the cluster."""
         super().startService()
         self._stream.follow("user,query")
-        detect_isolation(self._serf)  # which switches to a better agent
+        enable_isolation_failover(self._serf)
         self._serf.watcher.subscribe(self._subscriber)
 
     def stopService(self) -> None:

@@ -21,13 +21,13 @@ class SystemdNotifier(MultiService):
     It also reports to the watchdog that the reactor still runs. Without systemd, it does nothing.
 
     :param serf: the connection.
-    :param unready: returns the reason why events may be missed at the moment, or None.
+    :param why_not_ready: returns the reason why events may be missed at the moment, or None.
     """
 
-    def __init__(self, serf: Serf, unready: Callable[[], str | None]) -> None:
+    def __init__(self, serf: Serf, why_not_ready: Callable[[], str | None]) -> None:
         super().__init__()
         self._serf = serf
-        self._unready = unready
+        self._why_not_ready = why_not_ready
         self._last_report = ""
         self._was_ready = False
         self._reload_failed = False
@@ -81,7 +81,7 @@ class SystemdNotifier(MultiService):
                 self._send("READY=1")
 
     def _report(self) -> None:
-        reason = self._unready()
+        reason = self._why_not_ready()
         host = self._serf.connected_host
         if reason is None and host is not None:
             report = f"READY=1\nSTATUS=connected to {host.label}"

@@ -115,7 +115,7 @@ def _make_children(
         children.insert(0, _make_demo(options, cluster, write, on_failure, web))
 
     if options.owns_process:
-        notifier = SystemdNotifier(serf, lambda: router_service.unready)
+        notifier = SystemdNotifier(serf, lambda: router_service.why_not_ready)
         if hasattr(signal, "SIGHUP"):
             children.append(Reloader(options, router_service, templates, notifier.reloading))
         children.append(notifier)
@@ -202,7 +202,7 @@ def _make_web_app(
     return WebApp(
         view_serf,
         resync=options.config.resync or "auto",
-        unready=lambda: router_service.unready or templates.unready,
+        why_not_ready=lambda: router_service.why_not_ready or templates.why_not_ready,
         make_metrics=make_metrics,
         token=lambda: options.config.http_token,
         allowed_hosts=lambda: options.config.http_allowed_host,

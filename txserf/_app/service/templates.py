@@ -40,7 +40,7 @@ class TemplateService(Service):
         self._lock = DeferredLock()  # so that restarts do not overlap
 
     @property
-    def unready(self) -> str | None:
+    def why_not_ready(self) -> str | None:
         """The reason why a file is not kept up to date, or None."""
         if any(template.error is not None for template in self._active):
             return "a template has failed; see the log"  # everybody can read /health

@@ -28,7 +28,7 @@ class WebApp:
 
     :param serf: the connection. Its owner starts and stops it.
     :param resync: see `ClusterView`.
-    :param unready: returns the reason why handlers may miss events at the moment, or None.
+    :param why_not_ready: returns the reason why handlers may miss events at the moment, or None.
     :param make_metrics: creates the metrics. None means that ``prometheus_client`` is missing.
     :param token: see `AccessControl`.
     :param allowed_hosts: see `AccessControl`.
@@ -41,7 +41,7 @@ class WebApp:
         serf: Serf,
         *,
         resync: float | Literal["auto"] = "auto",
-        unready: Callable[[], str | None] = lambda: None,
+        why_not_ready: Callable[[], str | None] = lambda: None,
         make_metrics: Callable[[ClusterMonitor], Metrics] | None = None,
         token: Callable[[], bytes | None] = lambda: None,
         allowed_hosts: Callable[[], Iterable[str]] = lambda: (),
@@ -56,5 +56,5 @@ class WebApp:
             metrics = make_metrics(self.monitor)
 
         actions = Actions(self.monitor, self.broadcaster)
-        root = APIResource(self.monitor, access, self.broadcaster, actions, unready, metrics)
+        root = APIResource(self.monitor, access, self.broadcaster, actions, why_not_ready, metrics)
         self.site = LimitedSite(root, access, serf.clock, on_close=root.close)

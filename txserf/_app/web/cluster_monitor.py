@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from txserf._app.web.history import History
 from txserf._cluster.membership.coordinates import CoordinateCache
-from txserf._cluster.membership.isolation import detect_isolation
+from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import EVENT_TYPES, Event, Gap
@@ -51,7 +51,7 @@ class ClusterMonitor(Service):
         self.version = 0
         self.event_counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
         self.gaps = 0
-        self._isolation = detect_isolation(serf)
+        self._isolation = enable_isolation_failover(serf)
         self._tracker = MemberTracker()
         self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
 
@@ -74,7 +74,7 @@ class ClusterMonitor(Service):
     # -- the state
 
     @property
-    def unready(self) -> str | None:
+    def why_not_ready(self) -> str | None:
         """The reason why events may be missed at the moment, or None."""
         if self.serf.why_disconnected is not None:
             return self.serf.why_disconnected

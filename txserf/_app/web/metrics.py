@@ -189,7 +189,7 @@ class Metrics(Collector):
 
     def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
         """Return the metrics of the cluster, the connection and the service."""
-        yield _gauge_family(AGENT_UP, self._monitor.unready is None)
+        yield _gauge_family(AGENT_UP, self._monitor.why_not_ready is None)
         if self._monitor.has_members:
             yield self._members_by_status()
         yield self._events_by_type()
@@ -202,7 +202,7 @@ class Metrics(Collector):
         yield _counter_family(DROPPED, self._service.dropped)
         yield _counter_family(UNREADABLE, self._service.unreadable)
         yield _gauge_family(QUEUED, self._service.queued)
-        yield _gauge_family(WORKING, self._service.working)
+        yield _gauge_family(WORKING, self._service.in_progress)
 
     def _members_by_status(self) -> GaugeMetricFamily:
         counts = self._monitor.count_by_status()

@@ -29,7 +29,7 @@ def select_members(
 ) -> list[Member]:
     """Return the members that match one pattern of every parameter."""
     if not monitor.has_members:
-        reason = f"the members are not known yet: {monitor.unready}"
+        reason = f"the members are not known yet: {monitor.why_not_ready}"
         raise HTTPError(http.SERVICE_UNAVAILABLE, reason, retry_after="1")
 
     patterns = {key: _safe_pattern(key, "|".join(values)) for key, values in parameters.items()}

@@ -17,7 +17,7 @@ from txserf._cluster.handlers.dispatcher import Dispatcher
 from txserf._cluster.handlers.local_node import LocalNode, LocalNodeCache
 from txserf._cluster.handlers.observer import Observer, notify
 from txserf._cluster.handlers.routes import Routes
-from txserf._cluster.membership.isolation import detect_isolation
+from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
@@ -115,7 +115,7 @@ class RouterService(Service):
             self.serf.startService()
         self.serf.close_hooks.append(self._delay_close)
 
-        detect_isolation(self.serf)  # which switches to a better agent
+        enable_isolation_failover(self.serf)
         self._tracker = MemberTracker()
         self._subscribe()
 
@@ -210,12 +210,12 @@ class RouterService(Service):
         return not self._drained.called
 
     def _check_drained(self) -> None:
-        if self._is_draining and not self.working and not self.queued:
+        if self._is_draining and not self.in_progress and not self.queued:
             self._drained.callback(None)
 
     async def _delay_close(self) -> None:
         """Keep the `Serf` open for the last handlers, if this service is stopped along with it."""
-        if self.running and self.working:
+        if self.running and self.in_progress:
             await deferLater(self.clock, 0)  # a MultiService stops all its services in one turn
         if self._is_draining:
             await shield(self._drained)
@@ -293,7 +293,7 @@ class RouterService(Service):
         return self._dispatcher.queued
 
     @property
-    def working(self) -> int:
+    def in_progress(self) -> int:
         """How many events are being handled."""
         return self._dispatcher.in_progress
 
@@ -310,7 +310,7 @@ class RouterService(Service):
         return self._stream.current.unreadable
 
     @property
-    def unready(self) -> str | None:
+    def why_not_ready(self) -> str | None:
         """The reason why events may be missed at the moment, or None."""
         if not self.running:
             return "not running"

@@ -46,8 +46,12 @@ _SCORE_DELAY = 10.0
 _CONFIRMATION_DELAY = 60.0
 
 
-def detect_isolation(serf: Serf) -> IsolationDetector:
-    """Check all snapshots of this `Serf` from now on, and return its only detector."""
+def enable_isolation_failover(serf: Serf) -> IsolationDetector:
+    """
+    Make *serf* switch to another agent if its own is cut off from the cluster.
+
+    :returns: the detector that checks every snapshot from now on. A `Serf` has only one.
+    """
     if not isinstance(serf.watcher.checker, IsolationDetector):
         serf.watcher.checker = IsolationDetector(serf)
     return serf.watcher.checker

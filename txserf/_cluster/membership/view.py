@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from txserf._cluster.membership.changes import Change, ChangeCallback, Changes
 from txserf._cluster.membership.coordinates import CoordinateCache
-from txserf._cluster.membership.isolation import detect_isolation
+from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
 from txserf._cluster.membership.members import Members
 from txserf._cluster.membership.notifier import ChangeNotifier
@@ -92,7 +92,7 @@ class ClusterView(Service):
         self._stopped = False
         self._ready = False  # whether the members were read since the last start or error
         self._predicate_error_logged = False
-        self._isolation = detect_isolation(serf)
+        self._isolation = enable_isolation_failover(serf)
         self._members = Members({})
         self._coordinates = CoordinateCache(serf)
         self._notifier = ChangeNotifier(serf, is_paused=lambda: self._stopped)

@@ -69,15 +69,15 @@ class ScriptGuard:
     """
     Stops the streams of a `Serf` at the agent, as soon as no script for their events runs.
 
-    A stream *overlaps* with a script if an event can match the filters of both. Every stream is a
-    *suspect* until its agent's ``stats`` show that it does not. Only a suspect waits for scripts.
-    Every stream waits a moment after an event or query of this `Serf`.
+    A stream *overlaps* with a script if an event can match the filters of both. A stream counts
+    as overlapping until its agent's ``stats`` show otherwise. Only overlapping streams wait for
+    scripts, but every stream waits a moment after an event or query of this `Serf`.
     """
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._streams: WeakSet[Exchange] = WeakSet()
-        self._suspects: WeakSet[Exchange] = WeakSet()
+        self._overlapping: WeakSet[Exchange] = WeakSet()
         self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
         self._caller_gave_up = False
         self._has_warned = False
@@ -86,7 +86,7 @@ class ScriptGuard:
     def add(self, stream: Exchange) -> None:
         """Assume that a stream overlaps with a script, until `check` has asked its next agent."""
         self._streams.add(stream)
-        self._suspects.add(stream)
+        self._overlapping.add(stream)
         self._shutdown_trigger.add_to(self._session.clock)
 
     def check(self) -> None:
@@ -105,25 +105,25 @@ class ScriptGuard:
             event_type, _, name = key.partition(":")
             scripts[key.removesuffix(":")] = EventFilter(event_type, name or None)
 
-        for stream in self._open_suspects():
+        for stream in self._overlapping_streams():
             wanted = _filters([stream])
             overlaps = [key for key, script in scripts.items() if any(map(script.overlaps, wanted))]
             if not overlaps:
-                self._suspects.remove(stream)
+                self._overlapping.remove(stream)
             elif not self._has_warned:
                 self._has_warned = True
                 _log.warn(OVERLAP_WARNING, host=connection.host, events=", ".join(overlaps))
         return list(scripts.values())
 
-    def _open_suspects(self) -> list[Exchange]:
-        return _open_streams(self._suspects)
+    def _overlapping_streams(self) -> list[Exchange]:
+        return _open_streams(self._overlapping)
 
     def _unsafe_streams(self) -> list[Exchange]:
         """Return the streams that must not end now."""
         streams = _open_streams(self._streams)
         if streams and self._own_event_delay() > 0:  # reading the clock may install a reactor
             return streams
-        return self._open_suspects()
+        return self._overlapping_streams()
 
     def _own_event_delay(self) -> float:
         """Return the seconds until the agent has delivered our last event or query."""
@@ -147,7 +147,7 @@ class ScriptGuard:
         return stopped.addCallback(self._closed)
 
     def _closed(self, _: None) -> None:
-        if not self._open_suspects():  # the `Serf` may have been started again
+        if not self._overlapping_streams():  # the `Serf` may have been started again
             self._shutdown_trigger.remove()
 
     def caller_cancelled(self, failure: Failure) -> Failure:
@@ -174,7 +174,7 @@ class ScriptGuard:
 
     def _send_stop(self, stream: Exchange) -> Deferred[None]:
         self._streams.discard(stream)
-        self._suspects.discard(stream)
+        self._overlapping.discard(stream)
         if stream.connection is None or not stream.connection.is_open:
             return succeed(None)
 
@@ -199,7 +199,7 @@ class ScriptGuard:
 
     async def _wait_until_safe(self) -> None:
         await self._wait_for_own_events()
-        if self._open_suspects():
+        if self._overlapping_streams():
             await self._wait_for_scripts()
             await self._wait_for_own_events()  # the program may have sent more in the meantime
 
@@ -213,7 +213,7 @@ class ScriptGuard:
         clock = self._session.clock
         finding = Deferred.fromCoroutine(self._find_overlaps())
         scripts = await finding.addTimeout(CLOSE_TIMEOUT, clock)
-        if not self._open_suspects():
+        if not self._overlapping_streams():
             return
 
         # A connection can have only one monitor, and the program may need that of the shared one.
@@ -228,7 +228,7 @@ class ScriptGuard:
                 await connection.call("stop", {"Stop": self._session.next_seq()})
                 if log.progress == 0 or log.progress != earlier_progress:
                     continue  # past lines are still arriving, or the next script may just begin
-                if not log.may_run_script(_filters(self._open_suspects())):
+                if not log.may_run_script(_filters(self._overlapping_streams())):
                     return
         finally:
             connection.close()

@@ -22,7 +22,7 @@ from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Member
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
-from txserf._support.reactors import Poll
+from txserf._support.reactors import MayRunEarly
 from txserf._support.reasons import reason_text
 from txserf.errors import Closed, ConnectionLost, SerfError
 
@@ -220,7 +220,7 @@ class MemberWatcher:
     def _poll_later(self, delay: float) -> None:
         self._cancel_timer()
         if delay != math.inf:
-            self._timer = self._serf.clock.callLater(max(0.0, delay), Poll(self.poll))
+            self._timer = self._serf.clock.callLater(max(0.0, delay), MayRunEarly(self.poll))
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():
