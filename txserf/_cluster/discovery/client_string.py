@@ -18,7 +18,8 @@ from txserf.errors import InvalidRequest
 # reactor alive, even with weak keys, because a view refers to its reactor.
 _VIEWS_ATTRIBUTE = "_txserf_views"
 
-# Seconds to wait for a connection to close. One that trial has removed from the reactor never does.
+# Seconds to wait for a connection to close. If trial has removed the connection from the reactor,
+# it never closes.
 _CLOSE_TIMEOUT = 2.0
 
 

@@ -182,10 +182,11 @@ class ServiceEndpoint:
     def _recording_failure(self, name: str) -> Iterator[None]:
         """Avoid a member if the block fails, and stop avoiding it if the block succeeds."""
         if name in self._avoid_until:
-            self._avoid(name)  # Only one caller has to wait to find out whether it is back.
+            # The member has failed before. Other callers avoid it while we test whether it is back.
+            self._avoid(name)
         try:
             yield
-        except Exception:  # Cancelling counts, because the caller's timeout may be the shorter one.
+        except Exception:  # also a cancellation, because the caller may time out before we do
             self._avoid(name)
             raise
         self._avoid_until.pop(name, None)

@@ -155,7 +155,8 @@ class _MemberEndpoint:
         return self
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
-        # A pool repeats an aborted GET with the same endpoint. This error selects the next member.
+        # A pool repeats an aborted GET with the same endpoint, even if the member has failed.
+        # Fail immediately in that case, so that the request goes to the next member.
         member = self._view.members.get(self._name)
         if member is None or member.status != MemberStatus.ALIVE:
             return fail(ConnectError("it is no longer alive"))

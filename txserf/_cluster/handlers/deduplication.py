@@ -1,12 +1,20 @@
 """
 Recognizes user events that were already handled, also after a restart.
 
-Agents replay user events after a failover or when they rejoin their cluster. But a restarted
-cluster counts LTimes from 1 again, so that a new event can look exactly like an old one.
+For example, a router on the node n1 handles the event ``deploy v2`` with LTime 7, in a cluster of
+n1, n2 and n3. The `Deduplicator` remembers the event and the three members.
 
-The rule: an event is forgotten when, for a minute, every member that may know it has been alive or
-has left, and the agent's event clock has still not passed its LTime. If the agent is the only such
-member, nobody can replay anything, so every event is new.
+1. The agent of n1 restarts and joins again. n2 still knows the event, and replays it to n1.
+   `is_duplicate` recognizes the event, so the router does not deploy twice.
+2. Later, all three agents restart, and the cluster counts LTimes from 1 again. A new ``deploy v2``
+   could get LTime 7, and would look exactly like the old event. So we have to forget the old one.
+3. `expire` sees that the agent's event clock is 1, and so has not passed 7. We call such an event
+   *unconfirmed*. It is too early to forget it: n3 may only be unreachable, and replay it later.
+4. All three members have now been alive for a minute. If any of them knew the event, the agent
+   would have learned a clock above 7. Its clock is still lower, so `expire` forgets the event.
+
+A member that has left cannot replay events, so we do not wait for it. If the agent is the only
+member that we remember, nobody can replay anything, so every event counts as new.
 """
 
 from __future__ import annotations
@@ -26,10 +34,10 @@ from txserf.errors import SerfError
 
 _log = Logger(namespace="txserf.handlers")
 
-# Agents replay the events of 512 LTimes, and several events can have the same LTime.
+# Agents replay the events of 512 LTimes. We keep more, because several events can share an LTime.
 _MAX_EVENTS = 2048
 
-# Seconds in which an agent learns the event clock of its cluster. Agents compare it every 30 s.
+# Seconds in which an agent learns the event clock of its cluster. They sync every 30 s.
 _SYNC_PERIOD = 60.0
 
 # Seconds for which a repeated event waits for the member list.
@@ -40,7 +48,7 @@ class Deduplicator:
     """
     The last 2,048 user events, and the members that could replay them.
 
-    :param path: the state file, or None to remember them only in memory.
+    :param path: the state file, or None to remember events and members only in memory.
     """
 
     def __init__(self, serf: Serf, path: Path | None) -> None:
@@ -49,8 +57,9 @@ class Deduplicator:
         self._file: StateFile | None = None
         # From the oldest to the newest. The value says whether the handlers have finished.
         self._events: dict[EventKey, bool] = {}
-        self._members: set[int] = set()  # checksums of their names
-        self._unconfirmed: set[EventKey] = set()  # the agent's event clock has not passed these
+        self._members: set[int] = set()  # checksums of the names of members that could replay
+        # The events whose LTime the agent's event clock has not passed since we connected.
+        self._unconfirmed: set[EventKey] = set()
         self._connection: object = None
         self._all_alive_since: float | None = None
 
@@ -77,15 +86,15 @@ class Deduplicator:
     # -- remembering
 
     async def is_duplicate(self, event: UserEvent) -> bool:
-        """Return whether to skip this event. If the agent cannot be asked, skip a repetition."""
+        """Return whether this event was already handled, and a member may have replayed it."""
         if EventKey.from_event(event) not in self._events:
             return False
         if len(self._members) <= 1:
-            # The agent may have joined a cluster since the last snapshot.
+            # A single node gets no replays, but the agent may have joined since the last poll.
             try:
                 self._update_members(await self._serf.members(timeout=_MEMBERS_TIMEOUT))
             except SerfError:
-                return True
+                return True  # in doubt, do not handle an event twice
         return len(self._members) > 1
 
     def mark_started(self, event: UserEvent) -> None:
@@ -103,7 +112,7 @@ class Deduplicator:
             self._save(event_line(key))
 
     def discard(self, event: UserEvent) -> None:
-        """Forget an event whose handlers were cancelled, so that it can be repeated."""
+        """Forget an event whose handlers were cancelled, so that a replay runs them again."""
         self._events.pop(EventKey.from_event(event), None)
 
     def _update_members(self, members: Sequence[Member]) -> None:
@@ -115,7 +124,7 @@ class Deduplicator:
 
     @property
     def needs_polling(self) -> bool:
-        """Whether events may have to be forgotten, which needs frequent calls of `expire`."""
+        """Whether there are unconfirmed events, for which `expire` needs frequent snapshots."""
         return bool(self._unconfirmed)
 
     def expire(self, snapshot: Snapshot) -> None:
@@ -130,12 +139,13 @@ class Deduplicator:
             self._expire(snapshot, int(event_clock))
 
     def _expire(self, snapshot: Snapshot, event_clock: int) -> None:
-        """*event_clock* is the LTime that the agent will give to its next event."""
+        """Do steps 3 and 4 of the example. *event_clock* is the LTime of the agent's next event."""
         members = snapshot.members
         now = self._serf.clock.seconds()
         self._unconfirmed = {key for key in self._unconfirmed if key.ltime >= event_clock}
 
-        # A machine that is gone for good must not count as a missing member forever.
+        # We wait for every remembered member, so a machine that is gone for good would block us
+        # forever. Forget the members that the agent does not list, once it knows its cluster.
         in_sync = not self._unconfirmed and snapshot.uptime >= _SYNC_PERIOD
         is_single_node = len(members) == len(self._members) == 1
         if in_sync or is_single_node:
@@ -165,7 +175,7 @@ class Deduplicator:
             self._save(members_line(members))
 
     def _save(self, new_line: bytes | None = None) -> None:
-        """Append a line to the state file, or else write the whole state."""
+        """Append *new_line* to the state file. Without a line, write the whole state."""
         if self._file is None:
             return
         try:

@@ -64,7 +64,7 @@ class Dispatcher:
         self._blocked_queries: dict[Hashable, deque[Deferred[None]]] = defaultdict(deque)
 
         self._tasks: set[HandlerTask] = set()
-        self._waiting: set[Deferred[Any]] = set()  # what events wait for before a handler starts
+        self._waiting: set[Deferred[Any]] = set()  # the waits that `abort` has to cancel
 
     @property
     def _queues(self) -> list[EventQueue]:
@@ -112,7 +112,7 @@ class Dispatcher:
 
     def _process_queue(self, queue: EventQueue) -> None:
         if queue.is_starting:
-            return  # a handler has ended inside the loop below, which continues anyway
+            return  # we were called from the loop below, which will start the next event
 
         queue.is_starting = True
         try:

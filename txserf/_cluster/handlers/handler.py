@@ -74,7 +74,7 @@ class FunctionHandler:
     def key(self) -> Hashable:
         """The same for all handlers that run the same function."""
         if ismethod(self.function):
-            return self.function  # every access creates another object, but they are equal
+            return self.function  # every access creates a new bound method, but all are equal
         return id(self.function)
 
     def accepts(self, event: Event) -> bool:

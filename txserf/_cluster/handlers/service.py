@@ -107,7 +107,7 @@ class RouterService(Service):
             self._deduplicator.open()
         super().startService()
         if self._is_draining:
-            # This ends the previous stop. Its events are still handled.
+            # The previous `stopService` no longer has to wait. Queued events are still handled.
             self._drained.callback(None)
 
         self.clock = self.serf.clock

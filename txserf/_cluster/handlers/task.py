@@ -118,7 +118,7 @@ class HandlerTask:
             error = self._failure.value
             if isinstance(error, ScriptFailed | HandlerFailed):
                 return Response.error(str(error), self._failed_output)
-            return Response.error(type(error).__name__)  # its message may contain secrets
+            return Response.error(type(error).__name__)  # the error's text may contain secrets
 
         if self._response is None and isinstance(self.handler, ScriptHandler):
             return OK
@@ -212,7 +212,7 @@ def _as_response(handler: Handler, result: object) -> Response:
         raise HandlerFailed(f"returned {type_name}; an answer must be bytes, str or None")
     if isinstance(handler, ScriptHandler):
         return Response.of_script(as_bytes(result))
-    return Response(as_bytes(result))  # a part of it may be worse than nothing, as with JSON
+    return Response(as_bytes(result))  # not cut, because a partial answer may be invalid JSON
 
 
 def _warn_if_blocked(handler: Handler, duration: float) -> None:

@@ -56,7 +56,7 @@ class MemberMatcher:
             self.patterns[tag] = _compile(label, criterion)
         elif not callable(criterion):
             raise InvalidRequest(f"{label} must be str or a predicate, not {criterion!r}")
-        elif iscoroutinefunction(criterion):  # It returns a coroutine, which is always true.
+        elif iscoroutinefunction(criterion):  # Its result, a coroutine, would always be true.
             raise InvalidRequest(f"{label} needs a normal function, not a coroutine function")
         else:
             self.predicates[tag] = criterion

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Member
 
-# How many selections are cached. Their patterns may come from requests.
+# How many selections are cached. There is a limit, because HTTP clients choose the patterns.
 _CACHE_SIZE = 128
 
 
@@ -46,6 +46,6 @@ class Members(Mapping[str, Member]):
             members = list(filter(matcher.matches_patterns, self._by_name.values()))
             self._cache[key] = members
 
-        if matcher.predicates:  # they may give another answer at any time
+        if matcher.predicates:  # not cached, because a predicate can change its answer
             return list(filter(matcher.matches_predicates, members))
         return list(members)

@@ -132,7 +132,7 @@ class ClusterView(Service):
     async def _stop_after_routers(self, parent: Service) -> None:
         for hook in list(self.serf.close_hooks):
             await hook()
-        if not parent.running:  # it may have been started again
+        if not parent.running:  # the parent may have been started again
             await self._stop()
 
     def _stop(self) -> Deferred[None]:
@@ -332,7 +332,7 @@ class ClusterView(Service):
 
         async def wait() -> None:
             while self.trust < level:
-                with suppress(SerfError):  # the watcher has logged it, and tries again
+                with suppress(SerfError):  # the watcher has logged the error, and tries again
                     await self._notifier.next_update()
 
         return Deferred.fromCoroutine(wait())

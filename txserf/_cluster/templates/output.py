@@ -58,7 +58,7 @@ class OutputFile:
 
     def read_marker(self) -> None:
         """Set `needs_reload` from the marker that an earlier process may have left."""
-        # In a read-only folder, that process could not have left one.
+        # A read-only folder cannot contain a marker, so assume that a reload is missing.
         self.needs_reload = not self._folder_is_writable() or os.path.lexists(self._marker)
 
     def mark_reloaded(self) -> None:
@@ -70,7 +70,7 @@ class OutputFile:
     def _create_marker(self) -> None:
         if self._has_reload and self._folder_is_writable():
             with contextlib.suppress(FileExistsError):
-                self._marker.touch(exist_ok=False)  # This does not follow a link.
+                self._marker.touch(exist_ok=False)  # With exist_ok, it would follow a link.
 
     def _folder_is_writable(self) -> bool:
         return os.access(self.path.parent, os.W_OK)

@@ -1,9 +1,18 @@
 """
 Decides when the file of a template is updated, and runs its check and reload commands.
 
-The runners with the same view and the same reload command form a *reload group*. When the timer of
-one fires, all of them start an update. The first to have written its file waits for the other files
-of the view, and then runs the command once for the whole group.
+For example, two templates of one view write ``haproxy.cfg`` and ``backends.map``. Both have the
+reload command ``systemctl reload haproxy``. Runners with the same view and the same reload command
+form a *reload group*. Now a member fails:
+
+1. The view calls `_member_changed` of both runners, and each runner starts its timer.
+2. The first timer fires. `_wait_for_turn` waits until the group has finished its previous update,
+   and until the view's members can be trusted.
+3. `_update_group` starts `_update` in both runners. Each renders, checks and writes its own file.
+4. ``haproxy.cfg`` is written first. Its runner waits in `_reload` until ``backends.map`` is
+   written, too, and then runs the reload command. The other runner skips its own reload.
+
+So HAProxy is reloaded once, and that reload sees both new files.
 """
 
 from __future__ import annotations
@@ -39,7 +48,7 @@ _log = Logger(namespace="txserf.cluster")
 _RETRY_DELAY = 60.0
 
 
-# An ordered set. A stopped runner stays in it, because its reload may still be running.
+# An ordered set of runners. Stopped runners stay, because their reload may still be running.
 _started_runners: WeakKeyDictionary[TemplateRunner, None] = WeakKeyDictionary()
 
 # The files that were rendered from each view, also by runners that have been replaced since.
@@ -77,8 +86,8 @@ class TemplateRunner:
         self.error: str | None = None
         self._unsubscribe: Callable[[], None] | None = None
         self._view_ready: Deferred[Any] = succeed(None)
-        self._first_change_at: float | None = None  # since the last update
-        self._next_update: Deferred[None] = succeed(None)  # fires when that update starts
+        self._first_change_at: float | None = None  # the first change since the last update
+        self._next_update: Deferred[None] = succeed(None)  # fires when the next update starts
         self._last_update: Deferred[None] = succeed(None)
         self._write_lock = DeferredLock()
         self._hold_logged = False
@@ -90,18 +99,19 @@ class TemplateRunner:
         """Update the file when the view is ready, and after every change."""
         self.running = True
         _started_runners[self] = None
-        self.output.needs_reload = True  # The last process may have ended after it wrote the file.
+        # The previous process may have ended between writing the file and reloading.
+        self.output.needs_reload = True
 
         self._unsubscribe = self.view.on_change(self._member_changed)
         self._view_ready = self.view.when_ready(math.inf)
         self._view_ready.addBoth(lambda _: self._schedule(0))
 
     def stop(self) -> Deferred[None]:
-        """Cancel the current update, unless it has reached its reload, and wait for its end."""
+        """Cancel the current update, unless it is already reloading. Wait until it has ended."""
         self.running = False
         if self._unsubscribe is not None:
             self._unsubscribe()
-        self._view_ready.cancel()  # first, because this schedules an update
+        self._view_ready.cancel()  # first, because its callback sets `_next_update`
         self._next_update.cancel()
         if not self.reloading:
             self._last_update.cancel()
@@ -124,11 +134,18 @@ class TemplateRunner:
 
     @property
     def required_trust(self) -> Trust:
-        """The lowest trust in the view at which a new file is better than the old one."""
+        """
+        How far the view must be trusted before this runner writes its file.
+
+        Any file is better than none, so a missing file needs the least trust. A file from an
+        earlier process may list members that this view has never seen, so it needs full trust.
+        """
         if not os.path.exists(self.output.path):
             return Trust.ISOLATED
         if self.output.path in _rendered_files.get(self.view, ()):
-            return Trust.NOT_JOINED  # the view has the members of that file for its grace period
+            # The old file came from this view. After a reconnect, the view keeps its members for
+            # its grace period, so the new file loses none while the agent has not joined yet.
+            return Trust.NOT_JOINED
         return Trust.FULL
 
     def when_updated(self) -> Deferred[None]:
@@ -210,7 +227,7 @@ class TemplateRunner:
         if failure.check(CancelledError):  # by `stop`
             return
         if failure.check(Disconnected) and self.view.stale:
-            self._retry_after(0)
+            self._retry_after(0)  # `_wait_for_turn` waits until the agent is reachable again
             return
 
         self.error = reason_text(failure)
@@ -219,7 +236,7 @@ class TemplateRunner:
         else:
             _log.failure("{template!r} failed", failure, template=self)
 
-        if not failure.check(RenderError):
+        if not failure.check(RenderError):  # the same members would cause the same error
             self._retry_after(_RETRY_DELAY)
 
     def _retry_after(self, delay: float) -> None:
@@ -251,7 +268,7 @@ class TemplateRunner:
 
     async def _reload(self, command: str) -> None:
         if any(runner.reloading for runner in self._reload_group()):
-            return  # That runner has waited for this file, and runs the command for both.
+            return  # The reloading runner has waited for our file, so its reload covers ours.
 
         self.reloading = True
         try:

@@ -82,7 +82,7 @@ class Template(Service):
         source = _absolute_path(source, "source")
         destination = _absolute_path(destination, "destination")
         _check_commands(check=check, reload=reload)
-        if check is not None and "%s" not in check:  # it would test the old file
+        if check is not None and "%s" not in check:  # the check would test the old file
             raise InvalidRequest(
                 "Template: check needs %s for the new file's name; "
                 "or test it after it is written: --reload 'nginx -t && ...'"

@@ -139,7 +139,7 @@ class QueuedCommand(Exchange):
             self.batch.finish(failure)
 
     def _log_overflow(self) -> None:
-        # A watch may run for months, so this is logged now. The total is logged at its end.
+        # A watch may run for months, so warn now. The total is logged when the watch ends.
         message = "records of {command} are being discarded, because its callbacks are too slow"
         _log.warn(message, command=self.command.name)
 
@@ -349,5 +349,5 @@ def _split_into_parts(queue: list[QueuedCommand]) -> list[list[QueuedCommand]]:
 
 
 def _can_merge(first: QueuedCommand, second: QueuedCommand) -> bool:
-    """Return whether both change tags. The session keeps those in order, and merges them."""
+    """Return whether both commands change tags. The session orders and merges such commands."""
     return first.command is second.command is commands.TAGS

@@ -20,7 +20,7 @@ class AdditionalConnections:
 
     def __init__(self, factory: SerfClientFactory) -> None:
         self._factory = factory
-        self._protocols: set[SerfProtocol] = set()  # those that are not closed yet
+        self._protocols: set[SerfProtocol] = set()  # the connections that are not closed yet
 
     def open(self) -> Deferred[SerfProtocol]:
         """Open a connection to the agent of the shared connection, which has to be open."""
@@ -53,10 +53,10 @@ class AdditionalConnections:
         return Deferred.fromCoroutine(_wait_until_open(protocol, attempt))
 
     def abort(self, reason: SerfError) -> None:
-        """End all connections, because the shared one is lost. They have no heartbeat."""
+        """End all connections after the loss of the shared one, which alone has a heartbeat."""
         for protocol in self._protocols:
             if protocol.close_reason is None:
-                # Wait for the reactor's next turn, because its answer may have arrived just now.
+                # An answer may be waiting in the socket, so give the reactor a turn to read it.
                 self._factory._get_clock().callLater(0, protocol._abort, reason)
 
     def close(self) -> Deferred[list[SerfError]]:
@@ -74,7 +74,7 @@ async def _wait_until_open(protocol: SerfProtocol, attempt: Deferred[IProtocol])
         await attempt
         reason = await protocol._handshake_result
     except Exception:
-        protocol.close()  # the endpoint may still connect it
+        protocol.close()  # the endpoint may still connect the protocol
         raise
     if reason is not None:
         raise reason

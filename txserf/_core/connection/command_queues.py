@@ -39,7 +39,7 @@ class _Job:
     """One connection with its exchange. Only changes of tags share one."""
 
     command: Command
-    exchanges: dict[Exchange, None]  # an ordered set of those that are not done
+    exchanges: dict[Exchange, None]  # an ordered set of the exchanges that are not done
     connection: SerfProtocol | None = None
 
 
@@ -162,7 +162,7 @@ class CommandQueues:
                 try:
                     await change_tags(multiplexer, list(job.exchanges), self._factory._get_clock())
                 except SerfError as error:
-                    traceback.clear_frames(error.__traceback__)  # they would keep failed calls
+                    traceback.clear_frames(error.__traceback__)  # frames would keep failed calls
                     connection._abort(error)
             else:
                 multiplexer.send(list(job.exchanges))
@@ -184,7 +184,8 @@ class CommandQueues:
         if connection is None:
             return
         if connection._multiplexer.calls and job.command.ordered_by:
-            # The next change must not overtake it, so wait for its answer for a while.
+            # The agent is still carrying out this change, and the next change must not overtake it.
+            # So wait for the answer for a while.
             closed = connection.when_closed().addTimeout(
                 _ABANDONED_TIMEOUT, self._factory._get_clock()
             )

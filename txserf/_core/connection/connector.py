@@ -143,7 +143,7 @@ class FailoverConnector:
         attempt.addCallback(connect_to, self.factory._reactor, timeout, build)
         self._abort_after(timeout, Failure(error.TimeoutError()))
         self.factory.startedConnecting(self)
-        if attempt is self._attempt:  # the factory may have stopped it
+        if attempt is self._attempt:  # the factory may have stopped the attempt
             attempt.callback(self.target)
             self._watch(attempt)
 
@@ -197,7 +197,7 @@ class FailoverConnector:
         if protocol is None:
             return None
         if isinstance(protocol, SerfProtocol):
-            protocol.factory = self.factory  # a subclass may not have set it
+            protocol.factory = self.factory  # ``buildProtocol`` of a subclass may omit this
         self._protocol = _Relay(protocol, lost)
         return self._protocol
 
@@ -217,7 +217,7 @@ class FailoverConnector:
         if was_connected:
             self.factory.clientConnectionLost(self, reason)
         else:
-            self.factory._attempt_failed(reason)  # a subclass may not pass it on
+            self.factory._attempt_failed(reason)  # a subclass may skip ``super()`` in the next call
             self.factory.clientConnectionFailed(self, reason)
         if self.state == "disconnected":  # the factory has not called `connect`
             self.factory.doStop()

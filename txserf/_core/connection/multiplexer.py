@@ -193,7 +193,7 @@ class Multiplexer:
         self._current_call = call
 
         if call is not None and header.error == commands.AUTHENTICATION_REQUIRED:
-            # The agent misreads all later requests. They stay unanswered, so that they can be sent
+            # The agent misreads all later requests. Leave them unanswered, so that they can be sent
             # to another host.
             raise AuthenticationError(f"{self.host} {_KEY_REQUIRED}", host=self.host)
         if call is not None and not call.command.has_body(header.error):

@@ -127,14 +127,14 @@ class SerfProtocol(Protocol):
         """Take the settings of the factory, call ``connectionMade``, and begin the handshake."""
         require_init(self, "_handshake_result")
         self.transport = transport
-        if self.factory is None:  # ``buildProtocol`` of a subclass has not set it
+        if self.factory is None:  # ``buildProtocol`` of a subclass may omit the factory
             self.factory = factory_of(transport)
         if hasattr(self.factory, "_add_protocol"):  # any other factory can build this protocol, too
             self._reports_to = self.factory
             self.factory._add_protocol(self)
 
         self._clock: IReactorTime = time_source(self._reactor)
-        if self.close_reason is not None:  # it was closed while its endpoint was connecting
+        if self.close_reason is not None:  # `close` was called while we were still connecting
             self._abort_transport()
             return
 
@@ -348,14 +348,14 @@ class SerfProtocol(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the pending calls, and fire `when_closed`. A subclass has to call this."""
-        if not self._has_socket:  # `_abort_transport` has already called it
+        if not self._has_socket:  # `_abort_transport` has already called this method
             return
 
         if self.close_reason is None:
             self.close_reason = self._explain_loss(reason)
         self._multiplexer.close()
         self._cancel_timer()
-        self._heartbeat.wake_up()  # it sees that the connection is closed, so `_serve` returns
+        self._heartbeat.wake_up()  # the heartbeat then ends, so `_serve` returns
 
         if self._reactor_was_running and not getattr(self._clock, "running", False):
             # The program is exiting, as after Ctrl-C. Failed calls would only print tracebacks.

@@ -272,9 +272,9 @@ class Session:
         if isinstance(reason, Closed) or not self.factory.continueTrying:
             return False  # this program closed the connection
         if exchange.invalid_reply:
-            return False  # the answer would be the same
+            return False  # the agent would send the same invalid reply again
         if self.factory._final_error is not None:
-            return False  # it would start the factory again, without any backoff
+            return False  # the factory has given up; a retry would restart it without a backoff
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
         may_have_effect = exchange.connection is not None and exchange.command.mutates
@@ -304,7 +304,7 @@ class Session:
         waiting = list(self._waiting)
         self._waiting = {}
         if any(exchange.command is commands.AUTH for exchange in waiting):
-            self.factory.auth_key = self._previous_key  # nobody has accepted the new one
+            self.factory.auth_key = self._previous_key  # no agent has accepted the new key
         self.fail(waiting, reason)
         self.deadlines.close()
 
@@ -334,13 +334,14 @@ class Session:
     def disconnect(self) -> Deferred[None]:
         """Close all connections. The Deferred fires when they are closed."""
         if self.factory.connector is None and self.factory._connection is None:
-            return self.factory.disconnect()  # it was never used, so do not install a reactor
+            return self.factory.disconnect()  # never used, so do not install a reactor
 
         waiting = [*self._waiting, *self.command_queues.clear()]
         self._waiting = {}
         shared_closed = self.factory.disconnect()
         others_closed = self.additional_connections.close()
-        self.deadlines.close()  # trial cannot wait for `Client.disconnect`
+        # Cancel the timer now: `Client.disconnect` returns no Deferred for which a test could wait.
+        self.deadlines.close()
 
         async def finish_closing() -> None:
             await deferLater(self.clock, 0)  # no errback may run inside the caller's stack

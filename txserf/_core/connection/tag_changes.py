@@ -25,10 +25,12 @@ from txserf.errors import ConnectionLost, SerfError
 
 _NO_CHANGE: Mapping[str, Any] = {"Tags": {}, "DeleteTags": ()}
 
-# Seconds until a withdrawal is read back. The request that undoes it may still be writing the file.
+# Seconds until we check that withdrawn tags are gone. A concurrent request can bring them back, and
+# that request may still be writing the agent's -tags-file.
 _READ_BACK_DELAY = 0.1
 
-# Repeated withdrawals can collide again. But another program may also want to keep the same tag.
+# How often a withdrawal is repeated. A repetition can collide with another request, too. There is a
+# limit, because another program may be setting the same tag on purpose.
 _MAX_REPETITIONS = 4
 
 # Concurrent requests lose each other's tags at an agent with a -tags-file. So all clients of a
@@ -54,7 +56,7 @@ def change_tags(
 async def _send_changes(
     connection: Multiplexer, changes: Sequence[Exchange], reactor: IReactorTime
 ) -> None:
-    if not connection.is_open:  # it has ended during the wait for its turn
+    if not connection.is_open:  # the connection has ended while we waited for our turn
         return
 
     values = changes[0].values
@@ -64,7 +66,7 @@ async def _send_changes(
     if not is_plain:
         node_tags = await _read_tags(connection)
         values, refused = _merge(changes, node_tags)
-        if any(change.compute_values for change in changes):  # those of advertisements
+        if any(change.compute_values for change in changes):  # only advertisements compute values
             withdrawn = {tag: node_tags[tag] for tag in values["DeleteTags"] if tag in node_tags}
 
     error = ""
@@ -73,8 +75,8 @@ async def _send_changes(
             change.connection = connection
         error = (await _call(connection, commands.TAGS, values, changes[0].seq)).error
     if error == TAGS_TOO_LARGE:
-        # The agent has already written them to its -tags-file, and would never start again. Let it
-        # rewrite the file before the caller sees the error, because the program may exit then.
+        # The agent has already written the refused tags to its -tags-file, and could not restart.
+        # Let it rewrite the file before the caller sees the error, because the program may exit.
         with suppress(SerfError):
             await _call(connection, commands.TAGS, _NO_CHANGE)
     elif withdrawn:

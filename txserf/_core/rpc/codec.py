@@ -101,7 +101,7 @@ def reader(value_type: type[_T], keep_nil: bool = False) -> Callable[[bytes], _T
             value: _T = msgspec.convert({"body": body}, holder).body
         except (msgspec.ValidationError, UnicodeError) as error:
             message = str(error)[:_MAX_ERROR_LENGTH]
-            escaped = repr(message)[1:-1]  # it may quote the agent
+            escaped = repr(message)[1:-1]  # the message may quote the agent
             raise ProtocolError(escaped) from None
         return value
 

@@ -155,7 +155,7 @@ class Advertiser:
 
         deleted = Deferred.fromCoroutine(self._delete_tags(advertisements))
         for other in self._advertisements:
-            other.checked = None  # its value may apply again
+            other.checked = None  # a value that was overridden may apply again
         if self._advertisements:
             self._watcher.poll()
         else:

@@ -1,12 +1,21 @@
 """
 End streams of events without crashing the agent.
 
-For every event, an agent copies its list of receivers and calls them in turn. If a stream for this
-event ends in the meantime, the agent still writes to it, and dies with ``panic: send on closed
-channel``. This was seen with Serf 0.9.4 and 0.10.1.
+For example, an agent runs with ``-event-handler user:deploy=./deploy.sh``, and the script takes
+five seconds. Our program has a stream for ``user:deploy``.
 
-That usually takes an instant, which a program hits if it sends an event and closes. It takes much
-longer if the agent has ``-event-handler`` scripts, because they are one receiver, and block.
+1. The event ``deploy`` arrives. The agent copies its list of receivers, which contains the script
+   and our stream, and calls one receiver after the other. Suppose that the script is first.
+2. A second later, our program stops its stream. If we sent ``stop`` now, the agent would write to
+   the stopped stream after the script, and die with ``panic: send on closed channel``. This was
+   seen with Serf 0.9.4 and 0.10.1.
+3. So `ScriptGuard` holds ``stop`` back. The agent's ``stats`` show a script for ``user:deploy``,
+   but not whether the script is running. To learn that, the guard reads the agent's DEBUG log.
+4. `_ScriptLog` finds the line ``Received event``, and four seconds later ``script output``. When no
+   further script can be running, the guard sends ``stop``. It waits at most ten seconds.
+
+Without scripts, the agent needs only an instant for its receivers. But a program that sends an
+event and then closes can hit that instant. So streams also stay open for 50 ms after our own event.
 """
 
 from __future__ import annotations
@@ -47,16 +56,17 @@ OVERLAP_WARNING = (
 # immediate closes crashed the agent, and none of 28,700 after 20 ms.
 _OWN_EVENT_DELAY = 0.05
 
-# The limit of that wait in seconds, for a program that sends events without a pause.
+# Every new event extends `_OWN_EVENT_DELAY`, but only up to this many seconds in total.
 _MAX_OWN_EVENT_WAIT = 1.0
 
 # Seconds that the end of a stream waits for scripts.
 _MAX_WAIT = 10.0
 
-# Seconds in which a busy agent would have begun with its next event.
+# Seconds between two looks at the log. If events are queued, the agent begins the next one sooner.
 _POLL_INTERVAL = 0.03
 
-# Within this many seconds, an agent logs that a script has ended or is slow.
+# Within this many seconds of a script's start, an agent logs that the script has ended or is slow.
+# So if the log has no such line for this long, no script is running.
 _SLOW_SCRIPT_DELAY = 1.25
 
 # From agent.go and invoke.go in Serf's cmd/serf/command/agent.
@@ -94,12 +104,12 @@ class ScriptGuard:
         Deferred.fromCoroutine(self._find_overlaps()).addErrback(_ignore_lost_agent)
 
     async def _find_overlaps(self) -> list[EventFilter]:
-        """Warn about streams that overlap, forget the others, and return the scripts' filters."""
+        """Keep only the streams that really overlap, warn once, and return the scripts' filters."""
         connection = self._session.open_connection
         assert connection is not None
         stats = (await connection.call("stats")).body or {}
 
-        # The keys are TYPE:NAME. The values are command lines, which may contain secrets.
+        # Use only the keys (TYPE:NAME), because the values are command lines that may have secrets.
         scripts = {}
         for key in sorted(stats.get("event_handlers") or ()):
             event_type, _, name = key.partition(":")
@@ -132,7 +142,7 @@ class ScriptGuard:
     # Stopping
 
     def stop(self, stream: Exchange) -> Deferred[None]:
-        """Stop a stream at the agent. If you cancel the Deferred, this still happens."""
+        """Stop a stream at the agent. Cancelling the Deferred does not keep the stream open."""
         if stream in self._unsafe_streams():
             return self._stop_when_safe([stream])
         return self._send_stop(stream)
@@ -143,7 +153,9 @@ class ScriptGuard:
         stopped = self._stop_when_safe(streams)
         self._session.fail(streams, Closed("this program closed the connection"))
         if self._caller_gave_up:
-            self._waiting.cancel()  # otherwise, every ``with`` block needs a Ctrl-C of its own
+            # The user has already interrupted a wait, as with Ctrl-C. If we waited again, every
+            # enclosing ``with`` block would need a Ctrl-C of its own.
+            self._waiting.cancel()
         return stopped.addCallback(self._closed)
 
     def _closed(self, _: None) -> None:
@@ -158,7 +170,8 @@ class ScriptGuard:
     def _before_shutdown(self) -> Deferred[None]:
         streams = self._unsafe_streams()
         if streams:
-            # As without scripts, their readers notice nothing until the connection is closed.
+            # We stop these streams at the agent early, but fail them for their readers only when
+            # the connection closes. That is when the readers of all other streams see the shutdown.
             assert self._session.open_connection is not None
             closed = self._session.open_connection.when_closed()
             closed.addCallback(partial(self._session.fail, streams))
@@ -167,7 +180,8 @@ class ScriptGuard:
     def _stop_when_safe(self, streams: list[Exchange]) -> Deferred[None]:
         def send_stops(_: None) -> None:
             for stream in streams:
-                self._send_stop(stream)  # not awaited: a frozen agent would cost another second
+                # Do not wait for the answer, because a frozen agent would delay us by a second.
+                self._send_stop(stream)
 
         self._shared_wait().addCallback(send_stops)
         return self.when_safe().addErrback(self.caller_cancelled)
@@ -186,11 +200,11 @@ class ScriptGuard:
     # Waiting
 
     def when_safe(self) -> Deferred[None]:
-        """Wait until the agent would survive the end of the streams. They continue until then."""
+        """Wait until the agent would survive the end of the streams. This stops no stream."""
         return shield(self._shared_wait())
 
     def _shared_wait(self) -> Deferred[None]:
-        """Return the wait that is under way, or begin one if there is a reason."""
+        """Return the wait that is under way, or begin one if a stream must not end now."""
         if self._waiting.called and self._unsafe_streams():
             self._caller_gave_up = False
             self._waiting = Deferred.fromCoroutine(self._wait_until_safe())
@@ -201,7 +215,7 @@ class ScriptGuard:
         await self._wait_for_own_events()
         if self._overlapping_streams():
             await self._wait_for_scripts()
-            await self._wait_for_own_events()  # the program may have sent more in the meantime
+            await self._wait_for_own_events()  # the program may have sent more events by now
 
     async def _wait_for_own_events(self) -> None:
         clock = self._session.clock
@@ -216,7 +230,8 @@ class ScriptGuard:
         if not self._overlapping_streams():
             return
 
-        # A connection can have only one monitor, and the program may need that of the shared one.
+        # A connection can have only one monitor, and the program may want to monitor the shared
+        # connection. So read the log on an additional connection.
         connection = await self._session.additional_connections.open()
         try:
             log = _ScriptLog(scripts, clock)
@@ -224,10 +239,10 @@ class ScriptGuard:
             while True:
                 earlier_progress = log.progress
                 await deferLater(clock, _POLL_INTERVAL)
-                # This is a ping. Its answer shows that the log is not just late.
+                # A frozen agent has a silent log, too. So ping it, with a stop for an unused Seq.
                 await connection.call("stop", {"Stop": self._session.next_seq()})
                 if log.progress == 0 or log.progress != earlier_progress:
-                    continue  # past lines are still arriving, or the next script may just begin
+                    continue  # old lines are still arriving, or another script may be starting
                 if not log.may_run_script(_filters(self._overlapping_streams())):
                     return
         finally:
@@ -242,8 +257,8 @@ class _ScriptLog:
     Several scripts can share a filter, which ``stats`` does not show.
 
     :param scripts: the filters of the agent's scripts.
-    :ivar progress: grows with each of the first lines, which may be past ones, and whenever a
-        script ends.
+    :ivar progress: a counter that grows while it is too early to decide: with every line that the
+        agent may be replaying from its buffer, and whenever a script ends.
     """
 
     def __init__(self, scripts: list[EventFilter], clock: IReactorTime) -> None:
@@ -252,11 +267,13 @@ class _ScriptLog:
         self._clock = clock
         self._lines = 0
         self._event: tuple[str, str | None] | None = None  # its type and name
-        self._ended = 0  # the scripts that have ended for this event
-        # The same number for the last event with these `_matching_scripts`: how many to expect.
+        self._ended = 0  # how many scripts have ended for this event
+        # Events that match the same filters run the same scripts. So we remember how many scripts
+        # ran for such an event, and recognize the last script of the next one.
         self._ended_earlier: dict[tuple[EventFilter, ...], int] = {}
+        # We assume that a script runs for `_busy_for` seconds after the line `_busy_since`.
         self._busy_since = LogLine("")
-        self._busy_since_time = 0.0  # when that line arrived
+        self._busy_since_time = 0.0  # when `_busy_since` arrived
         self._busy_for = 0.0
 
     def record_received(self, record: Mapping[str, Any]) -> None:
@@ -280,7 +297,8 @@ class _ScriptLog:
         elif self._lines == 1:
             self._assume_busy(_MAX_WAIT, line)  # a script may have begun just before the first line
         elif _min_seconds_between(self._busy_since, line) >= self._busy_for:
-            self._busy_for = 0  # that line was an old one
+            # Replayed lines arrive together, but their timestamps show that the time is over.
+            self._busy_for = 0
 
     def _matching_scripts(self) -> tuple[EventFilter, ...]:
         return tuple(each for each in self._scripts if self._event and each.matches(*self._event))
@@ -294,7 +312,8 @@ class _ScriptLog:
     def may_run_script(self, filters: Iterable[EventFilter]) -> bool:
         """Return whether a script may be running for an event that one of *filters* selects."""
         if self._event is None:
-            may_be_selected = self._lines >= commands.REPLAYED_LINES  # its line is gone
+            # If the agent's buffer of lines was full, it may have dropped the line of any event.
+            may_be_selected = self._lines >= commands.REPLAYED_LINES
         else:
             may_be_selected = any(wanted.matches(*self._event) for wanted in filters)
         return may_be_selected and self._clock.seconds() < self._busy_since_time + self._busy_for
@@ -322,5 +341,5 @@ def _log_failed_wait(failure: Failure) -> None:
 
 
 def _ignore_lost_agent(failure: Failure) -> None:
-    """Ignore that the connection is lost or an answer is late. The stream handles that itself."""
+    """Ignore a lost connection or a late answer, because the `Session` handles losses."""
     failure.trap(SerfError, TimeoutError)

@@ -124,7 +124,7 @@ class DurableStream:
                 self._on_event(event)
             return
 
-        # Events are counted, because the queries of two nodes can be equal in all of this.
+        # Queries from two nodes can have the same key, so count the events instead of using a set.
         key = (event.type, event.ltime, event.name, event.payload)
         if self._streams[stream][key]:
             self._streams[stream][key] -= 1

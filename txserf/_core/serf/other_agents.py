@@ -10,7 +10,7 @@ from txserf._core.connection.session import Session
 from txserf._core.serf.watcher import Stats
 from txserf._support.waiters import shield
 
-# Seconds that such an agent has to answer.
+# Seconds that each of the other agents has to answer.
 _TIMEOUT = 2.0
 
 

@@ -119,8 +119,8 @@ class Serf(Service):
         )
         # Routers add a function that waits for their last handlers, which can still make calls.
         self.close_hooks: list[Callable[[], Awaitable[None]]] = []
-        # While these streams are open, an isolated agent is not left: only it delivers later what
-        # it has missed.
+        # When an isolation ends, the agent catches up on missed events. A switch to another agent
+        # would lose those events, so we stay with an isolated agent while these streams are open.
         self.pinned_by: set[EventStream] = set()
         self._script_guard = ScriptGuard(self.session)
         self.watcher = MemberWatcher(self)  # for views and routers; not public API
@@ -195,7 +195,7 @@ class Serf(Service):
             return fail(Closed("this Serf is closed"))
 
         self._ensure_started()
-        self.session.connect()  # it may have given up
+        self.session.connect()  # the factory may have given up
         connected = self.session.factory.when_connected().addCallback(lambda _: self)
         return self.session.add_timeout(connected, timeout, "not connected")
 

@@ -128,7 +128,7 @@ class Subscription(Exchange):
 
     def lost(self, reason: SerfError) -> None:
         if isinstance(reason, ConnectionLost):
-            # Streams survive a loss, so the program has closed the `Serf` at the same moment.
+            # Streams survive a loss, unless the program closes the `Serf` at the same moment.
             reason = Closed("this program closed the connection")
         self._on_error(reason)
 

@@ -34,7 +34,7 @@ Resync = float | Literal["auto"]
 # "auto" means one poll a second up to this many members, and fewer in proportion above.
 _MEMBERS_PER_SECOND = 1000
 
-# Seconds until a failed poll is tried again. They double with every failure.
+# Seconds until a failed poll is tried again. The delay doubles with every failure.
 _MIN_BACKOFF = 1.0
 _MAX_BACKOFF = 60.0
 
@@ -184,7 +184,7 @@ class MemberWatcher:
         if failure.check(CancelledError) or state is SerfState.CLOSED:
             return
         if failure.check(ConnectionLost) and state is not SerfState.FAILED:
-            self._poll_later(0)  # that poll waits for the next connection
+            self._poll_later(0)  # the new poll waits for the next connection
             return
 
         self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), _MAX_BACKOFF)
@@ -200,7 +200,7 @@ class MemberWatcher:
             _log.warn("cannot read the members: {reason}", reason=reason_text(reason))
 
     def _state_changed(self, _: SerfState) -> None:
-        state = self._serf.state  # it may have changed again
+        state = self._serf.state  # not the argument, because the state may have changed again
         waits_for_retry = state is SerfState.FAILED and self._backoff > 0
         if state is SerfState.CLOSED:
             self._stop_polling()
@@ -211,7 +211,7 @@ class MemberWatcher:
     def _notify(self, call: Callable[[Subscriber], object]) -> None:
         for subscriber in list(self._subscribers):
             if subscriber not in self._subscribers:
-                continue  # an earlier one has stopped it
+                continue  # an earlier subscriber has removed this one
             try:
                 call(subscriber)
             except Exception:
