@@ -18,10 +18,23 @@ ROOT = Path(__file__).parents[1]
 
 def modules_after(statement: str) -> set[str]:
     """Run *statement* in a new interpreter, and return the modules that it loaded."""
-    script = f"import sys; sys.path.insert(0, sys.argv[1]); {statement}; print(*sys.modules)"
+    script = f"import sys; sys.path.insert(0, sys.argv[1]); {statement}\nprint(*sys.modules)"
     argv = [sys.executable, "-W", "error", "-c", script, str(ROOT)]
     process = subprocess.run(argv, check=True, capture_output=True, text=True)
     return set(process.stdout.split())
+
+
+_USE_A_SERF = """import txserf
+from twisted.internet.task import Clock
+clock = Clock()
+cluster = txserf.embedded.EmbeddedCluster(clock, nodes=2)
+serf = txserf.Serf(cluster.endpoints(), reactor=clock)
+serf.stream("user")
+calls = [serf.members(), serf.event("deploy"), serf.query("load")]
+cluster.settle(clock)
+assert all(call.called for call in calls)
+serf.close()
+"""
 
 
 class ImportTests(SynchronousTestCase):
@@ -38,6 +51,12 @@ class ImportTests(SynchronousTestCase):
         loaded = modules_after("import txserf; txserf.Serf()")
         deferred_modules = {"twisted.internet.endpoints", "twisted.internet.reactor", "OpenSSL"}
         self.assertEqual(loaded & deferred_modules, set())
+
+    def test_using_a_serf_loads_nothing_of_the_upper_packages(self) -> None:
+        loaded = modules_after(_USE_A_SERF)
+        upper = {name for name in loaded if name.startswith(("txserf._cluster", "txserf._app"))}
+        self.assertIn("txserf._core.serf.serf", loaded)
+        self.assertEqual(upper, set())
 
     def test_closing_an_unused_client_or_serf_installs_no_reactor(self) -> None:
         loaded = modules_after("import txserf; txserf.Client().disconnect(); txserf.Serf().close()")
