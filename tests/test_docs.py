@@ -270,12 +270,25 @@ def test_every_constant_is_documented() -> None:
     assert {name for name in vars(constant) if name.isupper()} - explained == set()
 
 
-def test_the_architecture_page_only_names_existing_files() -> None:
-    page = (ROOT / "docs" / "architecture.rst").read_text()
-    named = re.findall(r"``((?:[\w]+/)*[\w]+(?:\.py|/))``", page)
-    assert len(named) > 30
-    for name in named:
-        assert (ROOT / name).exists() or (ROOT / "txserf" / name).exists(), name
+def named_paths(text: str) -> set[str]:
+    """Return the paths of this project in a text. A bare file name may be that of a user's file."""
+    quoted = re.findall(r"`((?:\w+/)+(?:[\w-]+\.(?:py|js|rst))?)[`:]", text)
+    from_root = re.findall(
+        r"(?<![\w/.-])(?:txserf|tests|docs|examples|benchmarks|\.ci)/[\w/.-]*[\w/]", text
+    )
+    build_outputs = ("dist/", "docs/_build")
+    return {path for path in quoted + from_root if not path.startswith(build_outputs)}
+
+
+def test_pages_docstrings_and_comments_only_name_existing_files() -> None:
+    assert len(named_paths((DOCS / "architecture.rst").read_text())) > 30
+    files = [*PAGES, *ROOT.glob("*.rst"), *ROOT.glob("txserf/**/*.py")]
+    missing = []
+    for file in files:
+        for path in named_paths(file.read_text()):
+            if not any((base / path).exists() for base in (ROOT, ROOT / "txserf", file.parent)):
+                missing.append(f"{file.relative_to(ROOT)}: {path}")
+    assert missing == []
 
 
 def test_every_block_has_a_run_marker() -> None:
