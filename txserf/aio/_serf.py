@@ -152,7 +152,7 @@ class Serf(Wrapper[serf.Serf]):
         if self.state is not SerfState.IDLE:
             self._bind_to_running_loop()
         await close_after(self._callbacks, self.twisted.close)
-        if not self.twisted.running:  # another task may have opened it again
+        if not self.twisted.running:  # another task may have opened the Serf again
             self._loop = None
 
     def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:

@@ -62,7 +62,7 @@ class Proxy(Generic[Target]):
 
     def close_if_unused(self) -> bool:
         """Return whether there is no Twisted object. If so, it will be finalized when created."""
-        self._closed_in = os.getpid()  # first, because another thread may just be creating it
+        self._closed_in = os.getpid()  # first, because another thread may be creating the target
         return not self.is_used
 
     def target(self) -> Target:
@@ -87,7 +87,7 @@ class Proxy(Generic[Target]):
 def proxy_of(target: Target, finalize: Callable[[Target], object] | None = None) -> Proxy[Target]:
     """Return a proxy of an existing object, such as a stream. A forked child cannot use it."""
     proxy = Proxy(lambda _: target, finalize, reactor_thread())
-    proxy.target()  # so that it is finalized even if nobody calls it
+    proxy.target()  # so that the target is finalized even without any call
     return proxy
 
 

@@ -69,7 +69,7 @@ class PrivateReactor(PosixReactorBase):
                 self.removeReader(selectable)
                 self.removeWriter(selectable)
                 # Do not close the descriptor, because its Python object still owns the number.
-                with suppress(OSError):  # the parent was just closing it
+                with suppress(OSError):  # the parent was just closing the descriptor
                     os.dup2(null.fileno(), selectable.fileno(), inheritable=False)
 
 

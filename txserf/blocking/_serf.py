@@ -333,7 +333,7 @@ def _close(callbacks: Proxy[CallbackGroup], target: serf.Serf, wait: bool = True
     """Close a Twisted `Serf` after its callbacks. Call this only on the reactor."""
 
     def remove_exit_hook(_: None) -> None:
-        if not target.running:  # another thread may have opened it again
+        if not target.running:  # another thread may have opened the Serf again
             reactor_thread().at_exit.pop(callbacks, None)
 
     return close_after(callbacks.target(), target.close, wait).addCallback(remove_exit_hook)

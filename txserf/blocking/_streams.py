@@ -121,7 +121,7 @@ class Feed(Generic[T]):
         self.proxy = proxy_of(target, _stop)
         self.timeout = timeout
         self._check_timeout()
-        self._owner = owner  # it would be closed if it were garbage collected
+        self._owner = owner  # a reference, because garbage collection would close the owner
         self._repr = repr(target)
         self._callbacks = CallbackGroup(callbacks, endless=True)
         self._workers = workers = WorkerPool()

@@ -61,7 +61,7 @@ class QueryReport:
                 if limit and len(self.answers) == limit:
                     self.asked = [*self.answers, *self.errors]
                     break
-        except QueryError:  # the agent has refused to send it
+        except QueryError:  # the agent has refused to send the query
             del self.asked[-len(names) :]
             raise
         finally:

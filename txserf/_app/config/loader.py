@@ -34,7 +34,7 @@ class Config:
     :ivar warnings: what a reload could not change, for the log.
     """
 
-    agent: str | None = attrs.field(repr=False)  # it can contain RPC keys
+    agent: str | None = attrs.field(repr=False)  # a host list can contain RPC keys
     auth_key_file: str | None
     any_node: bool
     handler: tuple[str, ...]

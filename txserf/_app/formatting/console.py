@@ -75,7 +75,7 @@ def is_terminal(stream: IO[str] | None) -> bool:
     """Return whether *stream* is a terminal."""
     try:
         return stream is not None and stream.isatty()
-    except ValueError:  # it is closed
+    except ValueError:  # the stream is closed
         return False
 
 

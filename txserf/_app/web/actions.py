@@ -95,7 +95,7 @@ class Actions:
                 relay_factor=body.relay_factor,
                 expect=body.expect,
             )
-            if query.error is not None:  # it was not sent, which the HTTP status can still say
+            if query.error is not None:  # the query was not sent, and no HTTP status is written yet
                 await query
             with self._broadcaster.subscribe(request) as subscriber:
                 try:

@@ -61,7 +61,7 @@ class ClusterMonitor(Service):
         self.started_at = self.serf.clock.seconds()
         self._since = self.started_at
         self.stream.follow("user,query")
-        self.view.startService()  # first, so that it has every change before clients learn of it
+        self.view.startService()  # first, so that the view has every change before the clients
         self.serf.watcher.subscribe(self._subscriber)
 
     def stopService(self) -> Deferred[None]:

@@ -106,7 +106,7 @@ class History:
     def record_event(self, event: Event | Gap) -> None:
         """Store and publish an event or a gap."""
         if isinstance(event, QueryEvent) and (event.name, event.payload) in self._own_queries:
-            return  # record_query has already recorded it
+            return  # record_query has already recorded the query
 
         now = self._now()
         record = {**record_fields(event, now), "id": self._next_id()}

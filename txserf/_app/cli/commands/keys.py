@@ -63,7 +63,7 @@ async def _list_keys(context: CommandContext) -> None:
 async def _change_keyring(context: CommandContext, action: str, key: str, *, force: bool) -> None:
     from txserf.errors import SerfError
 
-    # Agents count only live members, so they report success although these miss the change.
+    # Agents count only live members, so they report success even if a failed one misses the change.
     failed = sorted(member.name for member in await context.serf.members(status="failed"))
     if failed and action != "install" and not force:
         raise SerfError(
@@ -101,7 +101,7 @@ async def _check_installed_everywhere(context: CommandContext, key: str) -> None
 
     reply = await context.serf.list_keys()
     count = reply.keys.get(key, 0)
-    if 0 < count < reply.nodes:  # if nobody has it, the agents refuse it themselves
+    if 0 < count < reply.nodes:  # agents themselves refuse a key that nobody has
         raise SerfError(
             f"only {count} of {reply.nodes} nodes have this gossip key; "
             "run 'txserf keys install' again, or add --yes"
