@@ -2,7 +2,7 @@
 Fixtures with real Serf agents, and with a browser.
 
 Tests that use an agent, and all tests in ``tests/real``, get the mark ``real``
-automatically. ``pytest -m "not real"`` leaves them out.
+automatically. Tests that use the browser, and all tests in ``tests/apps``, get the mark ``ci``.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
 
 _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "encrypted_agents", "shared_cluster"}
 _REAL = Path(__file__).parent / "real"
+_APPS = Path(__file__).parent / "apps"
 
 # A shell's background jobs ignore Ctrl-C. The programs that tests interrupt must not inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -37,9 +38,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.real)
         if "browser" in fixtures or item.get_closest_marker("real"):
             item.add_marker(pytest.mark.subprocess)
-
-    # Tests with their own timeout take longest. Start them first, so that all workers end together.
-    items.sort(key=lambda item: item.get_closest_marker("timeout") is None)
+        if "browser" in fixtures or _APPS in item.path.parents:
+            item.add_marker(pytest.mark.ci)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

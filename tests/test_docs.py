@@ -388,7 +388,6 @@ def test_the_snippets_of_a_page_run(page: str, tmp_path: Path, two_agents: list[
     run_python(with_addresses(two_agents, code + "\nreact(main)\n"), tmp_path, environ)
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("block", list(blocks_marked("run: shell")))
 @pytest.mark.subprocess
 def test_a_command_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:

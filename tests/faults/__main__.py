@@ -16,7 +16,8 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="the first seed")
     options = parser.parse_args()
 
-    command = [sys.executable, "-m", "pytest", "-q", "--timeout=0", os.path.dirname(__file__)]
+    folder = os.path.dirname(__file__)
+    command = [sys.executable, "-m", "pytest", "-q", "-m", "", "--timeout=0", folder]
     deadline = time.monotonic() + 60 * options.minutes
     seed = options.seed
     while time.monotonic() < deadline:

@@ -30,7 +30,7 @@ from tests.faults.scenarios import (
     run_with_plan,
 )
 from tests.faults.workloads import WORKLOADS
-from tests.in_reactor import in_reactor, reactor
+from tests.in_reactor import TEST_TIMEOUT, in_reactor, reactor
 
 #: Multiplies the number of runs.
 SCALE = int(os.environ.get("FAULTS", "1"))
@@ -56,6 +56,7 @@ def reactor_resources() -> set[object]:
     return {*reactor.getDelayedCalls(), *reactor.getReaders(), *reactor.getWriters()}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", STRIDES)
 @pytest.mark.parametrize("api", WORKLOADS)
 def test_a_connection_may_break_at_any_byte(api: str, kind: FaultKind) -> None:
@@ -64,6 +65,7 @@ def test_a_connection_may_break_at_any_byte(api: str, kind: FaultKind) -> None:
     assert_no_violations(run_with_plan(api, plan) for plan in plans)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("api", WORKLOADS)
 def test_random_operations_survive_random_faults(api: str, kind: FaultKind | None) -> None:
@@ -71,6 +73,7 @@ def test_random_operations_survive_random_faults(api: str, kind: FaultKind | Non
     assert_no_violations(run_random_in_memory(api, kind, seed) for seed in seeds)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("target", FUZZERS)
 def test_garbage_from_the_peer_does_no_harm(target: str) -> None:
     fuzz = FUZZERS[target]
@@ -84,6 +87,7 @@ def agent_with_key() -> Iterator[Agent]:
         yield agent
 
 
+@pytest.mark.ci
 @pytest.mark.real
 @pytest.mark.parametrize("api", WORKLOADS)
 @pytest.mark.parametrize("repetition", range(SCALE))
@@ -105,7 +109,7 @@ async def test_random_operations_survive_faults_on_a_real_agent(
     assert_no_violations(reports)
 
     # The reactor needs a few more turns to remove the sockets that were just closed.
-    assert await wait_until(reactor, lambda: reactor_resources() <= before, 1.0)
+    assert await wait_until(reactor, lambda: reactor_resources() <= before, TEST_TIMEOUT)
 
 
 @pytest.mark.real

@@ -43,7 +43,6 @@ def test_selectors_match_the_same_members_as_the_filters_of_serf(
     assert lines == sorted(member["name"] for member in listed)
 
 
-@pytest.mark.timeout(120)  # a node takes its time to leave
 def test_an_operator_finds_and_removes_a_silent_web_server() -> None:
     with cluster(2, tags=[{"role": "web"}, {"role": "web"}]) as (near, far):
         query = ["query", "restart", "role=web", "--timeout", "0.5", "-a", near.rpc]
@@ -136,11 +135,12 @@ def test_an_unreachable_agent_gives_a_one_line_error() -> None:
 # -- inventories
 
 
+@pytest.mark.ci
 def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Path) -> None:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     program = shutil.which("ansible", path=path)
     if program is None:
-        pytest.skip("ansible is missing; install the extra 'test'")
+        pytest.skip("ansible is missing; install the extra 'ci'")
 
     script = tmp_path / "inventory.sh"
     script.write_text(f'#!/bin/sh\nexec {sys.executable} -m txserf members -o ansible "$@"\n')

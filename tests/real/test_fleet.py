@@ -105,7 +105,7 @@ def fleet(tmp_path: Path) -> Iterator[list[Machine]]:
 
 
 @pytest.mark.subprocess
-@pytest.mark.timeout(300)
+@pytest.mark.ci
 @pytest.mark.skipif(
     not (shutil.which("haproxy") and shutil.which("curl")), reason="it needs haproxy and curl"
 )

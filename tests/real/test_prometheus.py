@@ -31,9 +31,10 @@ from txserf import Serf
 EXAMPLE = ROOT / "examples" / "prometheus"
 BINARY = os.environ.get("PROMETHEUS_BINARY") or shutil.which("prometheus")
 
-pytestmark = pytest.mark.skipif(
-    BINARY is None, reason="no prometheus in $PROMETHEUS_BINARY or on PATH"
-)
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.skipif(BINARY is None, reason="no prometheus in $PROMETHEUS_BINARY or on PATH"),
+]
 
 
 class Prometheus:

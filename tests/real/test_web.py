@@ -168,6 +168,7 @@ async def test_a_dead_agent_causes_bad_health_and_then_a_gap(agent: Agent, serve
     assert state["gaps"] == 1
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="no nginx on PATH")
 @in_reactor
 async def test_the_documented_nginx_configuration_works(

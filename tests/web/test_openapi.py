@@ -9,6 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
@@ -40,9 +41,10 @@ def prepare_request(case: Any, token: str | None) -> Any:
     return requests.Request(**arguments).prepare()
 
 
+@pytest.mark.ci
 class OpenAPITests(ActionCase):
     if find_spec("schemathesis") is None:
-        skip = "schemathesis is not installed; run: pip install schemathesis"
+        skip = "schemathesis is not installed; install the extra 'ci'"
 
     def setUp(self) -> None:
         import schemathesis
