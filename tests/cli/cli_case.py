@@ -60,9 +60,9 @@ class StartedCommand:
     def has_ended(self) -> bool:
         return self._result.called
 
-    def exit_code(self, after: float = 0.0) -> int:
-        """Return the exit code. The command must end within *after* seconds."""
-        self._case.advance(after)
+    def exit_code(self, *, within: float = 0.0) -> int:
+        """Return the exit code. The command must end within this many seconds."""
+        self._case.advance(within)
         return self._case.successResultOf(self._result)
 
     def cancel(self) -> Deferred[int]:
@@ -120,9 +120,9 @@ class CliCase(SynchronousTestCase):
         self.advance(0)
         return StartedCommand(self, out, result, err)
 
-    def run_command(self, *argv: str, after: float = 0.2) -> StartedCommand:
-        """Run a command that has to succeed within *after* seconds."""
+    def run_command(self, *argv: str, within: float = 0.2) -> StartedCommand:
+        """Run a command that has to succeed within this many seconds."""
         command = self.start(*argv)
-        self.assertEqual(command.exit_code(after), 0, command.errors)
+        self.assertEqual(command.exit_code(within=within), 0, command.errors)
         self.assertEqual(command.errors, "")
         return command

@@ -61,14 +61,14 @@ class AdvertiseTests(CliCase):
         self.assertIn("killed after 2 s", json.loads(command.lines[-1])["reason"])
 
     def test_a_failing_check_deletes_the_tags_of_a_killed_process(self) -> None:
-        self.run_command("tags", "set", "http=80", after=1)
+        self.run_command("tags", "set", "http=80", within=1)
         self.advertise()
         self.assertEqual(self.has_tag_after(False, False), [True, False])
 
     def test_a_check_that_never_passes_never_changes_the_node(self) -> None:
         log = self.start("monitor", "--timeout", "8")
         self.advertise()
-        self.assertEqual(log.exit_code(9), 0)
+        self.assertEqual(log.exit_code(within=9), 0)
         self.assertNotIn("EventMemberUpdate", log.output)
 
     def test_the_tags_are_withdrawn_when_an_unreachable_agent_is_back(self) -> None:
@@ -93,7 +93,7 @@ class AdvertiseTests(CliCase):
         self.advance(2)
         self.agent.config.auth_key = "new"
         self.agent.drop_connections()
-        self.assertEqual(command.exit_code(10), 1)
+        self.assertEqual(command.exit_code(within=10), 1)
         self.assertIn("RPC key", command.errors)
 
     def test_without_a_check_the_tags_stay_until_the_end(self) -> None:
@@ -107,18 +107,18 @@ class AdvertiseTests(CliCase):
 
     def test_tags_that_the_agent_refuses_end_the_command(self) -> None:
         command = self.start("advertise", "a=" + "x" * 600)
-        self.assertEqual(command.exit_code(3), 1)
+        self.assertEqual(command.exit_code(within=3), 1)
         self.assertIn("exceeds limit", command.errors)
 
     def test_a_timeout_is_not_mistaken_for_the_limit_of_a_check(self) -> None:
         command = self.start("advertise", "http=80", "--check", "x", "--timeout", "3")
-        self.assertEqual(command.exit_code(0.2), 2)
+        self.assertEqual(command.exit_code(within=0.2), 2)
         self.assertIn("use --interval", command.errors)
 
     def test_mistakes_are_usage_errors(self) -> None:
         for interval in ("0", "-1", "nan", "inf", "2s"):
             self.assertEqual(main(["advertise", "a=b", "--interval", interval]), 2)
         for words in (["http"], ["=80"], ["a=1", "a=2"], ["a=b", "--check", " "]):
-            self.assertEqual(self.start("advertise", *words).exit_code(0.2), 2)
+            self.assertEqual(self.start("advertise", *words).exit_code(within=0.2), 2)
         self.hosts = self.cluster.endpoints()
-        self.assertEqual(self.start("advertise", "a=b").exit_code(0.2), 2)
+        self.assertEqual(self.start("advertise", "a=b").exit_code(within=0.2), 2)

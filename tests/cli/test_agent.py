@@ -20,13 +20,13 @@ class AgentTests(CliCase):
     def test_join_reports_how_many_nodes_it_reached(self) -> None:
         outsider = self.cluster.add("outsider", join=False)
         command = self.start("join", outsider.bind)
-        self.assertEqual(command.exit_code(3), 0)
+        self.assertEqual(command.exit_code(within=3), 0)
         self.assertEqual(command.lines, ["n1 joined 1 of 1"])
         self.assertIn("outsider", self.run_command("members", "-o", "names").lines)
 
     def test_leave_makes_the_agent_leave_and_names_its_node(self) -> None:
         command = self.start("leave")
-        self.assertEqual(command.exit_code(5), 0)
+        self.assertEqual(command.exit_code(within=5), 0)
         self.assertEqual(command.lines, ["n1 has left"])
         self.hosts = self.cluster.endpoints()[1:]
         self.assertEqual(self.run_command("members", "left", "-o", "names").lines, ["n1"])
@@ -35,7 +35,7 @@ class AgentTests(CliCase):
         self.hosts = self.cluster.endpoints()
         for argv in (["leave"], ["join", "n9"], ["tags", "set", "a=b"], ["tags", "delete", "a"]):
             command = self.start(*argv)
-            self.assertEqual(command.exit_code(5), 2)
+            self.assertEqual(command.exit_code(within=5), 2)
             self.assertIn("name one agent with --agent", command.errors)
         self.assertEqual(len(self.run_command("members", "alive").lines), 3)
 
@@ -48,7 +48,7 @@ class AgentTests(CliCase):
         self.assertEqual(self.run_command("members", "left", "-o", "names").lines, ["n2"])
 
         command = self.start("force-leave", "n3", "--prune", "-o", "json")
-        self.assertEqual(command.exit_code(3), 0)
+        self.assertEqual(command.exit_code(within=3), 0)
         self.assertEqual(command.json, {"node": "n3", "pruned": True})
         self.assertNotIn("n3", self.run_command("members", "-o", "names").lines)
 
@@ -60,7 +60,7 @@ class AgentTests(CliCase):
             ("n2", "n2 is alive; add --yes to force it to leave anyway"),
         ):
             command = self.start("force-leave", node)
-            self.assertEqual(command.exit_code(0.2), 1)
+            self.assertEqual(command.exit_code(within=0.2), 1)
             self.assertEqual(command.errors, f"txserf: {message}\n")
         self.assertEqual(len(self.run_command("members", "alive").lines), 4)
         command = self.run_command("force-leave", "n2", "--yes")
@@ -83,14 +83,14 @@ class TagsTests(CliCase):
     def test_a_missing_or_malformed_tag_is_a_usage_error(self) -> None:
         for argv in (["set", "role"], ["set", "=x"], ["set"], ["delete"]):
             command = self.start("tags", *argv)
-            self.assertEqual(command.exit_code(0.2), 2, argv)
+            self.assertEqual(command.exit_code(within=0.2), 2, argv)
             self.assertEqual(command.errors.count("\n"), 1)
 
 
 class MonitorTests(CliCase):
     def test_text_is_the_agents_own_line(self) -> None:
         command = self.start("monitor", "--timeout", "1")
-        self.assertEqual(command.exit_code(1.2), 0)
+        self.assertEqual(command.exit_code(within=1.2), 0)
         self.assertRegex(
             command.lines[0], r"^\d{4}/\d\d/\d\d .* \[INFO\] agent: Serf agent starting$"
         )

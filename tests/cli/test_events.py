@@ -15,7 +15,7 @@ class SendEventTests(CliCase):
         events = self.start("events", "-o", "jsonl", "-n", "1", "--timeout", "5")
         self.advance(0.2)
         self.run_command(*argv)
-        self.assertEqual(events.exit_code(1), 0)
+        self.assertEqual(events.exit_code(within=1), 0)
         return events.lines
 
     def test_coalescing_is_optional(self) -> None:
@@ -26,19 +26,19 @@ class SendEventTests(CliCase):
 
     def test_the_agent_decides_how_large_an_event_can_be(self) -> None:
         command = self.start("event", "deploy", "x" * 2000)
-        self.assertEqual(command.exit_code(0.2), 1)
+        self.assertEqual(command.exit_code(within=0.2), 1)
         self.assertIn("exceeds configured limit of 512 bytes", command.errors)
 
     def test_a_tag_as_payload_is_refused_on_a_terminal(self) -> None:
         self.cluster.add("web1", {"role": "web"})
         self.advance(3)
         command = self.start("event", "deploy", "role=web", out=Terminal())
-        self.assertEqual(command.exit_code(0.2), 2)
+        self.assertEqual(command.exit_code(within=0.2), 2)
         self.assertEqual(command.output, "")
         self.assertIn("run 'txserf query deploy role=web'", command.errors)
 
         command = self.start("event", "deploy", "version=2", out=Terminal())
-        self.assertEqual(command.exit_code(0.2), 0)
+        self.assertEqual(command.exit_code(within=0.2), 0)
 
         command = self.run_command("event", "deploy", "role=web")
         self.assertEqual(command.lines, ["sent the event deploy"])
@@ -55,7 +55,7 @@ class SendEventTests(CliCase):
         self.advance(0.3)
         self.set_stdin(b"v2\n")
         self.run_command("event", "deploy", "-")
-        self.assertEqual(events.exit_code(1), 0)
+        self.assertEqual(events.exit_code(within=1), 0)
         self.assertIn('"payload": "v2\\n"', events.output)
 
 
@@ -77,12 +77,12 @@ class ShowEventsTests(CliCase):
         self.run_command("event", "a")
         self.assertFalse(events.has_ended)
         self.run_command("event", "b")
-        self.assertEqual(events.exit_code(1), 0)
+        self.assertEqual(events.exit_code(within=1), 0)
         self.assertEqual([json.loads(line)["name"] for line in events.lines], ["a", "b"])
 
     def test_too_few_events_give_exit_code_3(self) -> None:
         events = self.start("events", "-n", "1", "--timeout", "2")
-        self.assertEqual(events.exit_code(2.2), 3)
+        self.assertEqual(events.exit_code(within=2.2), 3)
         self.assertEqual(events.errors, "txserf: events: received 0 of 1\n")
 
     def test_a_failover_is_shown_as_a_gap(self) -> None:
@@ -110,6 +110,6 @@ class ShowEventsTests(CliCase):
         events = self.start("events", "-n", "1", out=Terminal())
         self.advance(0.3)
         self.run_command("event", "a", "\x1b]0;owned\x07")
-        self.assertEqual(events.exit_code(1), 0)
+        self.assertEqual(events.exit_code(within=1), 0)
         self.assertNotIn("\x1b]", events.output)
         self.assertIn("\\x1b]0;owned\\x07", events.output)

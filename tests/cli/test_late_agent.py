@@ -57,5 +57,5 @@ class LateAgentTests(CliCase):
 
     def test_a_command_fails_if_there_is_no_agent_until_its_timeout(self) -> None:
         command = self.start("events", "--timeout", "20")
-        self.assertEqual(command.exit_code(after=21), 1)
+        self.assertEqual(command.exit_code(within=21), 1)
         self.assertIn("no agent answered within 20 s", command.errors)

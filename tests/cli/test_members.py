@@ -32,7 +32,7 @@ class MembersTests(CliCase):
     def test_only_a_terminal_gets_a_header(self) -> None:
         self.patch(os, "environ", {"NO_COLOR": "1"})
         command = self.start("members", out=Terminal())
-        self.assertEqual(command.exit_code(0.2), 0)
+        self.assertEqual(command.exit_code(within=0.2), 0)
         self.assertEqual(command.lines[0].split(), ["NAME", "ADDRESS", "STATUS", "TAGS"])
         header, *rows = command.lines
         self.assertEqual({row.index("127.0.0.1") for row in rows}, {header.index("ADDRESS")})
@@ -70,7 +70,7 @@ class MembersTests(CliCase):
             (["web"], "web (names are: n1, n2, n3, web1)"),
         ):
             command = self.start("members", *words)
-            self.assertEqual(command.exit_code(0.2), 0)
+            self.assertEqual(command.exit_code(within=0.2), 0)
             self.assertEqual(command.output, "")
             self.assertEqual(command.errors, f"txserf: no member matches {reason}\n")
 
@@ -79,7 +79,7 @@ class MembersTests(CliCase):
         self.advance(3)
         self.patch(os, "environ", {"NO_COLOR": "1"})
         command = self.start("members", out=Terminal())
-        self.assertEqual(command.exit_code(0.2), 0)
+        self.assertEqual(command.exit_code(within=0.2), 0)
         self.assertRegex(command.lines[5], r"role=web,text=ö.*\.\.\.$")
         self.assertIn(display_width(command.lines[5]), (79, 80))
         self.assertIn("ö字" * 50, self.run_command("members").output)
@@ -87,7 +87,7 @@ class MembersTests(CliCase):
     def test_an_invalid_pattern_is_a_usage_error(self) -> None:
         for word, expected in (("(", "'('"), ("role=[", "tag 'role': '['")):
             command = self.start("members", word)
-            self.assertEqual(command.exit_code(1), 2)
+            self.assertEqual(command.exit_code(within=1), 2)
             self.assertEqual(command.errors.count("\n"), 1)
             self.assertRegex(
                 command.errors,
@@ -122,14 +122,14 @@ class WaitTests(CliCase):
         self.assertFalse(command.has_ended)
 
         self.cluster.add("db1", {"role": "db"})
-        self.assertEqual(command.exit_code(5), 0)
+        self.assertEqual(command.exit_code(within=5), 0)
         self.assertEqual(command.lines[0].split()[0], "db1")
 
     def test_a_timeout_lists_found_and_missing_members(self) -> None:
         self.cluster.fail("n3")
         self.advance(10)
         command = self.start("wait", "3", "--timeout", "5")
-        self.assertEqual(command.exit_code(5.2), 3)
+        self.assertEqual(command.exit_code(within=5.2), 3)
         expected = "txserf: wait: found 2 of 3 members (n1, n2); missing: n3 (failed)\n"
         self.assertEqual(command.errors, expected)
 
@@ -139,7 +139,7 @@ class WaitTests(CliCase):
         command = self.start("wait", "1", "--timeout", "5")
         self.advance(3)
         self.assertFalse(command.has_ended)
-        self.assertEqual(command.exit_code(2.2), 1)
+        self.assertEqual(command.exit_code(within=2.2), 1)
         self.assertIn("not connected", command.errors)
 
         log = StderrLog(self.clock, lambda _: None)
@@ -152,7 +152,7 @@ class WaitTests(CliCase):
         self.hosts = self.hosts[:1]
         for argv in (["wait", "1"], ["events"]):
             command = self.start(*argv, "--timeout", "2")
-            self.assertEqual(command.exit_code(2.2), 1)
+            self.assertEqual(command.exit_code(within=2.2), 1)
             self.assertEqual(
                 command.errors, "txserf: no agent answered within 2 s: not connected\n"
             )

@@ -87,6 +87,6 @@ class WatchTests(CliCase):
     def test_a_dumb_terminal_gets_lines(self) -> None:
         self.patch(os, "environ", {"TERM": "dumb"})
         command = self.start("members", "--watch", "--timeout", "1", out=Terminal())
-        self.assertEqual(command.exit_code(1.2), 0)
+        self.assertEqual(command.exit_code(within=1.2), 0)
         self.assertNotIn("\x1b", command.output)
         self.assertEqual(len(command.lines), 3)

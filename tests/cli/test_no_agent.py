@@ -15,7 +15,7 @@ class TimeoutTests(CliCase):
         command = self.start("members", "--timeout", "2")
         self.advance(1.9)
         self.assertFalse(command.has_ended)
-        self.assertEqual(command.exit_code(0.2), 1)
+        self.assertEqual(command.exit_code(within=0.2), 1)
 
 
 class UsageErrorTests(CliCase):

@@ -32,30 +32,30 @@ class QueryTests(CliCase):
             (["--expect", "3"], 3),
         ):
             command = self.start("query", "load", *argv)
-            self.assertEqual(command.exit_code(10), exit_code)
+            self.assertEqual(command.exit_code(within=10), exit_code)
             self.assertIn("2 of 3 answered; no answer from n2 (acknowledged);", command.errors)
 
     def test_too_few_answers_give_exit_code_3(self) -> None:
         self.add_handlers("n1", "n2", "n3")
         command = self.start("query", "load", "--expect", "5")
-        self.assertEqual(command.exit_code(0.5), 3)
+        self.assertEqual(command.exit_code(within=0.5), 3)
         self.assertEqual(command.errors, "txserf: 3 of 5 answered\n")
 
     def test_a_query_ends_when_enough_members_have_answered(self) -> None:
         self.cluster.agents["n1"].handle_query("load", lambda query: query.payload + b"\n\n")
         self.add_handlers("n2", "n3")
-        command = self.run_command("query", "load", "--payload", "role=web", after=0.5)
+        command = self.run_command("query", "load", "--payload", "role=web", within=0.5)
         self.assertEqual(
             sorted(command.lines), ["answer n1 role=web\\n", "answer n2 0.31", "answer n3 0.31"]
         )
 
-        command = self.run_command("query", "load", "--expect", "2", "-o", "jsonl", after=0.5)
+        command = self.run_command("query", "load", "--expect", "2", "-o", "jsonl", within=0.5)
         self.assertEqual([json.loads(line)["type"] for line in command.lines], ["answer"] * 2)
 
     def test_json_contains_acks_answers_and_missing_members(self) -> None:
         self.add_handlers("n1", "n3")
         command = self.start("query", "load", "--expect", "all", "-o", "json")
-        self.assertEqual(command.exit_code(10), 3)
+        self.assertEqual(command.exit_code(within=10), 3)
         self.assertEqual(
             command.json,
             {
@@ -75,14 +75,14 @@ class QueryTests(CliCase):
             (["n1", "n2"], ["n1", "n2"]),
             (["n[23]"], ["n2", "n3"]),
         ):
-            command = self.run_command("query", "load", *words, "-o", "names", after=0.5)
+            command = self.run_command("query", "load", *words, "-o", "names", within=0.5)
             self.assertEqual(sorted(command.lines), names)
 
     def test_a_pattern_does_not_reach_nodes_without_the_tag(self) -> None:
         self.cluster.add("web1", {"role": "web"}).handle_query("load", answer_load)
         self.add_handlers("n1", "n2", "n3")
         self.advance(3)
-        command = self.run_command("query", "load", "role=.*", after=0.5)
+        command = self.run_command("query", "load", "role=.*", within=0.5)
         self.assertEqual(command.lines, ["answer web1 0.31"])
 
     def test_the_error_for_too_many_names_suggests_tags(self) -> None:
@@ -90,7 +90,7 @@ class QueryTests(CliCase):
             self.cluster.add(f"{number}{'x' * 90}")
         self.advance(3)
         command = self.start("query", "load", ".*x")
-        self.assertEqual(command.exit_code(0.5), 1)
+        self.assertEqual(command.exit_code(within=0.5), 1)
         self.assertIn(
             "exceeds limit of 1024 bytes; to ask many nodes, select them by tags", command.errors
         )
@@ -101,26 +101,26 @@ class QueryTests(CliCase):
             ("failed", "failed (status is: alive)"),
         ):
             command = self.start("query", "load", word)
-            self.assertEqual(command.exit_code(0.2), 3)
+            self.assertEqual(command.exit_code(within=0.2), 3)
             self.assertEqual(command.errors, f"txserf: query load: no member matches {reason}\n")
 
     def test_a_misspelled_name_is_not_skipped_silently(self) -> None:
         self.add_handlers("n1")
         command = self.start("query", "load", "n1", "m2")
-        self.assertEqual(command.exit_code(1), 0)
+        self.assertEqual(command.exit_code(within=1), 0)
         self.assertEqual(command.errors, "txserf: skipping m2, which is not a member\n")
 
     def test_the_timeout_option_limits_the_query(self) -> None:
         command = self.start("query", "load", "--timeout", "1")
         self.advance(0.8)
         self.assertFalse(command.has_ended)
-        self.assertEqual(command.exit_code(0.5), 3)
+        self.assertEqual(command.exit_code(within=0.5), 3)
         self.assertIn("; waited 1.0 s (see --timeout)\n", command.errors)
 
     def test_a_member_that_is_not_yet_known_to_be_down_has_never_acknowledged(self) -> None:
         self.cluster.fail("n3")
         command = self.start("query", "load", "n3", "--timeout", "0.5")
-        self.assertEqual(command.exit_code(1), 3)
+        self.assertEqual(command.exit_code(within=1), 3)
         self.assertIn("no answer from n3 (never acknowledged)", command.errors)
 
     def test_a_named_member_that_is_down_is_reported_as_failed(self) -> None:
@@ -128,7 +128,7 @@ class QueryTests(CliCase):
         self.cluster.fail("n3")
         self.advance(15)
         command = self.start("query", "load", "n1", "n2", "n3")
-        self.assertEqual(command.exit_code(10), 3)
+        self.assertEqual(command.exit_code(within=10), 3)
         self.assertIn("n3 (the member has failed); no answer from n2 (ack", command.errors)
 
     def test_a_reported_failure_does_not_count_as_an_answer(self) -> None:
@@ -136,7 +136,7 @@ class QueryTests(CliCase):
         self.add_handlers("n2", "n3")
         for expect, exit_code in (("all", 3), ("3", 3), ("2", 0)):
             command = self.start("query", "load", "--expect", expect)
-            self.assertEqual(command.exit_code(0.5), exit_code)
+            self.assertEqual(command.exit_code(within=0.5), exit_code)
             self.assertIn(r"error n1 \x1b[2J", command.lines)
             self.assertEqual(command.errors, "txserf: 2 of 3 succeeded; n1 failed\n")
 
@@ -166,7 +166,7 @@ class BatchTests(CliCase):
 
     def test_every_member_is_asked_once_in_the_order_of_names(self) -> None:
         command = self.deploy()
-        self.assertEqual(command.exit_code(2), 0)
+        self.assertEqual(command.exit_code(within=2), 0)
         self.assertCountEqual(self.asked, self.cluster.agents)
         self.assertEqual(
             command.errors,
@@ -178,13 +178,13 @@ class BatchTests(CliCase):
 
     def test_a_failure_stops_after_its_batch(self) -> None:
         command = self.deploy(n3="txserf-error: disk full")
-        self.assertEqual(command.exit_code(2), 3)
+        self.assertEqual(command.exit_code(within=2), 3)
         self.assert_stopped_at_n3(command, "failed")
         self.assertEqual(command.json["errors"], {"n3": "disk full"})
 
     def test_a_missing_answer_stops_after_the_timeout(self) -> None:
         command = self.deploy(n3=None)
-        self.assertEqual(command.exit_code(22), 3)
+        self.assertEqual(command.exit_code(within=22), 3)
         self.assert_stopped_at_n3(command, "unknown")
 
     def test_ctrl_c_shows_the_outcomes_so_far(self) -> None:
@@ -199,7 +199,7 @@ class BatchTests(CliCase):
         command = self.deploy(n3=None)
         self.advance(2)
         self.cluster.agents["n1"].drop_connections()
-        self.assertEqual(command.exit_code(2), 1)
+        self.assertEqual(command.exit_code(within=2), 1)
         self.assert_stopped_at_n3(command, "unknown")
 
     def test_a_member_that_is_down_is_skipped_and_named(self) -> None:
@@ -207,7 +207,7 @@ class BatchTests(CliCase):
         self.cluster.fail("n3")
         self.advance(15)
         command = self.deploy()
-        self.assertEqual(command.exit_code(2), 0)
+        self.assertEqual(command.exit_code(within=2), 0)
         self.assertIn("skipping n3, which is down", command.errors)
         self.assertIn("txserf: skipped: n2, n3\n", command.errors)
         self.assertEqual(command.json["skipped"], ["n2", "n3"])
@@ -216,13 +216,13 @@ class BatchTests(CliCase):
         command = self.deploy(n3=None)
         self.advance(2)
         self.cluster.fail("n3")
-        self.assertEqual(command.exit_code(22), 3)
+        self.assertEqual(command.exit_code(within=22), 3)
         self.assert_stopped_at_n3(command, "failed")
         self.assertIn("no answer from n3 (the member has failed)\n", command.errors)
 
     def test_the_answers_of_a_batch_are_relayed(self) -> None:
         with mock.patch.object(Serf, "query", autospec=True, side_effect=Serf.query) as query:
-            self.assertEqual(self.deploy().exit_code(2), 0)
+            self.assertEqual(self.deploy().exit_code(within=2), 0)
         self.assertEqual(query.call_args.kwargs["relay_factor"], 2)
 
     def test_the_error_for_too_many_names_suggests_a_smaller_batch(self) -> None:
@@ -230,12 +230,12 @@ class BatchTests(CliCase):
             self.cluster.add(f"{number}{'x' * 90}")
         self.advance(3)
         command = self.start("query", "deploy", "--batch", "20")
-        self.assertEqual(command.exit_code(0.5), 1)
+        self.assertEqual(command.exit_code(within=0.5), 1)
         self.assertIn("1024 bytes; use a smaller --batch or --payload\n", command.errors)
 
     def test_the_members_of_a_refused_query_were_not_asked(self) -> None:
         command = self.start("query", "deploy", "--batch", "2", "--payload", "x" * 2000)
-        self.assertEqual(command.exit_code(1), 1)
+        self.assertEqual(command.exit_code(within=1), 1)
         self.assertIn("not asked: n1, n2, n3\n", command.errors)
 
     def test_mistakes_are_usage_errors(self) -> None:
@@ -243,4 +243,4 @@ class BatchTests(CliCase):
             self.assertEqual(main(["query", "deploy", "--batch", size]), 2)
         for option in ("--expect=1", "--timeout=0"):
             command = self.start("query", "deploy", "--batch", "2", option)
-            self.assertEqual(command.exit_code(0.2), 2)
+            self.assertEqual(command.exit_code(within=0.2), 2)

@@ -25,18 +25,20 @@ class SelectorTests(CliCase):
 
     def restart(self, *words: str) -> list[str]:
         self.restarted.clear()
-        self.run_command("query", "restart", *words, after=2)
+        self.run_command("query", "restart", *words, within=2)
         return sorted(self.restarted)
 
     def test_an_empty_name_tag_or_pattern_is_a_usage_error(self) -> None:
         for command in (["query", "restart"], ["members"], ["wait", "1"], ["nearest"]):
             for words in ([""], ["role=web", ""], ["role="], ["drain!="], ["=web"], ["!=yes"]):
-                self.assertEqual(self.start(*command, *words).exit_code(0.5), 2, (command, words))
+                self.assertEqual(
+                    self.start(*command, *words).exit_code(within=0.5), 2, (command, words)
+                )
         self.assertEqual(self.restarted, [])
 
     def test_two_conditions_in_one_word_do_not_select_everybody(self) -> None:
         for word in ("drain!=yes,role=web", "drain!=yes role!=db", "drain!==yes"):
-            self.assertEqual(self.start("query", "restart", word).exit_code(0.5), 2, word)
+            self.assertEqual(self.start("query", "restart", word).exit_code(within=0.5), 2, word)
 
     def test_a_dot_in_a_member_name_is_literal_in_a_query(self) -> None:
         for name in ("web.1", "web-1", "web.*"):
@@ -45,7 +47,7 @@ class SelectorTests(CliCase):
         self.assertEqual(self.restart("web.*"), ["web-1", "web.*", "web.1"])
         self.cluster.fail("web.1")
         self.advance(10)
-        self.assertEqual(self.start("query", "restart", "web.1").exit_code(2), 3)
+        self.assertEqual(self.start("query", "restart", "web.1").exit_code(within=2), 3)
 
     def test_not_equal_selects_other_values_and_members_without_the_tag(self) -> None:
         for words, expected in (
@@ -66,5 +68,5 @@ class SelectorTests(CliCase):
     def test_a_tag_cannot_be_set_to_two_values(self) -> None:
         self.hosts = self.hosts[:1]
         command = self.start("tags", "set", "a=1", "a=2")
-        self.assertEqual(command.exit_code(0.5), 2)
+        self.assertEqual(command.exit_code(within=0.5), 2)
         self.assertIn("'a' is given twice", command.errors)

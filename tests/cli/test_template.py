@@ -36,7 +36,7 @@ class TemplateTests(CliCase):
         for agent in self.cluster.agents.values():
             agent.config.auth_key = "other"
         command = self.start(*self.argv("--watch"))
-        self.assertEqual(command.exit_code(1), 1)
+        self.assertEqual(command.exit_code(within=1), 1)
         self.assertIn("RPC key", command.errors)
 
     def test_watch_ends_if_the_rpc_key_is_refused_later(self) -> None:
@@ -45,13 +45,13 @@ class TemplateTests(CliCase):
         for agent in self.cluster.agents.values():
             agent.config.auth_key = "other"
             agent.drop_connections()
-        self.assertEqual(command.exit_code(10), 1)
+        self.assertEqual(command.exit_code(within=10), 1)
         self.assertIn("RPC key", command.errors)
 
     def test_a_template_error_names_its_line(self) -> None:
         self.source.write_text("fine\n{{ nothing.there }}\n")
         command = self.start(*self.argv())
-        self.assertEqual(command.exit_code(1), 1)
+        self.assertEqual(command.exit_code(within=1), 1)
         self.assertIn("line 2", command.errors)
         self.assertEqual(command.errors.count("\n"), 1)
         self.assertFalse(self.destination.exists())

@@ -90,7 +90,7 @@ async def test_both_agents_report_a_join(single: Harness) -> None:
     other_stream = await other.subscribe("stream", {"Type": "member-join"})
     await single.sleep(1.2)  # until both streams have reported the join of their own agent
 
-    with single.assert_duration(1.0, 1.1):
+    with single.assert_duration(minimum=1.0, maximum=1.1):
         reply = await client.call("join", {"Existing": [single.backend.agents[index].bind]})
         assert reply == ("", {"Num": 1})
         assert (await member_event(client, stream, "join", "n9"))["n9"] == "alive"
@@ -137,10 +137,10 @@ async def test_a_slow_join_times_out_and_blocks_only_its_connection(pair: Harnes
     pair.backend.agents[index].pause()
 
     try:
-        with pair.assert_duration(0.9, 1.2):
+        with pair.assert_duration(minimum=0.9, maximum=1.2):
             join = client.request("join", {"Existing": [pair.backend.agents[index].bind]})
             next_request = client.request("stop", {"Stop": 1})
-            with pair.assert_duration(0.0, 0.1):
+            with pair.assert_duration(minimum=0.0, maximum=0.1):
                 await other.check_call("members")
             error, body = await client.reply("join", join)
         assert error.startswith("1 error occurred:\n\t* Failed to join 127.0.0.1:")
@@ -233,7 +233,7 @@ async def test_a_quick_restart_causes_no_event(pair: Harness) -> None:
     pair.backend.fail(1)
     pair.backend.recover(1)
     await pair.wait_for_status(await pair.connect(1), "n1", "alive")
-    assert await client.records_after(1.5, stream) == []
+    assert await client.records_after(stream, seconds=1.5) == []
 
 
 # -- updates
@@ -255,7 +255,7 @@ async def test_updates_within_a_second_are_coalesced(pair: Harness) -> None:
         assert member["Name"] == "n1"
         assert member["Tags"] == {"a": "2"}
 
-    assert await client.records_after(1.3, streams[0]) == []
+    assert await client.records_after(streams[0], seconds=1.3) == []
     await client.check_call("tags", {"Tags": {"a": "3"}})
     assert await member_event(client, streams[0], "update", "n1") == {"n1": "alive"}
 
@@ -267,7 +267,7 @@ async def test_unchanged_tags_cause_no_event(pair: Harness) -> None:
     await pair.sleep(1.2)
     stream = await client.subscribe("stream", {"Type": "member-update"})
     await client.check_call("tags", {"Tags": {"a": "1"}})
-    assert await client.records_after(1.3, stream) == []
+    assert await client.records_after(stream, seconds=1.3) == []
 
 
 # -- force-leave

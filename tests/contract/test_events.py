@@ -78,7 +78,7 @@ async def test_a_name_may_be_any_text(name: str, shared: Harness) -> None:
 async def test_the_last_of_coalesced_events_comes_a_second_later(single: Harness) -> None:
     client = await single.connect()
     seq = await client.subscribe("stream", {"Type": "user"})
-    with single.assert_duration(1.0, 1.1):
+    with single.assert_duration(minimum=1.0, maximum=1.1):
         # Send all events without waiting, so that no second passes between two of them.
         requests = []
         for name, payload in itertools.product(("held", "other"), (b"0", b"1", b"2")):
@@ -101,7 +101,7 @@ async def test_the_last_of_coalesced_events_comes_a_second_later(single: Harness
 async def test_coalescing_ends_after_three_seconds(single: Harness) -> None:
     client = await single.connect()
     seq = await client.subscribe("stream", {"Type": "user"})
-    with single.assert_duration(2.9, 3.2):
+    with single.assert_duration(minimum=2.9, maximum=3.2):
         while not client.records[seq]:
             await send_event(client, "held", coalesce=True)
             await single.sleep(0.1)

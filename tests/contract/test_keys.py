@@ -111,9 +111,9 @@ async def test_a_key_command_waits_for_a_paused_node(encrypted: Harness) -> None
     other = await encrypted.connect()
     encrypted.backend.agents[1].pause()
     try:
-        with encrypted.assert_duration(1.4, 1.8):
+        with encrypted.assert_duration(minimum=1.4, maximum=1.8):
             listing = client.request("list-keys")
-            with encrypted.assert_duration(0.0, 0.1):
+            with encrypted.assert_duration(minimum=0.0, maximum=0.1):
                 await other.check_call("members")
             error, reply = await client.reply("list-keys", listing)
         (primary,) = reply["Keys"]

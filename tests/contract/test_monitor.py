@@ -25,7 +25,9 @@ async def test_a_monitor_sends_old_and_new_lines_until_stopped(single: Harness) 
     assert any("send: deploy" in line and '"v2"' in line for line in lines)
     await client.check_call("stop", {"Stop": seq})
     await client.check_call("event", {"Name": "late"})
-    assert not any("late" in record["Log"] for record in await client.records_after(0.1, seq))
+    assert not any(
+        "late" in record["Log"] for record in await client.records_after(seq, seconds=0.1)
+    )
 
 
 @pytest.mark.parametrize(

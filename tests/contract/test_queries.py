@@ -45,7 +45,7 @@ async def test_a_query_yields_acks_responses_and_done(shared: Harness) -> None:
     client = await shared.connect(0)
     remote = await shared.connect(1)
     stream = await remote.subscribe("stream", {"Type": "query:load"})
-    with shared.assert_duration(0.29, 0.4):
+    with shared.assert_duration(minimum=0.29, maximum=0.4):
         seq = await start_query(client, Payload=b"1m", RequestAck=True)
         event = await next_query(remote, stream, "load")
         assert list(event) == ["Event", "ID", "LTime", "Name", "Payload"]
@@ -58,7 +58,7 @@ async def test_a_query_yields_acks_responses_and_done(shared: Harness) -> None:
     replies = sorted((record["Type"], record["From"], record["Payload"]) for record in records[:-1])
     assert replies == [("ack", "n1", None), ("ack", "n2", None), ("response", "n2", b"0.31")]
     assert records[-1] == DONE
-    assert await client.records_after(0.2, seq) == []
+    assert await client.records_after(seq, seconds=0.2) == []
 
 
 @on_agents

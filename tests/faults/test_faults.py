@@ -115,6 +115,6 @@ async def test_random_operations_survive_faults_on_a_real_agent(
 @pytest.mark.real
 @in_reactor
 async def test_the_service_handles_each_event_once() -> None:
-    report = await run_chaos_test(3.0 * SCALE)
+    report = await run_chaos_test(seconds=3.0 * SCALE)
     assert report.operations > 0
     assert report.violations == ()

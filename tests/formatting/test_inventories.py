@@ -19,7 +19,7 @@ class InventoryTests(CliCase):
     def members(self, output: str, *argv: str) -> StartedCommand:
         """Run ``txserf members``, which may report that it left some out."""
         command = self.start("members", "-o", output, *argv)
-        self.assertEqual(command.exit_code(0.2), 0)
+        self.assertEqual(command.exit_code(within=0.2), 0)
         return command
 
     def add(self, *names: str, **tags: str) -> None:

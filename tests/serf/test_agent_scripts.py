@@ -164,12 +164,12 @@ class WaitTests(SerfCase):
             for ping in self.monitor.read_requests():
                 self.monitor.reply(ping.seq)
 
-    def assert_waits(self, seconds: float) -> None:
+    def assert_waits(self, *, seconds: float) -> None:
         self.advance(seconds)
         self.assertEqual(self.agent.read_commands(), [])
         self.assertFalse(self.agent.closed_by_client)
 
-    def assert_stops(self, within: float = 0.2) -> None:
+    def assert_stops(self, *, within: float = 0.2) -> None:
         self.advance(within)
         stop = self.expect_request("stop")
         self.assertEqual(stop.body, {"Stop": self.seq})
@@ -178,9 +178,9 @@ class WaitTests(SerfCase):
 
     def test_stop_waits_for_the_scripts_of_consecutive_events(self) -> None:
         stopped = self.stop(DEPLOY)
-        self.assert_waits(3)
+        self.assert_waits(seconds=3)
         self.write_log(ENDED, DEPLOY)
-        self.assert_waits(3)
+        self.assert_waits(seconds=3)
         self.assertNoResult(stopped)
         self.write_log(ENDED)
         self.assert_stops()
@@ -191,16 +191,16 @@ class WaitTests(SerfCase):
         self.serf.close()
         self.successResultOf(events)
         self.accept_monitor(DEPLOY)
-        self.assert_waits(3)
+        self.assert_waits(seconds=3)
         self.write_log(ENDED, JOIN)
         self.assert_stops()
         self.assertTrue(self.agent.closed_by_client)
 
     def test_stop_and_close_together_wait_for_at_most_ten_seconds(self) -> None:
         self.stop(DEPLOY)
-        self.assert_waits(5)
+        self.assert_waits(seconds=5)
         self.serf.close()
-        self.assert_waits(4.9)
+        self.assert_waits(seconds=4.9)
         self.assert_stops()
 
     def test_a_script_for_another_event_is_not_waited_for(self) -> None:
@@ -214,28 +214,28 @@ class WaitTests(SerfCase):
 
     def test_a_second_script_with_the_same_filter_is_noticed_when_it_is_slow(self) -> None:
         self.stop(DEPLOY, ENDED)
-        self.assert_waits(1)
+        self.assert_waits(seconds=1)
         self.write_log(SLOW)
-        self.assert_waits(3)
+        self.assert_waits(seconds=3)
         self.write_log(ENDED)
         self.assert_stops(within=1.4)
 
     def test_a_second_script_with_the_same_filter_is_known_from_an_earlier_event(self) -> None:
         self.stop(DEPLOY, ENDED, ENDED, DEPLOY, ENDED)
-        self.assert_waits(0.5)
+        self.assert_waits(seconds=0.5)
         self.write_log(ENDED)
         self.assert_stops()
 
     def test_a_payload_cannot_end_the_wait(self) -> None:
         self.stop(DEPLOY, f"[DEBUG] agent: Requesting user event send: \n{ENDED}{JOIN}")
-        self.assert_waits(9.9)
+        self.assert_waits(seconds=9.9)
         self.assert_stops()
 
     def test_a_cancelled_stop_keeps_waiting_until_close(self) -> None:
         stopped = self.stop(DEPLOY)
         stopped.cancel()
         self.failureResultOf(stopped, CancelledError)
-        self.assert_waits(3)
+        self.assert_waits(seconds=3)
         self.serf.close()
         self.assert_stops(within=0)
 
@@ -257,12 +257,12 @@ class WaitTests(SerfCase):
         self.reconnect()
         self.expect_request("stream")
         self.stop(DEPLOY)
-        self.assert_waits(9.9)
+        self.assert_waits(seconds=9.9)
         self.assert_stops()
 
     def test_a_script_may_have_begun_before_the_first_line_of_a_busy_log(self) -> None:
         self.stop(*[OTHER] * 512)
-        self.assert_waits(3)
+        self.assert_waits(seconds=3)
         self.write_log(ENDED)
         self.assert_stops(within=1.4)
 
@@ -276,7 +276,7 @@ class WaitTests(SerfCase):
         self.accept_stream("user:deploy")
         self.stop(DEPLOY).addErrback(lambda _: None).cancel()
         other.stop()
-        self.assert_waits(9.9)
+        self.assert_waits(seconds=9.9)
         self.advance(0.2)
         self.assertEqual(self.agent.read_commands(), ["stop", "stop"])
         self.agent.lose()

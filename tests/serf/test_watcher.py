@@ -23,7 +23,7 @@ class SharedPollTests(SynchronousTestCase):
         self.patch(self.serf.session, "submit", self.submit)
         self.router = Router()
 
-    def requests_within(self, seconds: int) -> Counter[str]:
+    def requests_within(self, *, seconds: int) -> Counter[str]:
         """Advance the clock, and return the commands that were sent since the last call."""
         self.clock.pump([0.25] * 4 * seconds)
         exchanges = [exchange for call in self.submit.call_args_list for exchange in call.args[0]]
@@ -40,17 +40,17 @@ class SharedPollTests(SynchronousTestCase):
         self.router.member_event()(lambda event: None)
         self.router.bind(self.serf).startService()
         self.serf.advertise({"role": "web"})
-        self.assertNotIn("stream", self.requests_within(2))
-        self.assertEqual(self.requests_within(10), {"members": 10, "stats": 10})
+        self.assertNotIn("stream", self.requests_within(seconds=2))
+        self.assertEqual(self.requests_within(seconds=10), {"members": 10, "stats": 10})
 
     def test_the_shortest_interval_counts(self) -> None:
         ClusterView(self.serf, resync=10).startService()
         fast = ClusterView(self.serf, resync=2)
         fast.startService()
-        self.requests_within(1)
-        self.assertEqual(self.requests_within(20)["members"], 10)
+        self.requests_within(seconds=1)
+        self.assertEqual(self.requests_within(seconds=20)["members"], 10)
         fast.stopService()
-        self.assertEqual(self.requests_within(20)["members"], 2)
+        self.assertEqual(self.requests_within(seconds=20)["members"], 2)
 
     def test_settle_updates_views_and_routers_with_any_resync_in_the_usual_time(self) -> None:
         view = ClusterView(self.serf, resync=3600)
@@ -66,8 +66,8 @@ class SharedPollTests(SynchronousTestCase):
         self.assertEqual(len(failures), 1)
         self.assertEqual(self.clock.seconds(), 10)
 
-        self.requests_within(0)
-        self.assertEqual(self.requests_within(20), {})
+        self.requests_within(seconds=0)
+        self.assertEqual(self.requests_within(seconds=20), {})
 
     def test_nothing_is_polled_if_nobody_needs_the_members(self) -> None:
         view = ClusterView(self.serf)
@@ -75,12 +75,12 @@ class SharedPollTests(SynchronousTestCase):
         advertisement = self.serf.advertise({"role": "web"})
         self.router.query()(lambda event: None)
         self.router.bind(self.serf).startService()
-        self.requests_within(2)
+        self.requests_within(seconds=2)
 
         view.stopService()
         advertisement.withdraw()
-        self.requests_within(2)
-        self.assertEqual(self.requests_within(20), {})
+        self.requests_within(seconds=2)
+        self.assertEqual(self.requests_within(seconds=20), {})
 
     def test_a_router_retries_a_wrong_or_missing_rpc_key_with_a_backoff(self) -> None:
         self.router.query()(lambda event: "answer")
@@ -93,12 +93,12 @@ class SharedPollTests(SynchronousTestCase):
             self.cluster.settle(self.clock)
             connect.reset_mock()
             self.reconnect_with(auth_key)
-            self.requests_within(100)
+            self.requests_within(seconds=100)
             self.assertIn("RPC key", str(service.why_not_ready))
             self.assertLess(connect.call_count, 10)
 
             self.reconnect_with("right")
-            self.requests_within(61)
+            self.requests_within(seconds=61)
             self.assertIsNone(service.why_not_ready)
             query = self.serf.query("load")
             self.cluster.settle(self.clock)
