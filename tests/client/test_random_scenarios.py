@@ -10,7 +10,6 @@ import itertools
 from collections.abc import Callable
 from typing import Any
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
@@ -28,6 +27,7 @@ from tests.fakes import (
     reply,
     user_event,
 )
+from tests.properties import given, settings
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response
 from txserf._core.rpc.model import KeyReply
@@ -289,7 +289,7 @@ class RandomScenarioTests(SynchronousTestCase):
         steps=st.lists(STEP_STRATEGY, min_size=20, max_size=60),
         reconnect=st.booleans(),
     )
-    @settings(deadline=None, max_examples=300)
+    @settings(max_examples=300)
     def test_each_request_ends_once_and_no_change_is_sent_twice(
         self, steps: list[tuple[str, int]], reconnect: bool
     ) -> None:

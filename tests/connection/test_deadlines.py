@@ -7,11 +7,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given
 from txserf._core.connection.deadlines import Deadlines
 
 
@@ -98,7 +98,6 @@ _STEPS = st.lists(
 
 class PropertyTests(SynchronousTestCase):
     @given(steps=_STEPS)
-    @settings(deadline=None)
     def test_items_expire_in_order_unless_they_are_discarded(
         self, steps: list[tuple[str, Any]]
     ) -> None:

@@ -6,7 +6,6 @@ import os
 import traceback
 from typing import Any
 
-from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.endpoints import (
     HostnameEndpoint,
@@ -21,6 +20,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Endpoint
+from tests.properties import given
 from txserf import Client, InvalidRequest, Serf, constant
 from txserf._core.connection.hosts import Host, Hosts, parse_hosts
 from txserf.embedded import EmbeddedCluster

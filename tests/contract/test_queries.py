@@ -73,7 +73,7 @@ async def test_the_default_timeout_is_sixteen_gossip_intervals(
     timeout: int, seconds: float, shared: Harness
 ) -> None:
     client = await shared.connect()
-    with shared.assert_duration(seconds - 0.01, seconds + 0.1):
+    with shared.assert_duration(minimum=seconds - 0.01, maximum=seconds + 0.1):
         seq = await start_query(client, timeout=timeout)
         assert (await client.query_records(seq))[-1] == DONE
 

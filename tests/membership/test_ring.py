@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given
 from txserf._cluster.membership.ring import Ring
 from txserf._core.rpc.model import Member
 from txserf.errors import InvalidRequest

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import unittest
 
-from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from twisted.internet.defer import Deferred
@@ -12,6 +11,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from tests.membership.view_case import ChangeRecorder, names_of
+from tests.properties import settings
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf
@@ -191,8 +191,6 @@ class ViewPropertyTests(ViewMachine.TestCase):  # type: ignore[misc, valid-type]
     settings = settings(
         max_examples=25,
         stateful_step_count=25,
-        deadline=None,
-        suppress_health_check=list(HealthCheck),
     )
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from decimal import Decimal
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given, settings
 from txserf._core.rpc.arguments import anchor_pattern, timeout_to_nanoseconds
 from txserf._support.checks import check_positive_int, check_seconds
 from txserf._support.text import did_you_mean
@@ -34,7 +34,7 @@ class AnchorPatternTests(SynchronousTestCase):
             self.assertEqual(anchor_pattern(pattern), sent)
 
     @given(parts=PARTS, text=st.text("abAB|()", max_size=4))
-    @settings(deadline=None, max_examples=500)
+    @settings(max_examples=500)
     def test_anchoring_preserves_validity_and_matches_the_whole_text(
         self, parts: list[str], text: str
     ) -> None:

@@ -6,11 +6,11 @@ import tracemalloc
 from typing import Any
 
 import msgspec
-from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import header, split_at
+from tests.properties import given
 from txserf import constant
 from txserf._core.rpc import codec
 from txserf.errors import ProtocolError

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-import hypothesis
 import msgpack
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import DONE, answer
+from tests.properties import given, settings
 from txserf import constant
 from txserf._core.client.client import Client
 from txserf._core.rpc import arguments, codec, commands
@@ -109,7 +109,7 @@ def check_arguments(command: Command, **given: Any) -> dict[str, Any]:
 
 def sent_body(command: Command, **given: Any) -> Any:
     """Return the body as an agent reads it: bin as bytes, str as str; None for no body."""
-    packed = command.body(check_arguments(command, **given))
+    packed = command.body(check_arguments(command, **values))
     if not packed:
         return None
     return msgpack.unpackb(packed, raw=False, unicode_errors="surrogateescape")
@@ -203,7 +203,7 @@ class ArgumentTests(SynchronousTestCase):
             self.assertEqual(text, f"event: unknown argument {name!r} (did you mean Payload?)")
 
     def test_the_error_for_a_lone_surrogate_names_the_argument(self) -> None:
-        for command, given, name in (
+        for command, values, name in (
             (commands.EVENT, {"Name": "\ud800"}, "Name"),
             (commands.TAGS, {"DeleteTags": ["fine"], "Tags": {"role": "\ud800"}}, "Tags"),
             (commands.JOIN, {"Existing": ["\ud800"]}, "Existing"),
@@ -213,14 +213,14 @@ class ArgumentTests(SynchronousTestCase):
                 command.body(check_arguments(command, **given))
 
     def test_a_subclass_of_str_is_converted_to_str(self) -> None:
-        for command, name, given, plain in (
+        for command, name, value, plain in (
             (commands.MEMBERS_FILTERED, "Status", Color.RED, "red"),
             (commands.FORCE_LEAVE, "Node", Color.RED, "red"),
             (commands.AUTH, "AuthKey", Color.RED, "red"),
             (commands.JOIN, "Existing", [Color.RED, "b"], ("red", "b")),
             (commands.TAGS, "Tags", {Color.RED: Color.RED, "b": "c"}, {"red": "red", "b": "c"}),
         ):
-            values = check_arguments(command, **{name: given})
+            values = check_arguments(command, **{name: value})
             self.assertEqual(repr(values[name]), repr(plain), name)
 
             on_wire: object = plain
@@ -315,13 +315,13 @@ class MayCloseTests(SynchronousTestCase):
             self.assertFalse(self.may_close(Status=name), name)
             self.assertFalse(self.may_close(Tags={"role": name}), name)
 
-    @hypothesis.given(
+    @given(
         st.lists(
             st.sampled_from([*"ab.^$*+?|(),- ", "(?:", "(?s:", "\\.", "\\-", "\\ ", "\\(", "\\\\"]),
             max_size=12,
         )
     )
-    @hypothesis.settings(deadline=None, max_examples=500)
+    @settings(max_examples=500)
     def test_all_filters_that_share_a_connection_compile(self, parts: list[str]) -> None:
         pattern = "".join(parts)
         if not self.may_close(Name=pattern):

@@ -11,12 +11,12 @@ from datetime import datetime
 from typing import Any
 
 import msgspec
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
+from tests.properties import given, settings
 from txserf import constant
 from txserf._core.rpc import codec, decoders, model
 from txserf._core.rpc.model import (
@@ -352,7 +352,7 @@ def round_trip(record: Mapping[str, Any]) -> dict[str, Any]:
 
 class PropertyTests(SynchronousTestCase):
     @given(data=st.data())
-    @settings(deadline=None, max_examples=300)
+    @settings(max_examples=300)
     def test_an_arbitrary_field_raises_only_protocol_error(self, data: st.DataObject) -> None:
         read, record = data.draw(st.sampled_from(READERS))
         inner = record.get("Coord", record)
@@ -369,6 +369,5 @@ class PropertyTests(SynchronousTestCase):
             pass
 
     @given(event=_EVENTS)
-    @settings(deadline=None)
     def test_any_event_round_trips(self, event: Event) -> None:
         self.assertEqual(event_from_wire(round_trip(event.to_wire())), event)

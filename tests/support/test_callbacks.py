@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Generator
 from typing import Any
 
-from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.properties import given
 from txserf._support.callbacks import Callback, CallbackChain, as_deferred, check_callables
 from txserf.errors import InvalidRequest
 
@@ -64,7 +64,6 @@ class OrderTests(ChainCase):
             st.sampled_from(("no", "fired", "waits", "raises", "fails")), max_size=20
         )
     )
-    @settings(deadline=None)
     def test_every_item_is_delivered_once_and_in_order(self, behaviors: list[str]) -> None:
         started: list[int] = []
         finished: list[int] = []

@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import Phase
 from hypothesis import strategies as st
 
+from tests.properties import given, settings
 from tests.web.web_case import TOKEN, ActionCase
 from txserf import Router
 from txserf._app.web.app import WebApp
@@ -22,11 +23,7 @@ SCHEMA_PATH = Path(__file__).parents[2] / "docs" / "openapi.json"
 
 _settings = settings(
     max_examples=15,
-    deadline=None,
-    derandomize=True,
-    database=None,
     phases=[Phase.explicit, Phase.generate],
-    suppress_health_check=list(HealthCheck),
 )
 
 
