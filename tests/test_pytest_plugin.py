@@ -22,10 +22,10 @@ def test_the_default_cluster_has_one_agent(serf_cluster: EmbeddedCluster) -> Non
     assert list(serf_cluster.agents) == ["n1"]
 
 
-@pytest.mark.xfail(raises=TypeError, strict=True)
-@pytest.mark.serf_cluster(Clock(), 3)
-def test_the_marker_refuses_invalid_arguments(serf_cluster: EmbeddedCluster) -> None:
-    """``nodes`` must be a keyword."""
+@pytest.mark.serf_cluster(Clock(), 3)  # nodes must be a keyword
+def test_the_marker_refuses_invalid_arguments(request: pytest.FixtureRequest) -> None:
+    with pytest.raises(TypeError, match="positional"):
+        request.getfixturevalue("serf_cluster")
 
 
 CLOCK = Clock()

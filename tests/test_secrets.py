@@ -11,7 +11,6 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
-from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import directlyProvides
@@ -157,7 +156,7 @@ class KeyTests(SynchronousTestCase):
             self.assertRaisesWithoutKey(method, KEY)
 
     def test_an_invalid_call_of_serf_hides_the_key(self) -> None:
-        serf = txserf.Serf("h", reactor=MemoryReactorClock())
+        serf = txserf.Serf("10.0.0.1", reactor=Reactor())
         for command in COMMANDS_WITH_KEY:
             if command.is_handshake:
                 continue  # a Serf gets that key from its host list

@@ -15,9 +15,11 @@ from twisted.internet.endpoints import (
     UNIXClientEndpoint,
     wrapClientTLS,
 )
+from twisted.internet.interfaces import IReactorPluggableNameResolver
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
 
 from tests.fakes import Endpoint
 from tests.properties import given
@@ -91,6 +93,16 @@ INVALID: list[tuple[Any, str]] = [
     ("serf://db1?AuthKey=x,s3cret x", "what follows 'serf://db1***' is not a host"),
     ("serf://db1?AuthKey=s3cret\ud800", "the AuthKey of db1:7373 is not text"),
 ]
+
+
+@implementer(IReactorPluggableNameResolver)
+class ResolvingReactor(MemoryReactorClock):
+    """`HostnameEndpoint` warns about a reactor without this interface."""
+
+    nameResolver: Any = None
+
+    def installNameResolver(self, resolver: Any) -> Any:
+        raise NotImplementedError
 
 
 def visible_text(hosts: Any) -> str:
@@ -177,7 +189,7 @@ class HostTests(SynchronousTestCase):
             def __repr__(self) -> str:
                 return "<a tunnel to db1>"
 
-        reactor = MemoryReactorClock()
+        reactor = ResolvingReactor()
         options: Any = object()
         by_name = HostnameEndpoint(reactor, b"db1", 7373)
         unix = UNIXClientEndpoint(reactor, "/run/serf.sock")
@@ -196,7 +208,7 @@ class HostTests(SynchronousTestCase):
             self.assertEqual(host.label, label)
 
     def test_the_type_of_the_endpoint_depends_on_the_address(self) -> None:
-        reactor = MemoryReactorClock()
+        reactor = ResolvingReactor()
         for address, endpoint_type in (
             ("10.0.0.1", TCP4ClientEndpoint),
             ("::1", TCP6ClientEndpoint),
