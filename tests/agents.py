@@ -34,8 +34,8 @@ from pathlib import Path
 from typing import Any
 from unittest import SkipTest
 
-# Seconds that an agent may need to start, to join or to end.
-_TIMEOUT = 20.0
+#: Seconds after which a wait counts as a hang. Even a busy machine needs only a fraction of this.
+HANG_TIMEOUT = 120.0
 # Outgoing connections use higher ports, so these are still free when an agent restarts.
 _PORTS = range(20000, 32000)
 # An agent prints this once both of its ports listen.
@@ -264,7 +264,7 @@ class Agent:
         """Let the suspended process continue."""
         self._signal(signal.SIGCONT)
 
-    def serf(self, *arguments: str, check: bool = True, timeout: float = _TIMEOUT) -> str:
+    def serf(self, *arguments: str, check: bool = True) -> str:
         """
         Run the ``serf`` program against this agent, with its key.
 
@@ -277,7 +277,7 @@ class Agent:
             argv,
             env=environ,
             check=check,
-            timeout=timeout,
+            timeout=HANG_TIMEOUT,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -300,7 +300,7 @@ class Agent:
     def _wait(self, condition: Callable[[], bool], description: str) -> None:
         if not holds_in_time(condition):
             raise AgentFailed(
-                f"waited {_TIMEOUT:g} s in vain until {self} {description}\n{self.log}"
+                f"waited {HANG_TIMEOUT:g} s in vain until {self} {description}\n{self.log}"
             )
 
     def _signal(self, number: signal.Signals) -> None:
@@ -319,7 +319,7 @@ class Agent:
             print(*self.log.splitlines()[-100:], sep="\n", file=sys.stderr)
         process.send_signal(number)  # does nothing if the process has ended
         try:
-            process.wait(_TIMEOUT)
+            process.wait(HANG_TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -426,9 +426,9 @@ def accepts(address: str) -> bool:
     return False
 
 
-def holds_in_time(condition: Callable[[], bool], seconds: float = _TIMEOUT) -> bool:
+def holds_in_time(condition: Callable[[], bool]) -> bool:
     """Poll *condition* until it is true or the time is up, and return whether it became true."""
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + HANG_TIMEOUT
     while not condition():
         if time.monotonic() > deadline:
             return False

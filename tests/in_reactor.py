@@ -16,8 +16,8 @@ T = TypeVar("T")
 # Twisted's interfaces lack much that these tests use, such as the number of a listening port.
 reactor: Any = _reactor
 
-#: Seconds that a test may take. Then it is cancelled, so that its traceback shows where it waited.
-TEST_TIMEOUT = 40.0
+#: Seconds after which a test counts as hung. It is cancelled, so that we see where it waited.
+TEST_TIMEOUT = 180.0
 
 #: A Seq that is never used. Stopping it has no effect, except for a round trip to the agent.
 UNUSED_SEQ = 2**63

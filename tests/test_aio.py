@@ -231,7 +231,7 @@ async def a_plain_handler_answers_with_its_result(serf: Serf, cluster: EmbeddedC
     router = txserf.Router()
     router.query("load")(lambda _: "0.31")
     async with serf.handling(router):
-        assert (await serf.query("load", expect=1, timeout=5)).responses == {"n1": b"0.31"}
+        assert (await serf.query("load", expect=1, timeout=60)).responses == {"n1": b"0.31"}
 
 
 @scenario
@@ -352,7 +352,7 @@ def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> No
 def run_program(program: str) -> tuple[str, str]:
     """Run a program in a new process, and return its standard output and standard error."""
     argv = [sys.executable, "-W", "error", "-c", f"import asyncio, txserf\n{program}"]
-    process = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=50)
+    process = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True)
     return process.stdout, process.stderr
 
 

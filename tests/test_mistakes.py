@@ -115,7 +115,6 @@ class ProgramTests(MistakeCase):
         process = subprocess.run(
             [sys.executable, "-c", program],
             capture_output=True,
-            timeout=60,
             env=os.environ | {"PYTHONPATH": str(mistakes.PAGE.parents[1])},
         )
         self.assertEqual(process.returncode, 0)

@@ -68,8 +68,7 @@ class Program:
         def contains_all() -> bool:
             return all(text in self.output for text in texts)
 
-        # These programs start slowly on a busy machine.
-        assert holds_in_time(contains_all, 90), self.output
+        assert holds_in_time(contains_all), self.output
 
 
 @contextmanager

@@ -24,7 +24,7 @@ def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> No
     (tmp_path / "queue").mkdir()
 
     def check_deploy(version: str) -> None:
-        assert holds_in_time(lambda: "celery" in serf.me().tags, 90), worker.output
+        assert holds_in_time(lambda: "celery" in serf.me().tags), worker.output
         serf.set_tags({"role": "web"})
         with serf.stream("user:deployed", timeout=60) as deployed:
             serf.event("deploy", version)

@@ -75,7 +75,7 @@ def test_parallel_tests_pass_across_a_restart(project: Path, agent: Agent) -> No
     ) as tests:
         tests.wait_for_output("First waits", "Second waits")
         agent.restart()
-        assert tests.process.wait(60) == 0, tests.output
+        assert tests.process.wait() == 0, tests.output
 
 
 def test_parallel_tests_end_on_sigterm(project: Path, agent: Agent) -> None:
@@ -84,4 +84,4 @@ def test_parallel_tests_end_on_sigterm(project: Path, agent: Agent) -> None:
     ) as tests:
         tests.wait_for_output("First waits", "Second waits")
         os.killpg(tests.process.pid, signal.SIGTERM)  # Django does not pass it on to its workers
-        assert tests.process.wait(20) == -signal.SIGTERM
+        assert tests.process.wait() == -signal.SIGTERM

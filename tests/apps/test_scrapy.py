@@ -68,7 +68,7 @@ def test_a_crawl_uses_a_proxy_of_the_cluster_and_follows_events(tmp_path: Path) 
             agents[0].serf("event", "crawl-also", "http://other.invalid/")
             assert holds_in_time(lambda: "http://other.invalid/" in requested_urls), crawl.output
             agents[0].serf("event", "crawl-stop")
-            assert crawl.process.wait(20) == 0, crawl.output
+            assert crawl.process.wait() == 0, crawl.output
             assert "Spider closed (serf)" in crawl.output
             assert "ERROR" not in crawl.output, crawl.output
             assert "Warning" not in crawl.output, crawl.output

@@ -22,8 +22,8 @@ def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent:
     with run_program("twistd", "-ny", "node.tac", folder=tmp_path, agents=[agent]) as program:
         program.wait_for_output("Site starting")
         assert holds_in_time(lambda: member_names() == ["n1"]), program.output
-        assert "1 alive" in agent.serf("query", "-timeout=1s", "members")
+        assert holds_in_time(lambda: "1 alive" in agent.serf("query", "-timeout=1s", "members"))
         program.process.terminate()
-        program.process.wait(20)
+        program.process.wait()
         assert "Server Shut Down" in program.output
         assert "Traceback" not in program.output

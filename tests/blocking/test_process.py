@@ -35,7 +35,7 @@ def run_program(blocking_cluster: blocking.EmbeddedCluster) -> ProgramRunner:
     def run_program(program: str) -> str:
         argv = [sys.executable, "-u", "-W", "ignore:This process", "-c", PRELUDE + dedent(program)]
         process = subprocess.run(
-            [*argv, f"127.0.0.1:{address.port}"], capture_output=True, text=True, timeout=50
+            [*argv, f"127.0.0.1:{address.port}"], capture_output=True, text=True
         )
         assert process.stderr == ""
         assert process.returncode == 0
@@ -146,7 +146,7 @@ def test_a_child_can_connect_after_a_fork_during_name_resolution(
         sys.addaudithook(delay_import)
         serf = blocking.Serf(address.replace("127.0.0.1", "localhost"))
         stream = serf.stream()
-        importing.wait(5)
+        importing.wait()
         if os.fork() == 0:
             signal.alarm(20)
             serf.members()

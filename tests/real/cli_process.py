@@ -15,11 +15,10 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from types import MappingProxyType
 
+from tests.agents import HANG_TIMEOUT
+
 ROOT = Path(__file__).parents[2]
 PROGRAM = [sys.executable, "-m", "txserf"]
-
-# Seconds that a command, or a piece of its output, may take.
-_TIMEOUT = 30.0
 
 
 def environment(extra: Mapping[str, str] = MappingProxyType({})) -> dict[str, str]:
@@ -43,7 +42,7 @@ def txserf(
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=_TIMEOUT,
+        timeout=HANG_TIMEOUT,
     )
     assert "Traceback" not in result.stderr, result.stderr
     assert result.returncode == exit_code, (result.returncode, result.stdout, result.stderr)
@@ -73,7 +72,7 @@ class TerminalProcess:
 
     def read_until(self, part: str) -> str:
         """Read until the output contains *part*, and return the whole output."""
-        deadline = time.monotonic() + _TIMEOUT
+        deadline = time.monotonic() + HANG_TIMEOUT
         while part not in self.output:
             assert time.monotonic() < deadline, f"no {part!r} in {self.output!r}"
             if not self._read(deadline):
@@ -86,10 +85,10 @@ class TerminalProcess:
 
     def wait(self) -> int:
         """Read to the end; return the exit code."""
-        deadline = time.monotonic() + _TIMEOUT
+        deadline = time.monotonic() + HANG_TIMEOUT
         while self._read(deadline):
             assert time.monotonic() < deadline, self.output
-        return self.process.wait(_TIMEOUT)
+        return self.process.wait(HANG_TIMEOUT)
 
     def _read(self, deadline: float) -> bool:
         select.select([self._master], [], [], max(0.0, deadline - time.monotonic()))

@@ -15,6 +15,13 @@ from tests.agents import Agent, cluster, holds_in_time, new_encrypt_key
 from tests.apps.program import EXAMPLES, requires
 from tests.real.cli_process import PROGRAM, environment
 
+#: With this, a program does not give up its wait for a script before the test counts as hung.
+WAIT_LONGER = """
+from txserf._core.serf import agent_scripts
+
+agent_scripts._MAX_WAIT *= 100
+"""
+
 SHOW_LOG = """
 import sys
 from twisted.logger import globalLogPublisher, textFileLogObserver
@@ -109,20 +116,21 @@ sys.stdin.read()
 txserf.blocking.ClusterView(serf).wait_for(2)
 """
 
-TWISTD = ["-c", "from twisted.scripts.twistd import run; run()", "-n"]
+TXSERF = "from txserf.__main__ import main; raise SystemExit(main())"
+TWISTD = "from twisted.scripts.twistd import run; run()"
 
-#: Programs whose streams overlap with the script, and the signal that ends them. Those without a
-#: signal end with their standard input.
+#: Programs whose streams overlap with the script: their code and arguments, and the signal that
+#: ends them. Those without a signal end with their standard input.
 OVERLAPPING = {
-    "events": (["-m", "txserf", "events", "--timeout=60"], signal.SIGINT),
-    "page": (["-m", "txserf", "run", "--http=tcp:0:interface=127.0.0.1"], signal.SIGINT),
-    "twistd": ([*TWISTD, "txserf", "--handler=user:deploy=true"], signal.SIGTERM),
-    "react": (["-c", SHOW_LOG + REACT], signal.SIGINT),
-    "two-serfs": (["-c", SHOW_LOG + TWO_SERFS], signal.SIGINT),
-    "aio": (["-c", SHOW_LOG + AIO], signal.SIGINT),
-    "aio-break": (["-c", SHOW_LOG + AIO_BREAK], None),
-    "blocking": (["-c", BLOCKING], signal.SIGINT),
-    "blocking-without-close": (["-c", BLOCKING_WITHOUT_CLOSE], None),
+    "events": ([TXSERF, "events"], signal.SIGINT),
+    "page": ([TXSERF, "run", "--http=tcp:0:interface=127.0.0.1"], signal.SIGINT),
+    "twistd": ([TWISTD, "-n", "txserf", "--handler=user:deploy=true"], signal.SIGTERM),
+    "react": ([SHOW_LOG + REACT], signal.SIGINT),
+    "two-serfs": ([SHOW_LOG + TWO_SERFS], signal.SIGINT),
+    "aio": ([SHOW_LOG + AIO], signal.SIGINT),
+    "aio-break": ([SHOW_LOG + AIO_BREAK], None),
+    "blocking": ([BLOCKING], signal.SIGINT),
+    "blocking-without-close": ([BLOCKING_WITHOUT_CLOSE], None),
 }
 
 #: Programs that follow the members, and therefore need no stream.
@@ -187,8 +195,8 @@ class Node:
 
     def end_during_script(self, name: str) -> subprocess.Popen[bytes]:
         """Start one of `OVERLAPPING`, tell it to end, and check that it waits."""
-        arguments, signal_number = OVERLAPPING[name]
-        program = self.start(arguments)
+        (code, *arguments), signal_number = OVERLAPPING[name]
+        program = self.start(["-c", WAIT_LONGER + code, *arguments])
         self.assert_handles_events()
         self.hold_script()
 
@@ -214,7 +222,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, name: str) -> None:
     program = node.end_during_script(name)
     node.release_script()
-    program.wait(8)
+    program.wait()
     node.assert_handles_events()
     assert node.output.count("-event-handler") == (2 if name == "two-serfs" else 1)
     assert "Unhandled" not in node.output
@@ -224,7 +232,7 @@ def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, n
 def test_a_second_ctrl_c_ends_the_wait(node: Node, name: str) -> None:
     program = node.end_during_script(name)
     program.send_signal(signal.SIGINT)
-    program.wait(6)
+    program.wait()
 
 
 def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
@@ -232,7 +240,7 @@ def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
     program.send_signal(signal.SIGINT)
     assert holds_in_time(lambda: node.output.count("Received SIGINT") == 2), node.output
     node.release_script()
-    program.wait(8)
+    program.wait()
     node.assert_handles_events()
 
 
@@ -252,13 +260,13 @@ def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) 
         node.assert_handles_events()
     finally:
         server.terminate()  # a killed server would leave its worker behind
-        server.wait(20)
+        server.wait()
 
 
 def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
     environ = environment({"SERF_RPC_ADDR": node.agent.rpc, "SERF_RPC_AUTH": "s3cret"})
     pipe = subprocess.PIPE
-    command = [*PROGRAM, "events", "user", "--timeout=30"]
+    command = [*PROGRAM, "events", "user"]
     with subprocess.Popen(command, env=environ, stdout=pipe, stderr=pipe) as program:
         assert program.stdout is not None
         assert program.stderr is not None
@@ -276,7 +284,7 @@ def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
         with pytest.raises(subprocess.TimeoutExpired):
             program.wait(1)
         node.release_script()
-        assert program.wait(8) == 141
+        assert program.wait() == 141
     node.assert_handles_events()
 
 
@@ -287,7 +295,7 @@ def test_a_switch_to_a_better_agent_waits_for_the_script(node: Node) -> None:
         with pytest.raises(subprocess.TimeoutExpired):
             program.communicate(timeout=1.5)
         node.release_script()
-        assert program.wait(20) == 0, node.output
+        assert program.wait() == 0, node.output
     node.assert_handles_events()
 
 

@@ -43,7 +43,7 @@ def test_the_command_finds_serf_and_the_cluster(
     monkeypatch.setenv("PATH", str(tmp_path / "empty"))
 
     program = start_program(tmp_path, "-n", "1", "--", "/bin/sh", "-c", "serf info; exit 7")
-    output, _ = program.communicate(timeout=30)
+    output, _ = program.communicate()
     assert program.returncode == 7
     assert "name = n1" in output
     assert "members = 1" in output
@@ -92,7 +92,7 @@ def test_the_command_and_the_agents_exit_with_the_program(
     pid, address = program.stdout.readline().split()
 
     os.kill(program.pid, number)
-    program.wait(timeout=30)
+    program.wait()
     program.stdout.close()
     # The kernel may need a moment to end them after their parent.
     assert holds_in_time(lambda: not is_alive(int(pid)) and not accepts(address))

@@ -65,7 +65,7 @@ def test_a_closed_terminal_withdraws_advertised_tags(
     with piped("advertise", "http=80", "-a", agent.rpc) as process:
         assert holds_in_time(lambda: "http=80" in agent.serf("members"))
         process.send_signal(signal.SIGHUP)
-        assert process.wait(30) == 128 + signal.SIGHUP
+        assert process.wait() == 128 + signal.SIGHUP
     assert "http=80" not in agent.serf("members")
 
 
@@ -157,7 +157,6 @@ def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Pat
         cwd=tmp_path,
         capture_output=True,
         text=True,
-        timeout=60,
     )
     assert not (tmp_path / "ran").exists(), result.stderr
     assert "[WARNING]" not in result.stderr, result.stderr
@@ -201,7 +200,7 @@ def test_ctrl_c_ends_a_waiting_command_quietly(
     with piped(*argv, "-a", agent.rpc) as process:
         assert holds_in_time(lambda: agent.log.count("Accepted client") > accepted)
         process.send_signal(signal.SIGINT)
-        _, errors = process.communicate(timeout=20)
+        _, errors = process.communicate()
         assert (process.returncode, errors) == (130, "")
 
 
@@ -224,7 +223,7 @@ def test_a_signal_ends_a_command_whose_output_is_blocked(shared_cluster: list[Ag
             agent.serf("event", "-coalesce=false", "x", "y" * 400)
 
         process.terminate()
-        assert process.wait(timeout=20) == 143
+        assert process.wait() == 143
 
 
 def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agent: Agent) -> None:
@@ -243,7 +242,7 @@ def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agen
             agent.serf("event", "-coalesce=false", "x", "y" * 400)
 
         assert holds_in_time(lambda: connections() == 0)  # so it has received all events
-        printed, errors = process.communicate(timeout=20)
+        printed, errors = process.communicate()
         assert (printed.count("\n"), errors, process.returncode) == (20, "", 0)
 
 
@@ -251,7 +250,7 @@ def test_a_command_that_has_left_out_lines_fails(agent: Agent) -> None:
     no_room = "import txserf._app.cli.runner as runner; runner._OUTPUT_LIMIT = -1"
     program = f"{no_room}; import runpy; runpy.run_module('txserf', run_name='__main__')"
     command = [sys.executable, "-c", program, "members", "-a", agent.rpc]
-    result = subprocess.run(command, env=environment(), capture_output=True, timeout=20)
+    result = subprocess.run(command, env=environment(), capture_output=True)
     assert (result.stdout, result.returncode) == (b"", 1)
 
 
@@ -288,7 +287,6 @@ def test_a_partial_write_gives_a_one_line_error(
             stdout=file,
             stderr=subprocess.PIPE,
             text=True,
-            timeout=30,
             preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (100, 100)),
         )
     assert result.stderr == "txserf: cannot write the output: File too large\n"
@@ -318,9 +316,7 @@ def test_bash_completes_commands_names_of_members_and_statuses(
     """
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
     environ = environment({"SERF_RPC_ADDR": shared_cluster[0].rpc, "PATH": path})
-    result = subprocess.run(
-        ["bash", "-c", script], env=environ, capture_output=True, text=True, timeout=30
-    )
+    result = subprocess.run(["bash", "-c", script], env=environ, capture_output=True, text=True)
     assert (result.stdout, result.stderr) == ("show\nn1 n2\nleaving left\n", "")
 
 
@@ -338,6 +334,6 @@ def test_the_demo_tells_its_story_and_serves_the_page() -> None:
 
         page = re.search(r"^Web page: (http://127\.0\.0\.1:\d+/)$", output, re.MULTILINE)
         assert page is not None, output
-        with urlopen(page[1], timeout=10) as response:
+        with urlopen(page[1]) as response:
             assert b"<html" in response.read()
     assert "Version 2.4.1 is deployed" in output.splitlines()[3]

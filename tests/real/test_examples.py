@@ -153,7 +153,7 @@ async def test_the_node_handlers_deploy_answer_and_drain(
     await node.wait_for_output("deploy 1 is done")
 
     async with txserf.Serf(far.rpc) as serf:
-        answers = (await serf.query("load", expect=1, timeout=5)).responses
+        answers = (await serf.query("load", expect=1, timeout=60)).responses
         assert list(answers) == ["n1"]
         assert float(answers["n1"]) >= 0
     far.serf("event", "-coalesce=false", "deploy", "v2")

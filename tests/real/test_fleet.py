@@ -74,7 +74,6 @@ class Machine:
             env={**self._environment, "SERF_RPC_AUTH": RPC_KEY},
             capture_output=True,
             text=True,
-            timeout=60,
         )
         assert result.returncode == exit_code, result
         return result.stdout + result.stderr
@@ -126,7 +125,7 @@ def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machi
     watcher.write("alert.py", watcher.adapt(program))
     for machine in (other, database):
         machine.run("txserf tags set postgres=5432")
-    watcher.run("txserf wait 2 postgres=5432 --timeout 30")
+    watcher.run("txserf wait 2 postgres=5432 --timeout 120")
     watcher.start(watcher.adapt(unit_command("database-alert")))
 
     database.run("txserf tags delete postgres")

@@ -66,7 +66,7 @@ def test_a_stale_pid_file_stops_twistd_but_not_txserf_run(tmp_path: Path) -> Non
     (tmp_path / "twistd.pid").write_text(str(os.getpid()))
     twistd = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()", "-n", "txserf"]
     refused = subprocess.run(
-        twistd, cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=30
+        twistd, cwd=tmp_path, env=environment(), capture_output=True, text=True
     )
     first_line, _, _ = (refused.stdout + refused.stderr).partition("\n")
     message = first_line.replace(str(os.getpid()), "1")

@@ -347,9 +347,7 @@ def daemon(agent: Agent, tmp_path: Path) -> Iterator[int]:
     options = ["--pidfile", "pid", "--logfile", "log", "--rundir", "work"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     command = [*program, *options, "txserf", "--config", "txserf.toml"]
-    subprocess.run(
-        command, cwd=tmp_path, env=environment, check=True, timeout=30, stdin=subprocess.DEVNULL
-    )
+    subprocess.run(command, cwd=tmp_path, env=environment, check=True, stdin=subprocess.DEVNULL)
     pid = int((tmp_path / "pid").read_text())
     yield pid
     if (tmp_path / "pid").exists():

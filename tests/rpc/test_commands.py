@@ -109,7 +109,7 @@ def check_arguments(command: Command, **given: Any) -> dict[str, Any]:
 
 def sent_body(command: Command, **given: Any) -> Any:
     """Return the body as an agent reads it: bin as bytes, str as str; None for no body."""
-    packed = command.body(check_arguments(command, **values))
+    packed = command.body(check_arguments(command, **given))
     if not packed:
         return None
     return msgpack.unpackb(packed, raw=False, unicode_errors="surrogateescape")
@@ -210,7 +210,7 @@ class ArgumentTests(SynchronousTestCase):
             (commands.EVENT, {"Name": "e", "Payload": "\ud800"}, "Payload"),
         ):
             with self.assertRaisesRegex(InvalidRequest, f"^{command.name}: {name} "):
-                command.body(check_arguments(command, **given))
+                command.body(check_arguments(command, **values))
 
     def test_a_subclass_of_str_is_converted_to_str(self) -> None:
         for command, name, value, plain in (
@@ -226,7 +226,7 @@ class ArgumentTests(SynchronousTestCase):
             on_wire: object = plain
             if isinstance(plain, tuple):
                 on_wire = list(plain)
-            self.assertEqual(sent_body(command, **{name: given})[name], on_wire)
+            self.assertEqual(sent_body(command, **{name: value})[name], on_wire)
 
     def test_the_payload_limit_is_read_on_every_call(self) -> None:
         check_arguments(commands.EVENT, Payload=b"x" * 1024)

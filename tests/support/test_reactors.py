@@ -19,7 +19,8 @@ class ClockTests(SynchronousTestCase):
         self.assertEqual(time_of_day(clock), 100)
         self.assertEqual(time_of_day(clock, 40), 40)
         directlyProvides(clock, IReactorCore)
-        self.assertEqual(round(time_of_day(clock, 40) - time.time()), -60)
+        self.patch(time, "time", lambda: 5000.0)
+        self.assertEqual(time_of_day(clock, 40), 4940)
 
     def test_the_steady_clock_is_never_set_back(self) -> None:
         reactor = Clock()
