@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agents import find_serf, new_encrypt_key
+from tests.agents import new_encrypt_key
 from tests.contract.harness import EmbeddedBackend, Harness, RealBackend
 
 BACKENDS = [
@@ -16,12 +16,6 @@ BACKENDS = [
 
 #: The RPC key of the agent in `with_auth`.
 AUTH_KEY = "s3cret é"
-
-
-def pytest_collection_finish(session: pytest.Session) -> None:
-    # Download serf now, so that it does not count for the time limit of the first test.
-    if any(item.get_closest_marker("real") for item in session.items):
-        find_serf()
 
 
 def _run_agents(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import CLOSED, UNUSED_SEQ, Harness, RawClient, on_agents
+from tests.contract.harness import CLOSED, Harness, RawClient, on_agents
 
 REFUSED = "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused"
 REFUSED_BY_NEWER = REFUSED.replace("join 127.0.0.1:", "join 127.0.0.1:1:")
@@ -29,6 +29,14 @@ async def member_event(client: RawClient, seq: int, kind: str, name: str) -> dic
     record = await client.find_record(seq, is_expected)
     assert list(record) == ["Event", "Members"]
     return {member["Name"]: member["Status"] for member in record["Members"]}
+
+
+async def wait_for_earlier_events(client: RawClient, name: str) -> None:
+    """Wait until the agent *name* has reported the member events that it is still coalescing."""
+    stream = await client.subscribe("stream", {"Type": "member-update"})
+    for number in ("1", "2"):  # the first update may overtake events of the same batch
+        await client.check_call("tags", {"Tags": {"batch": number}})
+        await member_event(client, stream, "update", name)
 
 
 # -- join
@@ -88,7 +96,7 @@ async def test_both_agents_report_a_join(single: Harness) -> None:
     other = await single.connect(index)
     stream = await client.subscribe("stream", {"Type": "member-join"})
     other_stream = await other.subscribe("stream", {"Type": "member-join"})
-    await single.sleep(1.2)  # until both streams have reported the join of their own agent
+    await single.sleep(1.2)  # only for the duration below: an earlier event would shorten it
 
     with single.assert_duration(minimum=1.0, maximum=1.1):
         reply = await client.call("join", {"Existing": [single.backend.agents[index].bind]})
@@ -196,7 +204,11 @@ async def test_a_second_leave_ends_the_agent_immediately(pair: Harness) -> None:
     client = await pair.connect()
     other = await pair.connect()
     client.request("leave")
-    await pair.sleep(0.1)
+
+    async def is_leaving() -> bool:
+        return await pair.status(other, "n1") != "alive"
+
+    await pair.wait_until(is_leaving)
     assert await other.call("leave") == ("Leave already in progress", None)
     assert await other.read() == CLOSED
     assert await client.read() == CLOSED
@@ -226,10 +238,8 @@ async def test_a_crashed_agent_fails_and_can_rejoin(pair: Harness) -> None:
 @on_agents
 async def test_a_quick_restart_causes_no_event(pair: Harness) -> None:
     client = await pair.connect()
+    await wait_for_earlier_events(client, "n1")
     stream = await client.subscribe("stream", {"Type": "member-failed,member-join,member-leave"})
-    await pair.sleep(1.2)  # until the stream has reported the first joins
-    await client.check_call("stop", {"Stop": UNUSED_SEQ})
-    client.records[stream].clear()
     pair.backend.fail(1)
     pair.backend.recover(1)
     await pair.wait_for_status(await pair.connect(1), "n1", "alive")
@@ -263,9 +273,9 @@ async def test_updates_within_a_second_are_coalesced(pair: Harness) -> None:
 @on_agents
 async def test_unchanged_tags_cause_no_event(pair: Harness) -> None:
     client = await pair.connect()
-    await client.check_call("tags", {"Tags": {"a": "1"}})
-    await pair.sleep(1.2)
     stream = await client.subscribe("stream", {"Type": "member-update"})
+    await client.check_call("tags", {"Tags": {"a": "1"}})
+    await member_event(client, stream, "update", "n1")
     await client.check_call("tags", {"Tags": {"a": "1"}})
     assert await client.records_after(stream, seconds=1.3) == []
 

@@ -197,8 +197,9 @@ async def test_each_stream_that_matches_gets_the_event_once(shared: Harness) -> 
 @on_agents
 async def test_a_stream_does_not_replay_old_events(shared: Harness) -> None:
     client = await shared.connect()
+    earlier = await client.subscribe("stream", {"Type": "user:before"})
     await send_event(client, "before")
-    await shared.sleep(0.2)
+    await client.next_record(earlier)
     seq = await client.subscribe("stream", {"Type": "user"})
     await send_event(client, "after")
     assert (await client.next_record(seq))["Name"] == "after"

@@ -8,7 +8,9 @@ import pytest
 
 from tests.contract.harness import CLOSED, UNUSED_SEQ, Harness, RawClient, on_agents
 
-QUERY_TIMEOUT = 300_000_000  # nanoseconds
+# In nanoseconds. A busy machine can miss the short one, so only use it to wait for a query's end.
+SHORT_TIMEOUT = 300_000_000
+QUERY_TIMEOUT = 60_000_000_000
 
 DONE = {"From": "", "Payload": None, "Type": "done"}
 
@@ -23,11 +25,13 @@ async def start_query(
     return seq
 
 
-async def acks(client: RawClient, **filters: Any) -> list[str]:
-    """Start a query, and return the names of the nodes that acknowledge it."""
-    seq = await start_query(client, RequestAck=True, **filters)
-    records = await client.query_records(seq)
-    return sorted(record["From"] for record in records[:-1])
+async def assert_acks(client: RawClient, names: list[str], **fields: Any) -> None:
+    """Start a query, and check that exactly these nodes acknowledge it."""
+    seq = await start_query(client, RequestAck=True, **fields)
+    records = [await client.next_record(seq) for _ in names]
+    records += await client.records_after(seq, seconds=0.3)
+    replies = sorted((record["Type"], record["From"]) for record in records)
+    assert replies == [("ack", name) for name in names]
 
 
 async def next_query(client: RawClient, stream: int, name: str) -> Any:
@@ -41,30 +45,30 @@ async def next_query(client: RawClient, stream: int, name: str) -> Any:
 
 
 @on_agents
-async def test_a_query_yields_acks_responses_and_done(shared: Harness) -> None:
+async def test_a_query_yields_acks_and_responses(shared: Harness) -> None:
     client = await shared.connect(0)
     remote = await shared.connect(1)
     stream = await remote.subscribe("stream", {"Type": "query:load"})
-    with shared.assert_duration(minimum=0.29, maximum=0.4):
-        seq = await start_query(client, Payload=b"1m", RequestAck=True)
-        event = await next_query(remote, stream, "load")
-        assert list(event) == ["Event", "ID", "LTime", "Name", "Payload"]
-        assert event["ID"] == 1
-        assert event["Payload"] == b"1m"
-        assert event["LTime"] > 0
-        assert await remote.call("respond", {"ID": event["ID"], "Payload": b"0.31"}) == ("", None)
-        records = await client.query_records(seq)
+    seq = await start_query(client, Payload=b"1m", RequestAck=True)
+    event = await next_query(remote, stream, "load")
+    assert list(event) == ["Event", "ID", "LTime", "Name", "Payload"]
+    assert event["ID"] == 1
+    assert event["Payload"] == b"1m"
+    assert event["LTime"] > 0
+    assert await remote.call("respond", {"ID": event["ID"], "Payload": b"0.31"}) == ("", None)
+    records = [await client.next_record(seq) for _ in range(3)]
     assert all(list(record) == ["From", "Payload", "Type"] for record in records)
-    replies = sorted((record["Type"], record["From"], record["Payload"]) for record in records[:-1])
+    replies = sorted((record["Type"], record["From"], record["Payload"]) for record in records)
     assert replies == [("ack", "n1", None), ("ack", "n2", None), ("response", "n2", b"0.31")]
-    assert records[-1] == DONE
-    assert await client.records_after(seq, seconds=0.2) == []
 
 
 @on_agents
-async def test_acks_come_only_if_they_are_requested(shared: Harness) -> None:
+async def test_a_query_without_a_request_for_acks_only_yields_done(shared: Harness) -> None:
     client = await shared.connect()
-    assert await client.query_records(await start_query(client)) == [DONE]
+    with shared.assert_duration(minimum=0.29, maximum=0.4):
+        seq = await start_query(client, timeout=SHORT_TIMEOUT)
+        assert await client.query_records(seq) == [DONE]
+    assert await client.records_after(seq, seconds=0.2) == []
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [(0, 1.6), (1, 0.0), (-1, 0.0)])
@@ -81,7 +85,7 @@ async def test_the_default_timeout_is_sixteen_gossip_intervals(
 @on_agents
 async def test_a_stop_does_not_end_a_query(shared: Harness) -> None:
     client = await shared.connect()
-    seq = await start_query(client)
+    seq = await start_query(client, timeout=SHORT_TIMEOUT)
     await client.check_call("stop", {"Stop": seq})
     assert (await client.query_records(seq))[-1] == DONE
 
@@ -89,8 +93,8 @@ async def test_a_stop_does_not_end_a_query(shared: Harness) -> None:
 @on_agents
 async def test_two_queries_may_share_a_seq(shared: Harness) -> None:
     client = await shared.connect()
-    await client.check_call("query", {"Name": "load", "Timeout": QUERY_TIMEOUT}, seq=40)
-    client.send({"Command": "query", "Seq": 40}, {"Name": "load", "Timeout": QUERY_TIMEOUT})
+    await client.check_call("query", {"Name": "load", "Timeout": SHORT_TIMEOUT}, seq=40)
+    client.send({"Command": "query", "Seq": 40}, {"Name": "load", "Timeout": SHORT_TIMEOUT})
     assert await client.read() == {"Error": "", "Seq": 40}
     await client.check_call("members")
     assert await client.query_records(40) == [DONE]
@@ -131,7 +135,7 @@ async def test_a_query_outlives_its_connection(shared: Harness) -> None:
 async def test_nodes_that_pass_all_filters_acknowledge(
     filters: dict[str, Any], expected: list[str], shared: Harness
 ) -> None:
-    assert await acks(await shared.connect(), **filters) == expected
+    await assert_acks(await shared.connect(), expected, **filters)
 
 
 @on_agents
@@ -140,10 +144,10 @@ async def test_a_node_that_does_not_pass_a_filter_sees_no_query(shared: Harness)
     remote = await shared.connect(1)
     stream = await client.subscribe("stream", {"Type": "query:filtered"})
     remote_stream = await remote.subscribe("stream", {"Type": "query:filtered"})
-    seq = await start_query(client, "filtered", FilterNodes=["n2"])
+    await start_query(client, "filtered", Payload=b"only n2", FilterNodes=["n2"])
     await next_query(remote, remote_stream, "filtered")
-    await client.query_records(seq)
-    assert not client.records[stream]
+    await start_query(client, "filtered", Payload=b"all")
+    assert (await next_query(client, stream, "filtered"))["Payload"] == b"all"
 
 
 # -- names and sizes
@@ -161,10 +165,7 @@ async def test_internal_query_names_are_refused(name: str, shared: Harness) -> N
 async def test_an_empty_ping_is_allowed_and_not_streamed(shared: Harness) -> None:
     client = await shared.connect()
     stream = await client.subscribe("stream", {"Type": "query"})
-    seq = await start_query(client, "_serf_ping", RequestAck=True, Payload=None)
-    records = await client.query_records(seq)
-    replies = sorted((record["Type"], record["From"]) for record in records)
-    assert replies == [("ack", "n1"), ("ack", "n2"), ("done", "")]
+    await assert_acks(client, ["n1", "n2"], name="_serf_ping", Payload=None)
     assert not [record for record in client.records[stream] if record["Name"] == "_serf_ping"]
     refused = await client.call("query", {"Name": "_serf_ping", "Payload": b"x"})
     assert refused.error == "Queries cannot contain the '_serf_' prefix"
@@ -218,7 +219,8 @@ async def test_only_the_first_answer_of_an_agent_counts(shared: Harness) -> None
     assert late.error == "failed to respond to key query: response already sent"
     again = await responder.call("respond", {"ID": event["ID"], "Payload": b"third"})
     assert again.error == "failed to respond to key query: response already sent"
-    assert [record["Payload"] for record in await client.query_records(seq)] == [b"first", None]
+    assert (await client.next_record(seq))["Payload"] == b"first"
+    assert await client.records_after(seq, seconds=0.2) == []
 
 
 @on_agents
@@ -251,7 +253,7 @@ async def test_an_empty_answer_is_an_answer(payload: dict[str, Any], shared: Har
     seq = await start_query(client, "empty")
     event = await next_query(client, stream, "empty")
     await client.check_call("respond", {"ID": event["ID"], **payload})
-    answer, _ = await client.query_records(seq)
+    answer = await client.next_record(seq)
     assert answer["From"] == "n1"
     assert answer["Type"] == "response"
     assert not answer["Payload"]
@@ -266,14 +268,14 @@ async def test_an_oversized_response_is_refused_and_can_be_retried(single: Harne
     refused = await client.call("respond", {"ID": event["ID"], "Payload": bytes(990)})
     assert refused.error == "failed to respond to key query: response exceeds limit of 1024 bytes"
     await client.check_call("respond", {"ID": event["ID"], "Payload": bytes(970)})
-    assert len((await client.query_records(seq))[0]["Payload"]) == 970
+    assert len((await client.next_record(seq))["Payload"]) == 970
 
 
 @on_agents
 async def test_a_response_after_the_deadline_is_refused(shared: Harness) -> None:
     client = await shared.connect()
     stream = await client.subscribe("stream", {"Type": "query:late"})
-    seq = await start_query(client, "late")
+    seq = await start_query(client, "late", timeout=SHORT_TIMEOUT)
     event = await next_query(client, stream, "late")
     await client.query_records(seq)
     await shared.sleep(0.1)
@@ -304,7 +306,7 @@ async def test_a_paused_node_does_not_acknowledge(pair: Harness) -> None:
     client = await pair.connect()
     pair.backend.agents[1].pause()
     try:
-        assert await acks(client) == ["n1"]
+        await assert_acks(client, ["n1"])
     finally:
         pair.backend.agents[1].resume()
 

@@ -21,6 +21,15 @@ async def members(port: Any) -> Any:
     return response.body["Members"]
 
 
+async def wait_until_open(port: Any) -> None:
+    while True:
+        try:
+            await members(port)
+            return
+        except txserf.ConnectError:
+            await sleep(0.01)
+
+
 @in_reactor
 async def test_a_port_is_open_while_its_agent_runs() -> None:
     cluster = EmbeddedCluster(reactor, nodes=2)
@@ -40,8 +49,7 @@ async def test_a_port_is_open_while_its_agent_runs() -> None:
         cluster.recover("n1")
         cluster.fail("n1")
     cluster.recover("n1")
-    await sleep(0.05)
-    assert await members(port)
+    await wait_until_open(port)
     assert await members(other)
 
     await maybeDeferred(port.stopListening)

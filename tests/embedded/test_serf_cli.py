@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 from collections.abc import Iterator
 
 import pytest
+from twisted.internet.threads import deferToThread
 from twisted.internet.utils import getProcessOutputAndValue
 
 from tests.agents import serf_binary
 from tests.embedded.helpers import sleep
 from tests.in_reactor import in_reactor, reactor, wait_for
+from txserf import Host, Serf
 from txserf.embedded import EmbeddedCluster
 
 pytestmark = pytest.mark.real
@@ -34,14 +37,27 @@ class SerfCLI:
 
     async def __call__(self, *arguments: str, index: int = 0, code: int = 0) -> str:
         """Run a command, and return its output. It must exit with this code."""
-        address = f"127.0.0.1:{self._ports[index]}"
-        environ = os.environ | {"SERF_RPC_ADDR": address, "SERF_RPC_AUTH": AUTH_KEY}
         out, err, exit_code = await getProcessOutputAndValue(
-            self._binary, arguments, environ, reactor=reactor
+            self._binary, arguments, self._environment(index), reactor=reactor
         )
         output: str = (out + err).decode()
         assert exit_code == code, output
         return output
+
+    def start(self, *arguments: str) -> subprocess.Popen[bytes]:
+        """Start a command on ``n1``, with a pipe for its output."""
+        argv = [self._binary, *arguments]
+        return subprocess.Popen(argv, env=self._environment(0), stdout=subprocess.PIPE)
+
+    def _environment(self, index: int) -> dict[str, str]:
+        address = f"127.0.0.1:{self._ports[index]}"
+        return os.environ | {"SERF_RPC_ADDR": address, "SERF_RPC_AUTH": AUTH_KEY}
+
+
+async def read_until(process: subprocess.Popen[bytes], text: bytes) -> None:
+    assert process.stdout is not None
+    matches = (text in line for line in process.stdout)
+    assert await deferToThread(any, matches), text
 
 
 @pytest.fixture
@@ -75,11 +91,14 @@ async def test_serf_sends_events_and_queries(serf: SerfCLI) -> None:
     assert "Total Acks: 3" in output
     assert "Total Responses: 1" in output
     assert "dispatched" in await serf("event", "-coalesce=false", "deploy", "v2", index=1)
-    serf.cluster.fail("n3")  # This is reported two seconds later.
-    reactor.callLater(3.0, serf.cluster.leave, "n1")  # This ends the monitor.
-    output = await serf("monitor", "-log-level=debug", code=1)
-    assert "Received event: user-event: deploy" in output
-    assert 'Event: "member-failed"' in output
+
+    with serf.start("monitor", "-log-level=debug") as monitor:
+        try:
+            await read_until(monitor, b"Received event: user-event: deploy")
+            serf.cluster.fail("n3")
+            await read_until(monitor, b'Event: "member-failed"')
+        finally:
+            monitor.kill()
 
 
 @in_reactor
@@ -88,7 +107,10 @@ async def test_serf_reports_info_rtt_and_reachability(serf: SerfCLI) -> None:
     assert "name = n1" in info
     assert "members = 3" in info
     assert "role = web" in info
-    await sleep(1.1)  # until the agents have measured their round trips
+    host = Host(endpoint=serf.cluster.agents["n1"].endpoint(), auth_key=AUTH_KEY)
+    async with Serf([host]) as client:
+        while await client.coordinate("n2") is None:
+            await sleep(0.05)
     assert "Estimated n2 <-> n1 rtt: 0." in await serf("rtt", "n2")
     assert "Successfully contacted all live nodes" in await serf("reachability")
 

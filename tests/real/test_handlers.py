@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from twisted.internet.defer import CancelledError
+from twisted.python.failure import Failure
 
 from tests.agents import Agent, cluster, holds_in_time
 from tests.in_reactor import in_reactor
@@ -149,8 +151,10 @@ async def test_a_script_gets_the_same_environment_and_input_byte_by_byte(
         for number, (name, payload) in enumerate(EVENTS, 2):
             await harness.serf.event(name, payload, coalesce=False)
             await harness.outcomes.wait_for(number)
-        await harness.serf.query("load", b"15m", timeout=0.5)
+        unanswered = harness.serf.query("load", b"15m", timeout=60)
+        unanswered.addErrback(Failure.trap, CancelledError)
         await harness.outcomes.wait_for(len(EVENTS) + 2)
+        unanswered.cancel()
 
         # The environment has the tags that the node has when the script starts.
         await harness.serf.set_tags({"new": "1"}, delete=["straße"])
@@ -192,6 +196,7 @@ QUERY_SCRIPTS = {
     "arguments": "set -- a 'b c'; echo $#",
     "name": "/bin/echo $0",
 }
+UNANSWERED = {"silent", "fails", "signal", "missing", "not-executable"}
 
 
 @in_reactor
@@ -202,9 +207,10 @@ async def test_a_script_gives_the_same_answers(new_harness: NewHarness, tmp_path
     with cluster(1, event_handlers=specs) as (agent,), second_agent(agent, tmp_path) as plain:
         harness = new_harness(plain)
         await harness.start(*specs)
-        queries = {
-            name: harness.serf.query(name, b"payload", timeout=2.0) for name in QUERY_SCRIPTS
-        }
+        queries = {}
+        for name in QUERY_SCRIPTS:
+            timeout = 2 if name in UNANSWERED else 60
+            queries[name] = harness.serf.query(name, b"payload", expect=2, timeout=timeout)
         results = {name: await query for name, query in queries.items()}
 
     for name, result in results.items():

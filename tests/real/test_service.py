@@ -93,12 +93,13 @@ async def test_scripts_and_functions_handle_events_and_answer_queries(
     for service in services:
         await service.wait_for_log("ready: ")
 
-    answers = two_agents[0].serf("query", "-format=json", "-timeout=1s", "load")
+    async with Serf(two_agents[0].rpc) as serf:
+        result = await serf.query("load", expect=2, timeout=60)
     two_agents[0].serf("event", "deploy", "v2")
     for service in services:
         await service.wait_for_log("user 'deploy' (LTime 1) handled in ")
 
-    assert json.loads(answers)["Responses"] == {agent.name: "0.31" for agent in two_agents}
+    assert result.responses == {agent.name: b"0.31" for agent in two_agents}
     assert [(tmp_path / agent.name).read_text() for agent in two_agents] == ["v2\n", "v2\n"]
     assert [service.lines for service in services] == [[], []]
 
