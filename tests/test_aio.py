@@ -289,13 +289,13 @@ async def a_stream_ends_when_its_reader_is_gone(serf: Serf, cluster: EmbeddedClu
 
     async def open_stream() -> txserf.aio.EventStream:
         stream = serf.stream("user")
-        opened.append(stream.twisted)
+        opened.append(stream._twisted)
         return stream
 
     reader = asyncio.create_task(read())
     await serf.ping()
     reader.cancel()
-    await from_twisted(opened[0].finished)
+    await from_twisted(opened[0]._finished)
 
 
 @scenario

@@ -91,7 +91,7 @@ class AdvertiseTests(CliCase):
     def test_it_ends_if_the_agent_no_longer_accepts_the_rpc_key(self) -> None:
         command = self.start("advertise", "http=80")
         self.advance(2)
-        self.agent.config.auth_key = "new"
+        self.agent._config.auth_key = "new"
         self.agent.drop_connections()
         self.assertEqual(command.exit_code(within=10), 1)
         self.assertIn("RPC key", command.errors)

@@ -34,7 +34,7 @@ class TemplateTests(CliCase):
 
     def test_watch_ends_if_the_rpc_key_is_refused(self) -> None:
         for agent in self.cluster.agents.values():
-            agent.config.auth_key = "other"
+            agent._config.auth_key = "other"
         command = self.start(*self.argv("--watch"))
         self.assertEqual(command.exit_code(within=1), 1)
         self.assertIn("RPC key", command.errors)
@@ -43,7 +43,7 @@ class TemplateTests(CliCase):
         command = self.start(*self.argv("--watch"))
         self.advance(2)
         for agent in self.cluster.agents.values():
-            agent.config.auth_key = "other"
+            agent._config.auth_key = "other"
             agent.drop_connections()
         self.assertEqual(command.exit_code(within=10), 1)
         self.assertIn("RPC key", command.errors)

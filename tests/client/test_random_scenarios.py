@@ -38,7 +38,7 @@ REPLY_BODIES: dict[str, list[dict[str, Any]]] = {
     "members": [NO_MEMBERS],
     "members-filtered": [NO_MEMBERS],
     "join": [{"Num": 1}],
-    "list-keys": [KeyReply().to_wire()],
+    "list-keys": [KeyReply()._to_wire()],
     "stream": [user_event()],
     "monitor": [{"Log": "a line"}],
     "query": [answer("n1"), DONE],

@@ -214,7 +214,7 @@ class HostTests(SynchronousTestCase):
             ("::1", TCP6ClientEndpoint),
             ("db.example", HostnameEndpoint),
         ):
-            self.assertIsInstance(Host(address).make_endpoint(reactor, 5.0), endpoint_type)
+            self.assertIsInstance(Host(address)._make_endpoint(reactor, 5.0), endpoint_type)
 
 
 class AuthKeyTests(SynchronousTestCase):

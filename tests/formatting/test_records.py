@@ -55,7 +55,7 @@ class TextTests(SynchronousTestCase):
 
     def test_a_log_line_is_shown_whole(self) -> None:
         line = "2026/11/24 00:47:08 [INFO] agent: Serf agent starting"
-        self.assertEqual(as_text(LogLine.parse(line)), f"log {line}")
+        self.assertEqual(as_text(LogLine._parse(line)), f"log {line}")
 
     def test_control_characters_are_escaped(self) -> None:
         self.assertEqual(
@@ -82,7 +82,7 @@ class ColumnTests(SynchronousTestCase):
             QueryEvent(1, "load", b"", 3),
             Answer("n1", b"0.31"),
             Gap(1.0, 3.5),
-            LogLine.parse("2026/11/24 00:47:08 [INFO] agent: hello"),
+            LogLine._parse("2026/11/24 00:47:08 [INFO] agent: hello"),
         ]
         self.assertEqual(
             list(map(self.format, records)),
@@ -134,7 +134,7 @@ class TimeTests(SynchronousTestCase):
 
     def test_a_log_line_keeps_the_time_of_its_agent(self) -> None:
         format = line_format("json", self.pipe, lambda: 1.5)
-        line = LogLine.parse("2026/11/24 00:47:08 [INFO] agent: hello")
+        line = LogLine._parse("2026/11/24 00:47:08 [INFO] agent: hello")
         self.assertEqual(json.loads(format(line))["time"], "2026-11-24T00:47:08")
         self.assertEqual(
             json.loads(format(LogLine("x")))["time"], "1970-01-01T00:00:01.500000+00:00"

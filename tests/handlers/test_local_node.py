@@ -17,34 +17,36 @@ class LocalNodeTests(RouterCase):
         for tags in ({"role": "web"}, {"role": "db"}):
             self.serf.set_tags(tags)
             self.advance(0.5)
-            node = service.local_node()
+            node = service._context.local_node()
             self.advance(0.5)
             self.assertEqual(self.successResultOf(node), LocalNode("n1", tags))
 
     def test_the_cache_is_used_while_the_agent_is_unreachable(self) -> None:
         service = self.bind()
 
-        known = service.local_node()
+        known = service._context.local_node()
         self.advance(0.5)
         self.cluster.fail("n1")
         self.advance(0.5)
-        self.assertEqual(self.successResultOf(service.local_node()), self.successResultOf(known))
+        self.assertEqual(
+            self.successResultOf(service._context.local_node()), self.successResultOf(known)
+        )
 
     def test_the_cache_is_used_until_a_hanging_agent_resumes(self) -> None:
         self.router.query()(self.received.append)
         service = self.bind()
 
-        service.local_node()
+        service._context.local_node()
         self.advance(0.5)
         self.cluster.agents["n1"].pause()
-        late = service.local_node()
+        late = service._context.local_node()
         self.advance(3.0)
         self.assertEqual(self.successResultOf(late), LocalNode("n1", {}))
 
         self.cluster.agents["n1"].resume()
         self.serf.set_tags({"role": "web"})
         self.advance(0.5)
-        node = service.local_node()
+        node = service._context.local_node()
         self.advance(0.5)
         self.assertEqual(self.successResultOf(node).tags, {"role": "web"})
 
@@ -53,7 +55,7 @@ class LocalNodeTests(RouterCase):
         serf = Serf([Endpoint()], reactor=clock)
         service = Router().bind(serf)
         service.startService()
-        node = service.local_node()
+        node = service._context.local_node()
         clock.advance(3.0)
         error = self.failureResultOf(node, ScriptFailed).value
         self.assertIn("not started: the agent's name is unknown: stats: no answer", str(error))

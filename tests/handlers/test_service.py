@@ -383,7 +383,7 @@ class FailureTests(SerfCase):
         router = Router()
         router.query()(lambda event: None)
         service = router.bind(self.serf)
-        service.failed = lambda reason: self.reasons.append(type(reason))
+        service._on_failure = lambda reason: self.reasons.append(type(reason))
         service.startService()
         self.addCleanup(service.stopService)
 

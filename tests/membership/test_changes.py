@@ -43,7 +43,7 @@ class ChangeCallbackTests(SynchronousTestCase):
         if value is not None:
             new = new_member(name, value)
             self.members[name] = new
-        self.callback.put(Change(old, new))
+        self.callback._put(Change(old, new))
 
     def catch_up(self) -> int:
         """Finish the listener's calls until it is idle. Return how many changes it received."""

@@ -62,10 +62,10 @@ class DetectionTests(ViewCase):
         self.run_for(10.0)
         self.nodes.fail("n1")
         self.run_for(45.0)
-        self.assertIs(view.trust, Trust.ISOLATED)
+        self.assertIs(view._trust, Trust.ISOLATED)
 
         self.run_for(15.0)
-        self.assertGreater(view.trust, Trust.ISOLATED)
+        self.assertGreater(view._trust, Trust.ISOLATED)
 
     def test_a_real_failure_is_reported_without_a_ping(self) -> None:
         isolated = self.record_isolation(8)

@@ -189,7 +189,7 @@ class EventTests(ModelCase):
 
     def test_the_responder_of_a_query_does_not_affect_equality(self) -> None:
         query = QueryEvent(7, "load")
-        bound = query.bound(lambda id, payload: succeed(None))
+        bound = query._bound(lambda id, payload: succeed(None))
         self.assertEqual(bound, query)
         self.assertEqual(hash(bound), hash(query))
         self.assertEqual(repr(bound), repr(query))
@@ -213,7 +213,7 @@ class LogLineTests(ModelCase):
             ("[INFO] two words: and more", ("INFO", "", "two words: and more")),
             ("[ERR]  agent: 1 error:\n\t* no\n", ("ERR", "agent", "1 error:\n\t* no\n")),
         ):
-            parsed = LogLine.parse(f"2026/11/24 00:47:08 {line}")
+            parsed = LogLine._parse(f"2026/11/24 00:47:08 {line}")
             self.assertEqual((parsed.level, parsed.subsystem, parsed.text), parts)
 
     def test_an_unparsable_line_becomes_the_text(self) -> None:
@@ -224,7 +224,7 @@ class LogLineTests(ModelCase):
             "[INFO] agent: x",
             NOT_UTF8,
         ):
-            self.assertEqual(LogLine.parse(text), LogLine(text, None, "", "", text))
+            self.assertEqual(LogLine._parse(text), LogLine(text, None, "", "", text))
 
 
 class ReplyTests(ModelCase):
@@ -302,7 +302,7 @@ VALUES: list[Any] = [
     event_from_wire(user_event()),
     event_from_wire(QUERY),
     event_from_wire(MEMBER_EVENT),
-    LogLine.parse(LINE),
+    LogLine._parse(LINE),
     Gap(1.0, 2.0),
     Ack("n1"),
     Answer("n1", b"x"),
@@ -370,4 +370,4 @@ class PropertyTests(SynchronousTestCase):
 
     @given(event=_EVENTS)
     def test_any_event_round_trips(self, event: Event) -> None:
-        self.assertEqual(event_from_wire(round_trip(event.to_wire())), event)
+        self.assertEqual(event_from_wire(round_trip(event._to_wire())), event)

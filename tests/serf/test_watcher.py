@@ -19,8 +19,8 @@ class SharedPollTests(SynchronousTestCase):
         self.agent = self.cluster.agents["n1"]
         self.endpoint = self.agent.endpoint()
         self.serf = Serf(Host(endpoint=self.endpoint, auth_key="right"), reactor=self.clock)
-        self.submit = mock.Mock(wraps=self.serf.session.submit)
-        self.patch(self.serf.session, "submit", self.submit)
+        self.submit = mock.Mock(wraps=self.serf._session.submit)
+        self.patch(self.serf._session, "submit", self.submit)
         self.router = Router()
 
     def requests_within(self, *, seconds: int) -> Counter[str]:
@@ -31,7 +31,7 @@ class SharedPollTests(SynchronousTestCase):
         return Counter(exchange.command.name for exchange in exchanges)
 
     def reconnect_with(self, auth_key: str) -> None:
-        self.serf.replace_hosts((Host(endpoint=self.endpoint, auth_key=auth_key),))
+        self.serf._replace_hosts((Host(endpoint=self.endpoint, auth_key=auth_key),))
         self.agent.drop_connections()
 
     def test_ten_views_a_router_and_an_advertisement_poll_once_a_second(self) -> None:

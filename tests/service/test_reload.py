@@ -207,7 +207,7 @@ class SecretTests(ReloadCase):
     def test_the_key_and_the_token_are_read_again(self) -> None:
         self.reload()
         self.assertEqual(self.secrets(), ("new", b"new"))
-        self.templates.serf.replace_hosts.assert_called_once_with(self.serf.hosts)
+        self.templates.serf._replace_hosts.assert_called_once_with(self.serf.hosts)
 
     def test_unreadable_secrets_keep_their_old_values(self) -> None:
         self.deny_access()

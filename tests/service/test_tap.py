@@ -55,7 +55,7 @@ class MakeServiceTests(OptionsCase):
         service = self.make_service(*arguments)
         children = {type(child).__name__: child for child in service}
         for view in (children["ClusterMonitor"].view, children["TemplateService"]._view):
-            self.assertIsNot(view.serf, children["RouterService"].serf)
+            self.assertIsNot(view.serf, children["RouterService"]._serf)
             self.assertEqual(view._subscriber.resync(), 2)
         self.assertEqual(children["RouterService"]._resync, 2)
 

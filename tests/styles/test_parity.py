@@ -1,11 +1,17 @@
-"""Twisted, asyncio and blocking calls have one API. This module lists every difference."""
+"""
+Twisted, asyncio and blocking calls have one API, and the reference describes all of it.
+
+This module lists every difference between the three.
+"""
 
 from __future__ import annotations
 
 import inspect
 import pydoc
 import re
+from enum import Enum
 from fnmatch import fnmatchcase
+from pathlib import Path
 from types import ModuleType
 
 import pytest
@@ -21,23 +27,10 @@ DIFFERENCES = {
         "*(reactor)",
         "*.factory",
         "*.clock",
-        "*.finished",
         "*.settle",
         "aio.*.twisted",
-        "blocking.*.proxy",
     ],
-    "These are for other packages of txserf.": [
-        "*.Serf.session",
-        "*.Serf.close_hooks",
-        "*.Serf.pinned_by",
-        "*.Serf.watcher",
-        "*.Changes.put",
-        "*.Changes.finish",
-        "*.RouterService.serf",
-        "*.RouterService.failed",
-        "*.RouterService.local_node",
-        "*.RouterService.observer",
-    ],
+    "An observer runs on the reactor.": ["*.RouterService.observer"],
     "handling() is the context manager, and only yields the service.": ["*.RouterService.with"],
     "create_task() needs the methods of a coroutine.": [
         "aio.Query.send",
@@ -52,6 +45,8 @@ DIFFERENCES = {
         "blocking.Serf.monitor(timeout)",
         "blocking.ClusterView.changes(timeout)",
     ],
+    "A server endpoint needs the private reactor.": ["blocking.EmbeddedAgent.listen(*)"],
+    "A function in a thread returns no awaitable.": ["blocking.*.handle_query(function)"],
     "In Twisted, the cleanup of a test closes it.": ["blocking.EmbeddedCluster.with"],
 }
 
@@ -68,10 +63,17 @@ CLASSES: list[tuple[type, ...]] = [
     (RouterService, aio.RouterService, blocking.RouterService),
     (txserf.Client, blocking.Client),
     (embedded.EmbeddedCluster, blocking.EmbeddedCluster),
+    (embedded.EmbeddedAgent, blocking.EmbeddedAgent),
 ]
 COUNTERPARTS = [(original, other) for original, *others in CLASSES for other in others]
 CREATED_BY_USERS = {"Serf", "ClusterView", "Client", "EmbeddedCluster"}
+REFERENCE = Path(__file__).parents[2] / "docs" / "api"
 STATEMENTS = {"__enter__": "with", "__aenter__": "with", "__iter__": "for", "__aiter__": "for"}
+
+
+def instance_attributes(cls: type) -> list[str]:
+    """Return what the methods of a class add to ``dir()`` of an instance, at any time."""
+    return re.findall(r"\bself\.(\w+)(?:: .*)? = ", inspect.getsource(cls))
 
 
 def public_names(cls: type) -> set[str]:
@@ -80,13 +82,8 @@ def public_names(cls: type) -> set[str]:
     for base in cls.__mro__:
         if base.__module__.startswith("txserf"):
             names.update(vars(base))
-            names.update(re.findall(r"\bself\.(\w+)(?:: .*)? = ", inspect.getsource(base)))
-
-    def is_public(name: str) -> bool:
-        docstring = inspect.getdoc(getattr(cls, name, None)) or ""
-        return not name.startswith("_") and ":meta private:" not in docstring
-
-    return set(filter(is_public, names)) - {"startService", "stopService"}
+            names.update(instance_attributes(base))
+    return {name for name in names if not name.startswith("_")} - {"startService", "stopService"}
 
 
 def describe(cls: type) -> dict[str, object]:
@@ -125,6 +122,69 @@ def test_names_and_signatures_differ_only_for_the_listed_reasons() -> None:
     assert not found, "\n".join(sorted(found))
 
 
+def reference() -> dict[type, set[str]]:
+    """Return the classes of the reference, each with the names that its entry shows."""
+    text = "".join(page.read_text() for page in sorted(REFERENCE.glob("*.rst")))
+    directive = r"^\.\. auto(?:class|exception):: ([\w.]+).*\n((?:   .*\n)*)"
+    entries = {}
+    for path, options in re.findall(directive, text, re.MULTILINE):
+        cls = pydoc.locate(path)
+        assert isinstance(cls, type), path
+        entries[cls] = names_in_entry(cls, options)
+    return entries
+
+
+def names_in_entry(cls: type, options: str) -> set[str]:
+    """Return the names that Sphinx shows for a class with these options of ``autoclass``."""
+    names = set(re.findall(r":ivar (\w+):", cls.__doc__ or ""))
+    members = re.search(r":members:([^:]*)", options)
+    if members is None:
+        return names
+
+    listed = re.findall(r"\w+", members[1])
+    names.update(listed)
+    if ":inherited-members:" in options:
+        candidates = dir(cls)
+    elif not listed:
+        candidates = list(vars(cls))
+    else:
+        candidates = []
+
+    for name in candidates:
+        member = getattr(cls, name, None)
+        is_function = inspect.isroutine(member) or isinstance(member, property)
+        if isinstance(member, Enum) or (is_function and member.__doc__):
+            names.add(name)
+    return names
+
+
+def foreign_names(cls: type) -> set[str]:
+    """Return the names that a class inherits from Twisted or Python."""
+    names: set[str] = set()
+    for base in cls.__mro__:
+        if not base.__module__.startswith("txserf"):
+            names.update(dir(base))
+        if base.__module__.startswith("twisted"):
+            names.update(instance_attributes(base))
+    return names
+
+
+def test_every_name_without_an_underscore_is_in_the_reference() -> None:
+    """So it is clear what is public, and a subclass can have its own ``send`` or ``time``."""
+    entries = reference()
+    assert {cls for classes in CLASSES for cls in classes} <= entries.keys()
+
+    undocumented = []
+    for cls in entries:
+        # The entries of aio and blocking refer to those of their Twisted classes.
+        originals = [original for original, other in COUNTERPARTS if issubclass(other, cls)]
+        names = public_names(cls) - foreign_names(cls)
+        for related in [*cls.__mro__, *originals]:
+            names -= entries.get(related, set())
+        undocumented += [f"{cls.__module__}.{cls.__name__}.{name}" for name in sorted(names)]
+    assert not undocumented, "\n".join(undocumented)
+
+
 @pytest.mark.parametrize("style", [aio, blocking])
 def test_every_style_exports_every_error(style: ModuleType) -> None:
     for name in txserf.__all__:
@@ -136,7 +196,7 @@ def test_every_style_exports_every_error(style: ModuleType) -> None:
 
 @pytest.mark.parametrize("cls", [other for _, other in COUNTERPARTS])
 def test_help_promises_no_deferred(cls: type) -> None:
-    for name in public_names(cls) - {"bound"}:
+    for name in public_names(cls):
         method = getattr(cls, name, None)
         if inspect.isfunction(method):
             assert "Deferred" not in pydoc.render_doc(method), name

@@ -20,21 +20,17 @@ Target = TypeVar("Target")
 
 
 class Wrapper(Generic[Target]):
-    """
-    An object that passes its calls to a Twisted object.
-
-    :ivar twisted: the Twisted object, for functions that need one.
-    """
+    """An object that passes its calls to a Twisted object."""
 
     def __init__(self, twisted: Target) -> None:
-        self.twisted = twisted
+        self._twisted = twisted
 
     def __repr__(self) -> str:
-        return repr(self.twisted)
+        return repr(self._twisted)
 
     def _target(self) -> Target:
         """Return the Twisted object for a call. Subclasses first check the event loop."""
-        return self.twisted
+        return self._twisted
 
 
 def forward(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
@@ -73,11 +69,11 @@ class ForwardedAttribute(Generic[T]):
     def __get__(self, instance: Any, owner: type | None = None) -> T:
         value: Any = self
         if instance is not None:
-            value = getattr(instance.twisted, self._name)
+            value = getattr(instance._twisted, self._name)
         return value  # type: ignore[no-any-return]  # as the class declares it
 
     def __set__(self, instance: Any, value: T) -> None:
-        setattr(instance.twisted, self._name, value)
+        setattr(instance._twisted, self._name, value)
 
 
 class SentRequest(Coroutine[Any, Any, T]):
@@ -121,7 +117,7 @@ def for_asyncio(item: Any) -> Any:
     if not isinstance(item, model.QueryEvent):
         return item
     query = QueryEvent(item.id, item.name, item.payload, item.ltime)
-    return query.bound(lambda _, payload: item.respond(payload))
+    return query._bound(lambda _, payload: item.respond(payload))
 
 
 def wrap_callback(function: Callable[..., object]) -> Callable[..., object]:

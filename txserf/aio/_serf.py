@@ -56,7 +56,7 @@ class RouterService(Wrapper[router_service.RouterService]):
 
     def replace(self, routes: Routes) -> None:
         """Use the handlers of ``router.routes()`` from now on, also for the events that wait."""
-        self.twisted.replace(routes.with_wrapper(wrap_callback))
+        self._twisted.replace(routes.with_wrapper(wrap_callback))
 
 
 class Serf(Wrapper[serf.Serf]):
@@ -83,7 +83,6 @@ class Serf(Wrapper[serf.Serf]):
         `constant.CONNECT_TIMEOUT`.
     :param heartbeat: seconds between two checks of the connection; None to check it only after a
         timeout. The default is `constant.HEARTBEAT`.
-    :ivar twisted: the underlying `txserf.Serf`, for functions that need one.
     """
 
     @hides_arguments
@@ -108,9 +107,14 @@ class Serf(Wrapper[serf.Serf]):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._loop_lock = threading.Lock()
 
+    @property
+    def twisted(self) -> serf.Serf:
+        """The underlying `txserf.Serf`, for functions that need one."""
+        return self._twisted
+
     def _target(self) -> serf.Serf:
         self._bind_to_running_loop()
-        return self.twisted
+        return self._twisted
 
     def _bind_to_running_loop(self) -> None:
         """Use the running event loop from now on, or raise if another loop uses this `Serf`."""
@@ -129,7 +133,7 @@ class Serf(Wrapper[serf.Serf]):
     def _is_in_use(self) -> bool:
         if self._loop is None:
             return False
-        return bool(self.twisted.running) or self._loop.is_running()
+        return bool(self._twisted.running) or self._loop.is_running()
 
     async def __aenter__(self) -> Self:
         await from_twisted(self._target().__aenter__())
@@ -151,13 +155,13 @@ class Serf(Wrapper[serf.Serf]):
         """
         if self.state is not SerfState.IDLE:
             self._bind_to_running_loop()
-        await close_after(self._callbacks, self.twisted.close)
-        if not self.twisted.running:  # another task may have opened the Serf again
+        await close_after(self._callbacks, self._twisted.close)
+        if not self._twisted.running:  # another task may have opened the Serf again
             self._loop = None
 
     def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:
         """Call a function whenever ``state`` changes; see `txserf.Serf.on_state_change`."""
-        return self.twisted.on_state_change(self._callbacks.track(wrap_callback(function)))
+        return self._twisted.on_state_change(self._callbacks.track(wrap_callback(function)))
 
     state = ForwardedAttribute[SerfState]()
     hosts = ForwardedAttribute[tuple[Host, ...]]()
@@ -240,9 +244,9 @@ class Serf(Wrapper[serf.Serf]):
         service.replace(router.routes())
         router.serf = self
 
-        service.twisted.startService()
+        service._twisted.startService()
         try:
             await service.when_active()
             yield service
         finally:
-            await from_twisted(service.twisted.stopService())
+            await from_twisted(service._twisted.stopService())

@@ -32,7 +32,6 @@ T = TypeVar("T", default=Any)
 class _Feed(Wrapper[Any], Generic[T]):
     """Items in order."""
 
-    dropped = ForwardedAttribute[int]()
     unreadable = ForwardedAttribute[int]()
     error = ForwardedAttribute[BaseException | None]()
 
@@ -45,7 +44,7 @@ class _Feed(Wrapper[Any], Generic[T]):
 
     async def __anext__(self) -> T:
         try:
-            item: T = for_asyncio(await from_twisted(anext(self.twisted)))
+            item: T = for_asyncio(await from_twisted(anext(self._twisted)))
             return item
         finally:
             del self  # otherwise, the traceback of a cancelled reader would keep the feed open
@@ -57,6 +56,8 @@ class _Feed(Wrapper[Any], Generic[T]):
 class _EndlessFeed(_Feed[T]):
     """A feed that stops after ``async with``, or when it has neither a reader nor a callback."""
 
+    dropped = ForwardedAttribute[int]()
+
     def __init__(self, twisted: streams.Stream[Any] | TwistedChanges, owner: CallbackGroup) -> None:
         super().__init__(twisted, CallbackGroup(owner, endless=True))
         loop = asyncio.get_running_loop()
@@ -66,7 +67,7 @@ class _EndlessFeed(_Feed[T]):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await close_after(self._callbacks, self.twisted.stop)
+        await close_after(self._callbacks, self._twisted.stop)
 
     def add_callback(self, *functions: Callback[T]) -> Self:
         """
@@ -75,7 +76,7 @@ class _EndlessFeed(_Feed[T]):
         :param functions: they may be coroutine functions. An exception is logged, and
             `StopReceiveData` stops everything.
         """
-        self.twisted.add_callback(*self._wrap(functions))
+        self._twisted.add_callback(*self._wrap(functions))
         self._finalizer.detach()
         return self
 
@@ -98,14 +99,13 @@ class Stream(_EndlessFeed[T]):
 
     async def stop(self) -> None:
         """Let a running callback finish, and stop the stream. Waiting items are discarded."""
-        await close_after(self._callbacks, self.twisted.stop)
+        await close_after(self._callbacks, self._twisted.stop)
 
 
 class EventStream(Stream[T]):
     """A `Stream` of events, like `txserf.EventStream`."""
 
     type = ForwardedAttribute[str]()
-    lost_at = ForwardedAttribute[float | None]()
 
     if TYPE_CHECKING:  # as in `txserf.EventStream`
 
@@ -123,7 +123,7 @@ class Changes(_EndlessFeed[Change]):
 
     def stop(self) -> None:
         """Stop following the changes, and discard those that wait for a reader."""
-        self.twisted.stop()
+        self._twisted.stop()
 
 
 class Query(_Feed[Ack | Answer], SentRequest[QueryResult]):
@@ -137,16 +137,16 @@ class Query(_Feed[Ack | Answer], SentRequest[QueryResult]):
 
     def on_item(self, *functions: Callback[Ack | Answer]) -> Self:
         """Add functions, which may be coroutine functions; see `txserf.Query.on_item`."""
-        self.twisted.on_item(*self._wrap(functions))
+        self._twisted.on_item(*self._wrap(functions))
         return self
 
     async def when_done(self) -> QueryResult:
         """Wait for the result. Cancelling this does not cancel the query."""
-        result: QueryResult = await from_twisted(self.twisted.when_done())
+        result: QueryResult = await from_twisted(self._twisted.when_done())
         return result
 
     def cancel(self) -> None:
         """Stop waiting for answers."""
-        self.twisted.cancel()
+        self._twisted.cancel()
 
     close = cancel  # as a coroutine. The error remains for other tasks that wait.

@@ -39,8 +39,6 @@ class ClusterView(Wrapper[view.ClusterView]):
 
     The ``async with`` statement waits until the members are known. Arguments, methods and errors
     are those of `txserf.ClusterView`. Methods that wait are coroutines.
-
-    :ivar twisted: the underlying `txserf.ClusterView`, for `txserf.Template` and others.
     """
 
     def __init__(
@@ -55,14 +53,19 @@ class ClusterView(Wrapper[view.ClusterView]):
         if not isinstance(serf, Serf):
             raise InvalidRequest("ClusterView: serf must be a txserf.aio.Serf")
         super().__init__(
-            view.ClusterView(serf.twisted, status=status, tags=tags, resync=resync, grace=grace)
+            view.ClusterView(serf._twisted, status=status, tags=tags, resync=resync, grace=grace)
         )
         self.serf = serf
         self._callbacks = CallbackGroup(serf._callbacks)
 
+    @property
+    def twisted(self) -> view.ClusterView:
+        """The underlying `txserf.ClusterView`, for `txserf.Template` and others."""
+        return self._twisted
+
     def _target(self) -> view.ClusterView:
         self.serf._bind_to_running_loop()
-        return self.twisted
+        return self._twisted
 
     async def __aenter__(self) -> Self:
         await from_twisted(self._target().__aenter__())
@@ -78,9 +81,9 @@ class ClusterView(Wrapper[view.ClusterView]):
 
     async def close(self) -> None:
         """Let running callbacks finish, and stop following the cluster. The `Serf` stays open."""
-        if self.twisted.running:
+        if self._twisted.running:
             self.serf._bind_to_running_loop()
-        await close_after(self._callbacks, self.twisted.close)
+        await close_after(self._callbacks, self._twisted.close)
 
     members = ForwardedAttribute[Mapping[str, Member]]()
     stale = ForwardedAttribute[bool]()
@@ -100,4 +103,4 @@ class ClusterView(Wrapper[view.ClusterView]):
         self, function: Callable[[Member | None, Member | None], object]
     ) -> Callable[[], None]:
         """Call a function for every change; see `txserf.ClusterView.on_change`."""
-        return self.twisted.on_change(self._callbacks.track(wrap_callback(function)))
+        return self._twisted.on_change(self._callbacks.track(wrap_callback(function)))

@@ -47,7 +47,7 @@ class EmbeddedAgent:
 
     def __init__(self, cluster: Proxy[embedded.EmbeddedCluster], name: str) -> None:
         self.name = name
-        self.proxy = Proxy(lambda _: cluster.target().agents[name])
+        self._proxy = Proxy(lambda _: cluster.target().agents[name])
 
     bind = ForwardedAttribute[str]()
     running = ForwardedAttribute[bool]()
@@ -63,13 +63,15 @@ class EmbeddedAgent:
 
     def endpoint(self) -> Endpoint:
         """Return a host that connects to this agent in memory."""
-        original = self.proxy.call(embedded.EmbeddedAgent.endpoint)
+        original = self._proxy.call(embedded.EmbeddedAgent.endpoint)
         auth_key = getattr(original, "auth_key", None)
-        return _EmbeddedEndpoint(lambda _: self.proxy.target().endpoint(), repr(original), auth_key)
+        return _EmbeddedEndpoint(
+            lambda _: self._proxy.target().endpoint(), repr(original), auth_key
+        )
 
     def listen(self) -> ListeningPort:
         """Also accept connections on a free TCP port of 127.0.0.1."""
-        return ListeningPort(self.proxy.call(embedded.EmbeddedAgent.listen))
+        return ListeningPort(self._proxy.call(embedded.EmbeddedAgent.listen))
 
     def handle_query(
         self, name: str, function: Callable[[QueryEvent], bytes | str | None] | None
@@ -80,7 +82,7 @@ class EmbeddedAgent:
             workers = WorkerPool()
             workers.close()  # so that no idle thread outlives the test
             handler = wrap_in_worker(workers, function)
-        self.proxy.call(lambda target: target.handle_query(name, handler))
+        self._proxy.call(lambda target: target.handle_query(name, handler))
 
 
 class EmbeddedCluster:
@@ -109,7 +111,7 @@ class EmbeddedCluster:
             encrypt_key=encrypt_key,
             default_bind=default_bind,
         )
-        self.proxy = Proxy(create)
+        self._proxy = Proxy(create)
 
     def __enter__(self) -> Self:
         return self
@@ -120,13 +122,13 @@ class EmbeddedCluster:
     @property
     def agents(self) -> Mapping[str, EmbeddedAgent]:
         """All agents by name, including those that have failed or left."""
-        if self.proxy.is_used:
+        if self._proxy.is_used:
             return self._copy_agents()
         return LazyMapping(self._copy_agents)
 
     def _copy_agents(self) -> Mapping[str, EmbeddedAgent]:
-        names = self.proxy.call(lambda target: list(target.agents))
-        return {name: EmbeddedAgent(self.proxy, name) for name in names}
+        names = self._proxy.call(lambda target: list(target.agents))
+        return {name: EmbeddedAgent(self._proxy, name) for name in names}
 
     def endpoints(self) -> list[Endpoint]:
         """Return an endpoint for each agent. Pass the list to `Serf` as its hosts."""
@@ -134,7 +136,7 @@ class EmbeddedCluster:
 
     def listen(self, port: int = 0, *, interface: str = "127.0.0.1") -> list[ListeningPort]:
         """Also accept TCP connections; see `txserf.embedded.EmbeddedCluster.listen`."""
-        listeners = self.proxy.call(lambda target: target.listen(port, interface=interface))
+        listeners = self._proxy.call(lambda target: target.listen(port, interface=interface))
         return [ListeningPort(listener) for listener in listeners]
 
     def add(
@@ -142,8 +144,8 @@ class EmbeddedCluster:
     ) -> EmbeddedAgent:
         """Start another agent; see `txserf.embedded.EmbeddedCluster.add`."""
         tags = read_now(tags)
-        self.proxy.call(lambda target: target.add(name, tags, join=join))
-        return EmbeddedAgent(self.proxy, name)
+        self._proxy.call(lambda target: target.add(name, tags, join=join))
+        return EmbeddedAgent(self._proxy, name)
 
     failure_detection = ForwardedAttribute[float](unused=DEFAULT_FAILURE_DETECTION)
 
@@ -156,5 +158,5 @@ class EmbeddedCluster:
 
     def close(self) -> None:
         """Stop all agents; see `txserf.embedded.EmbeddedCluster.close`."""
-        if self.proxy.is_used:
-            self.proxy.call(embedded.EmbeddedCluster.close)
+        if self._proxy.is_used:
+            self._proxy.call(embedded.EmbeddedCluster.close)

@@ -24,6 +24,7 @@ class Endpoint:
     :param create: receives the private reactor, and returns an `IStreamClientEndpoint`.
     :param name: the host in error messages and in the log.
     :param auth_key: the RPC key; the default is ``$SERF_RPC_AUTH``.
+    :ivar auth_key: that RPC key, or None.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class Endpoint:
         return self._name
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        """Connect on the private reactor. txserf calls this, as with every endpoint."""
         thread = reactor_thread()
         if not thread.is_current:
             return fail(InvalidHostURL("only the classes of txserf.blocking can use this host"))

@@ -103,13 +103,13 @@ def read_now(argument: T) -> T:
 
 
 def forward(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """Return a method that calls a method of the Twisted object behind ``self.proxy``."""
+    """Return a method that calls a method of the Twisted object behind ``self._proxy``."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         values = [read_now(value) for value in args]
         options = {name: read_now(value) for name, value in kwargs.items()}
         # Look the method up by name, because a subclass may override it.
-        return self.proxy.call(lambda target: getattr(target, method.__name__)(*values, **options))
+        return self._proxy.call(lambda target: getattr(target, method.__name__)(*values, **options))
 
     copy_help(method, call)
     return call
@@ -135,13 +135,13 @@ class ForwardedAttribute(Generic[T]):
     def __get__(self, instance: Any, owner: type | None = None) -> T:
         if instance is None:
             return cast(T, self)
-        if self._unused is not ... and not instance.proxy.is_used:
+        if self._unused is not ... and not instance._proxy.is_used:
             return self._unused
-        return cast(T, instance.proxy.call(lambda target: getattr(target, self._name)))
+        return cast(T, instance._proxy.call(lambda target: getattr(target, self._name)))
 
     def __set__(self, instance: Any, value: T) -> None:
         value = read_now(value)
-        instance.proxy.call(lambda target: setattr(target, self._name, value))
+        instance._proxy.call(lambda target: setattr(target, self._name, value))
 
 
 class LazyMapping(Mapping[str, T]):

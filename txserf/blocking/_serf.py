@@ -39,7 +39,7 @@ class Advertisement:
     """Tags that the agent's node keeps, with the methods of `txserf.Advertisement`."""
 
     def __init__(self, target: advertise.Advertisement) -> None:
-        self.proxy = proxy_of(target)
+        self._proxy = proxy_of(target)
         self.tags = target.tags
 
     is_set = ForwardedAttribute[bool]()
@@ -51,7 +51,7 @@ class RouterService:
     """The running handlers of `Serf.handling`, like `txserf.handlers.RouterService`."""
 
     def __init__(self, target: router_service.RouterService, workers: WorkerPool) -> None:
-        self.proxy = proxy_of(target)
+        self._proxy = proxy_of(target)
         self._workers = workers
 
     queued = ForwardedAttribute[int]()
@@ -66,7 +66,7 @@ class RouterService:
     def replace(self, routes: Routes) -> None:
         """Use the handlers of ``router.routes()`` from now on, also for the events that wait."""
         routes = routes.with_wrapper(partial(wrap_in_worker, self._workers))
-        self.proxy.call(lambda target: target.replace(routes))
+        self._proxy.call(lambda target: target.replace(routes))
 
 
 class Serf:
@@ -113,7 +113,7 @@ class Serf:
         check_hosts(parsed_hosts)
         self.hosts = parsed_hosts
         self._callbacks = Proxy(lambda _: CallbackGroup())
-        self.proxy: Proxy[serf.Serf] = Proxy(
+        self._proxy: Proxy[serf.Serf] = Proxy(
             lambda reactor: create(parsed_hosts, reactor=reactor), partial(_close, self._callbacks)
         )
 
@@ -122,7 +122,7 @@ class Serf:
         return f"<blocking.Serf: {hosts}>"
 
     def __enter__(self) -> Self:
-        self.proxy.call(serf.Serf.startService)
+        self._proxy.call(serf.Serf.startService)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -135,17 +135,17 @@ class Serf:
         Streams end, and calls raise `Closed` until the next ``with``.
         During `handling`, a call from a handler or callback only starts the closing.
         """
-        if self.proxy.close_if_unused():
+        if self._proxy.close_if_unused():
             return
         wait = not in_callback.get()
 
         def close(target: serf.Serf) -> object:
             closed = _close(self._callbacks, target, wait)
-            if not wait and target.close_hooks:
+            if not wait and target._close_hooks:
                 return None  # the closing may wait for the caller
             return closed
 
-        self.proxy.call(close)
+        self._proxy.call(close)
 
     def _close_at_exit(self, target: serf.Serf) -> None:
         """Let callbacks finish and streams end in order, even if the program calls no `close`."""
@@ -160,17 +160,17 @@ class Serf:
     @property
     def state(self) -> SerfState:
         """What this `Serf` is doing in this process, as a `SerfState`."""
-        if self.proxy.is_closed_unused:
+        if self._proxy.is_closed_unused:
             return SerfState.CLOSED
-        if not self.proxy.is_used:
+        if not self._proxy.is_used:
             return SerfState.IDLE
-        return self.proxy.call(lambda target: target.state)
+        return self._proxy.call(lambda target: target.state)
 
     def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:
         """Report every new `state` in a worker thread; see `txserf.Serf.on_state_change`."""
 
         def subscribe(callback: Callback[SerfState]) -> Callable[[], None]:
-            return self.proxy.target().on_state_change(callback)
+            return self._proxy.target().on_state_change(callback)
 
         return add_listener(self, self._callbacks, subscribe, function)
 
@@ -223,7 +223,7 @@ class Serf:
                 expect=expect,
             )
 
-        return self.proxy.call(ask)
+        return self._proxy.call(ask)
 
     def advertise(self, tags: Mapping[str, str], *, any_node: bool = False) -> Advertisement:
         """Keep tags until `close`, or until this process exits; see `txserf.Serf.advertise`."""
@@ -235,7 +235,7 @@ class Serf:
             reactor_thread().at_exit[self._callbacks] = lambda: _close(self._callbacks, target)
             return advertisement
 
-        return self.proxy.call(start)
+        return self._proxy.call(start)
 
     @overload
     def stream(
@@ -274,7 +274,7 @@ class Serf:
             self._close_at_exit(target)
             return EventStream(self, self._callbacks.target(), events, timeout)
 
-        return self.proxy.call(start)
+        return self._proxy.call(start)
 
     def monitor(
         self, level: str = "INFO", *, buffer: int | None = None, timeout: float | None = None
@@ -290,7 +290,7 @@ class Serf:
             self._close_at_exit(target)
             return LogStream(self, self._callbacks.target(), lines, timeout)
 
-        return self.proxy.call(start)
+        return self._proxy.call(start)
 
     @contextmanager
     def handling(self, router: Router, **options: Any) -> Iterator[RouterService]:
@@ -317,16 +317,16 @@ class Serf:
             workers.close()
             return service.stopService()
 
-        service = self.proxy.call(bind)
+        service = self._proxy.call(bind)
         service.replace(router.routes())
         self.when_connected()
         try:
-            service.proxy.call(router_service.RouterService.startService)
+            service._proxy.call(router_service.RouterService.startService)
             service.when_active()
             yield service
         finally:
-            if not service.proxy.is_inherited:
-                service.proxy.call(stop)
+            if not service._proxy.is_inherited:
+                service._proxy.call(stop)
 
 
 def _close(callbacks: Proxy[CallbackGroup], target: serf.Serf, wait: bool = True) -> Deferred[None]:

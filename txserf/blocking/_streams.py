@@ -43,7 +43,7 @@ def make_thread_safe(item: Any) -> Any:
     def respond(query_id: int, payload: bytes) -> Any:
         return thread.call(partial(item.respond, payload))
 
-    return query.bound(respond)
+    return query._bound(respond)
 
 
 def wrap_in_worker(
@@ -118,14 +118,14 @@ class Feed(Generic[T]):
         target: feed.EndlessFeed[Any],
         timeout: float | None,
     ) -> None:
-        self.proxy = proxy_of(target, _stop)
+        self._proxy = proxy_of(target, _stop)
         self.timeout = timeout
         self._check_timeout()
         self._owner = owner  # a reference, because garbage collection would close the owner
         self._repr = repr(target)
         self._callbacks = CallbackGroup(callbacks, endless=True)
         self._workers = workers = WorkerPool()
-        target.finished.addCallback(lambda _: workers.close())
+        target._finished.addCallback(lambda _: workers.close())
         # Items wait here, because Ctrl-C would lose them if they were the result of a call.
         self._received: deque[T] = deque()
 
@@ -136,7 +136,7 @@ class Feed(Generic[T]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        if not self.proxy.is_inherited:
+        if not self._proxy.is_inherited:
             self.stop()
 
     def __iter__(self) -> Self:
@@ -150,7 +150,7 @@ class Feed(Generic[T]):
                     return item
             except IndexError:
                 pass
-            if not self.proxy.call(self._receive):
+            if not self._proxy.call(self._receive):
                 raise StopIteration
 
     def _receive(self, target: feed.EndlessFeed[T]) -> Deferred[bool]:
@@ -190,13 +190,13 @@ class Feed(Generic[T]):
             self._workers.owner = self
             target.add_callback(*map(self._callbacks.track, starters))
 
-        self.proxy.call(add)
+        self._proxy.call(add)
         return self
 
     def stop(self) -> None:
         """Let a running callback finish, discard the waiting items, and end every iteration."""
         wait = not in_callback.get()
-        self.proxy.call(lambda target: close_after(self._callbacks, partial(_stop, target), wait))
+        self._proxy.call(lambda target: close_after(self._callbacks, partial(_stop, target), wait))
         self._received.clear()
 
 
@@ -215,7 +215,6 @@ class EventStream(Stream[T]):
     """A `Stream` of events, like `txserf.EventStream`."""
 
     type = ForwardedAttribute[str]()
-    lost_at = ForwardedAttribute[float | None]()
 
     if TYPE_CHECKING:  # as in `txserf.EventStream`
 

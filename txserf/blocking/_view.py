@@ -70,13 +70,13 @@ class ClusterView:
         create(TwistedSerf(Host()))  # this checks all arguments
         self.serf = serf
         self._callbacks = Proxy(lambda _: CallbackGroup(serf._callbacks.target()))
-        self.proxy = Proxy(lambda _: create(serf.proxy.target()), view.ClusterView.stopService)
+        self._proxy = Proxy(lambda _: create(serf._proxy.target()), view.ClusterView.stopService)
 
     def __repr__(self) -> str:
         return f"<blocking.ClusterView of {self.serf!r}>"
 
     def __enter__(self) -> Self:
-        self.proxy.call(view.ClusterView.startService)  # also after `close`
+        self._proxy.call(view.ClusterView.startService)  # also after `close`
         try:
             return self.when_ready()
         except BaseException:
@@ -88,20 +88,20 @@ class ClusterView:
 
     def close(self) -> None:
         """Let running callbacks finish, and stop in this process. The `Serf` stays open."""
-        if self.proxy.close_if_unused():
+        if self._proxy.close_if_unused():
             return
         wait = not in_callback.get()
-        self.proxy.call(lambda target: close_after(self._callbacks.target(), target.close, wait))
+        self._proxy.call(lambda target: close_after(self._callbacks.target(), target.close, wait))
 
     def when_ready(self, timeout: float | None = None) -> Self:
         """Wait until the members are known; see `txserf.ClusterView.when_ready`."""
-        self.proxy.call(lambda target: target.when_ready(timeout))
+        self._proxy.call(lambda target: target.when_ready(timeout))
         return self
 
     @property
     def members(self) -> Mapping[str, Member]:
         """A snapshot of the members by name; see `txserf.ClusterView.members`."""
-        if self.proxy.is_used:
+        if self._proxy.is_used:
             return self._read_members()
         return LazyMapping(self._read_members)
 
@@ -142,7 +142,7 @@ class ClusterView:
         if count is not None:
             count = check_positive_int(count, "nearest: count")
 
-        candidates = self.proxy.call(
+        candidates = self._proxy.call(
             lambda target: target.nearest(node, within=within, status=status, tags=patterns)
         )
         return [(member, rtt) for member, rtt in candidates if matcher.matches(member)][:count]
@@ -185,19 +185,19 @@ class ClusterView:
                 return wait_for(pass_to_caller)
             # The view's own error would also count the members that a predicate has rejected.
             waiting = wait_for(pass_to_caller, timeout=math.inf)
-            return target.serf.add_timeout(waiting, timeout, "wait_for: too few members matched")
+            return target.serf._add_timeout(waiting, timeout, "wait_for: too few members matched")
 
         inbox = Inbox()
         try:
-            return self.proxy.call(wait, inbox)
+            return self._proxy.call(wait, inbox)
         except _EnoughMembers as enough:
             return enough.members
 
     def _read_members(self) -> Members:
         """Wait until the view is ready. A live view is read directly, without a thread switch."""
-        if not self.proxy.is_used or self.proxy.target().stale:
+        if not self._proxy.is_used or self._proxy.target().stale:
             self.when_ready()
-        return cast(Members, self.proxy.target().members)
+        return cast(Members, self._proxy.target().members)
 
     stale = ForwardedAttribute[bool](unused=True)
     isolated = ForwardedAttribute[bool](unused=False)
@@ -214,7 +214,7 @@ class ClusterView:
             self.serf._close_at_exit(target.serf)
             return Feed(self, self._callbacks.target(), changes, timeout)
 
-        return self.proxy.call(start)
+        return self._proxy.call(start)
 
     def on_change(
         self, function: Callable[[Member | None, Member | None], object]
@@ -226,7 +226,7 @@ class ClusterView:
         """
 
         def subscribe(callback: Callable[..., object]) -> Callable[[], None]:
-            target = _ensure_started(self.proxy.target())
+            target = _ensure_started(self._proxy.target())
             unsubscribe = target.on_change(callback)
             self.serf._close_at_exit(target.serf)
             return unsubscribe

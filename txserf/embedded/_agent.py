@@ -95,7 +95,7 @@ class EmbeddedAgent:
 
     def __init__(self, network: Network, host: SimulatedHost, config: AgentConfig) -> None:
         self.name: str = host.name
-        self.config = config
+        self._config = config
         self._network = network
         self._host = host
         self._process: AgentProcess | None = None
@@ -103,14 +103,14 @@ class EmbeddedAgent:
         self._ports: list[_ReopenablePort] = []
 
     def __repr__(self) -> str:
-        if self.process is None:
+        if self._current_process is None:
             return f"<EmbeddedAgent {self.name}: down>"
-        return f"<EmbeddedAgent {self.name}: {self.process.state.value}>"
+        return f"<EmbeddedAgent {self.name}: {self._current_process.state.value}>"
 
     # -- name, address and state
 
     @property
-    def process(self) -> AgentProcess | None:
+    def _current_process(self) -> AgentProcess | None:
         """The simulated process, or None while the agent is not running."""
         self._network.scheduler.catch_up()
         return self._process
@@ -123,22 +123,22 @@ class EmbeddedAgent:
     @property
     def running(self) -> bool:
         """Whether the agent is running: it has neither failed nor left."""
-        return self.process is not None
+        return self._current_process is not None
 
     @property
     def tags(self) -> Mapping[str, str]:
         """The tags of its node. While the agent is not running, those for the next start."""
-        if self.process is None:
-            return self.config.initial_tags
-        return self.process.tags
+        if self._current_process is None:
+            return self._config.initial_tags
+        return self._current_process.tags
 
     @property
     def keyring(self) -> Keyring | None:
-        return self.config.keyring
+        return self._config.keyring
 
     @keyring.setter
     def keyring(self, keyring: Keyring | None) -> None:
-        self.config.keyring = keyring
+        self._config.keyring = keyring
 
     @property
     def latency(self) -> float:
@@ -151,16 +151,16 @@ class EmbeddedAgent:
     @property
     def connections(self) -> int:
         """The number of connections to its RPC."""
-        if self.process is None:
+        if self._current_process is None:
             return 0
-        return len(self.process.connections)
+        return len(self._current_process.connections)
 
     @property
     def log(self) -> list[str]:
         """The last 512 lines of its log, which starts with the first connection."""
-        if self.process is None:
+        if self._current_process is None:
             return []
-        return [line for _, line in self.process.log_lines]
+        return [line for _, line in self._current_process.log_lines]
 
     # -- RPC
 
@@ -168,7 +168,7 @@ class EmbeddedAgent:
         """Return an endpoint that connects to this agent in memory."""
         address = IPv4Address("TCP", str(self._host.address), 7373)
         auth_key = None
-        if not self.config.auth_key:
+        if not self._config.auth_key:
             auth_key = ""  # Ignore $SERF_RPC_AUTH, which is meant for real agents.
 
         scheduler = self._network.scheduler
@@ -200,14 +200,14 @@ class EmbeddedAgent:
 
     def _accept(self) -> ServerProtocol | None:
         """Return the protocol for a new connection, or None to refuse it."""
-        if self.process is None:
+        if self._current_process is None:
             return None
-        return ServerProtocol(self.process)
+        return ServerProtocol(self._current_process)
 
     def drop_connections(self) -> None:
         """Close all connections to its RPC. Clients can reconnect immediately."""
-        if self.process is not None:
-            self.process.close_connections(abort=True)
+        if self._current_process is not None:
+            self._current_process.close_connections(abort=True)
 
     def pause(self) -> None:
         """
@@ -216,14 +216,14 @@ class EmbeddedAgent:
         Other nodes get no answers either. After `EmbeddedCluster.failure_detection` seconds, they
         report it as failed.
         """
-        if self.process is not None and not self.process.paused:
-            self.process.pause(self._network.scheduler.seconds())
+        if self._current_process is not None and not self._current_process.paused:
+            self._current_process.pause(self._network.scheduler.seconds())
             self._network.failure_detector.schedule_check()
 
     def resume(self) -> None:
         """Let the agent continue, with all messages that it received during the pause."""
-        if self.process is not None and self.process.paused:
-            self.process.resume()
+        if self._current_process is not None and self._current_process.paused:
+            self._current_process.resume()
             self._network.reconnect()
             self._network.failure_detector.schedule_check()
 
@@ -235,11 +235,11 @@ class EmbeddedAgent:
             for no answer, or an awaitable of these. An exception is logged. Pass None to remove
             the function.
         """
-        self.config.query_handlers[name] = function
+        self._config.query_handlers[name] = function
 
     # -- called by the cluster
 
-    def start(self, pool: MembershipState, started_at: float) -> None:
+    def _start(self, pool: MembershipState, started_at: float) -> None:
         """Start a process, which is connected to the nodes of *pool*."""
         self._network.scheduler.catch_up()
         for port in self._ports:
@@ -247,7 +247,7 @@ class EmbeddedAgent:
                 Deferred.fromCoroutine(port.open()).addErrback(self._reopening_failed)
 
         self._process = AgentProcess(
-            self._network, self._host, self.config, pool, started_at, self._process_exited
+            self._network, self._host, self._config, pool, started_at, self._process_exited
         )
         self._process.start()
 
@@ -259,11 +259,8 @@ class EmbeddedAgent:
         for port in self._ports:
             Deferred.fromCoroutine(port.close())
 
-    def close_ports(self) -> Deferred[None]:
-        """Close all ports forever."""
-        return Deferred.fromCoroutine(self._close_ports())
-
     async def _close_ports(self) -> None:
+        """Close all ports forever."""
         ports = self._ports
         self._ports = []
         for port in ports:

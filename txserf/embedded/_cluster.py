@@ -90,7 +90,7 @@ class EmbeddedCluster:
         for number in range(1, nodes + 1):
             agent = self._create_agent(f"n{number}", {})
             # These agents seem to have run forever, so that their coordinates are known.
-            agent.start(self._network.default_pool, started_at=float("-inf"))
+            agent._start(self._network.default_pool, started_at=float("-inf"))
 
     def __repr__(self) -> str:
         return f"<EmbeddedCluster: {len(self._agents)} agents>"
@@ -155,7 +155,7 @@ class EmbeddedCluster:
         else:
             pool = MembershipState()
         agent = self._create_agent(name, tags)
-        agent.start(pool, self._scheduler.seconds())
+        agent._start(pool, self._scheduler.seconds())
         return agent
 
     def _create_agent(self, name: str, tags: Mapping[str, str]) -> EmbeddedAgent:
@@ -194,8 +194,8 @@ class EmbeddedCluster:
         The others notice this after `failure_detection` seconds, and report it a second later.
         """
         agent = self._get_agent(name)
-        if agent.process is not None:
-            agent.process.exit(abort=True)
+        if agent._current_process is not None:
+            agent._current_process.exit(abort=True)
 
     def recover(self, name: str) -> None:
         """
@@ -204,8 +204,8 @@ class EmbeddedCluster:
         It joins the others, with its first tags, and listens on the same ports as before.
         """
         agent = self._get_agent(name)
-        if agent.process is None:
-            agent.start(self._network.default_pool, self._scheduler.seconds())
+        if agent._current_process is None:
+            agent._start(self._network.default_pool, self._scheduler.seconds())
 
     def restart(self, name: str, tags: Mapping[str, str] | None = None) -> None:
         """
@@ -220,8 +220,8 @@ class EmbeddedCluster:
         agent = self._get_agent(name)
         if tags is not None:
             _check_tags(name, tags)
-            agent.config.initial_tags = dict(tags)
-        process = agent.process
+            agent._config.initial_tags = dict(tags)
+        process = agent._current_process
         if process is not None:
             process.broadcast_dead()
             process.exit(abort=False)
@@ -233,7 +233,7 @@ class EmbeddedCluster:
 
         :returns: a Deferred that fires when the agent has exited, after just over a second.
         """
-        process = self._get_agent(name).process
+        process = self._get_agent(name)._current_process
         if process is None:
             return succeed(None)
         process.activate()
@@ -313,7 +313,7 @@ class EmbeddedCluster:
         async def close_all() -> None:
             for agent in self._agents.values():
                 agent.drop_connections()
-                await agent.close_ports()
+                await agent._close_ports()
             for leaving in self._pending_leaves:
                 leaving.cancel()
 

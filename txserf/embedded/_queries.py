@@ -116,7 +116,7 @@ class IncomingQuery:
         def respond(_: object, payload: bytes | str) -> Deferred[None]:
             return maybeDeferred(self.respond, as_bytes(payload))
 
-        answer: object = handler(self.to_event(0).bound(respond))
+        answer: object = handler(self.to_event(0)._bound(respond))
         pending = as_deferred(answer)
         if pending is not None:
             answer = await pending

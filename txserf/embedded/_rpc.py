@@ -99,7 +99,7 @@ class RPCSession:
 
     async def _execute_key_command(self, name: str, key: str) -> Reply:
         error, summary = await send_key_command(self._process.network, self._process, name, key)
-        fields = summary.to_wire()
+        fields = summary._to_wire()
         if name != "list-keys":
             fields["Keys"] = None
         return Reply(error, pack(fields))
@@ -244,7 +244,7 @@ class RPCSession:
     def event_record(self, event: AgentEvent) -> Body:
         """Return the record of an event. If it is a query, the client can respond to it now."""
         if not isinstance(event, IncomingQuery):
-            return event.to_wire()
+            return event._to_wire()
 
         self._last_query_id += 1
         query_id = self._last_query_id
@@ -253,7 +253,7 @@ class RPCSession:
         scheduler = self._process.scheduler
         time_left = event.deadline - scheduler.seconds()
         scheduler.call_later(time_left, lambda: self._pending_queries.pop(query_id))
-        return event.to_event(query_id).to_wire()
+        return event.to_event(query_id)._to_wire()
 
     # -- events and queries
 
@@ -307,7 +307,7 @@ def _compile_filter(pattern: str) -> Pattern:
 
 
 def _members_reply(members: list[Member]) -> Reply:
-    records = [member.to_wire() for member in members]
+    records = [member._to_wire() for member in members]
     return Reply(body=pack({"Members": records}))
 
 

@@ -56,7 +56,7 @@ class CommandContext:
     async def execute(self, command: Command) -> int:
         """Connect, run the command, and return its exit code."""
         # Fail quickly if no agent is running, but reconnect after a connection is lost.
-        self.serf.set_backoff(MAX_RECONNECT_DELAY, max_retries=0)
+        self.serf._set_backoff(MAX_RECONNECT_DELAY, max_retries=0)
         connected = self.serf.when_connected(math.inf)
         connected.addCallbacks(
             callback=lambda _: self.enable_retries(),
@@ -86,7 +86,7 @@ class CommandContext:
 
     def enable_retries(self) -> None:
         """Keep trying until an agent answers. Without a timeout, show why that takes so long."""
-        self.serf.set_backoff(MAX_RECONNECT_DELAY)
+        self.serf._set_backoff(MAX_RECONNECT_DELAY)
         if self.timeout is None:
             self.log.level = LogLevel.warn
 

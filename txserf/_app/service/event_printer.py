@@ -41,13 +41,13 @@ class EventPrinter(Service):
         super().startService()
         self._stream.follow("user,query")
         enable_isolation_failover(self._serf)
-        self._serf.watcher.subscribe(self._subscriber)
+        self._serf._watcher.subscribe(self._subscriber)
 
     def stopService(self) -> None:
         """Stop writing."""
         super().stopService()
         self._stream.stop()
-        self._serf.watcher.unsubscribe(self._subscriber)
+        self._serf._watcher.unsubscribe(self._subscriber)
 
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         is_first = not self._tracker.members

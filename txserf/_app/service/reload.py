@@ -86,8 +86,8 @@ class Reloader(Service):
         """Apply a configuration. Nothing here can fail, because the loader checked it."""
         self._options.config = config
         if config.hosts:
-            self._router_service.serf.replace_hosts(config.hosts)
-            self._templates.serf.replace_hosts(config.hosts)  # views may have their own connection
+            self._router_service._serf._replace_hosts(config.hosts)
+            self._templates.serf._replace_hosts(config.hosts)  # views may have their own connection
 
         routes = config.router.routes()
         self._router_service.handler_timeout = config.handler_timeout or None

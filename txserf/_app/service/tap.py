@@ -139,7 +139,7 @@ def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
     else:  # scripts then receive an address that they can use
         ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
         serf = Serf([Host("127.0.0.1", port, "") for port in ports])
-    serf.set_backoff(MAX_RECONNECT_DELAY)
+    serf._set_backoff(MAX_RECONNECT_DELAY)
     return serf
 
 
@@ -157,7 +157,7 @@ def _bind_router(
         state=config.state,
         observer=metrics,
     )
-    service.failed = on_failure
+    service._on_failure = on_failure
     return service
 
 

@@ -62,13 +62,13 @@ class ClusterMonitor(Service):
         self._since = self.started_at
         self.stream.follow("user,query")
         self.view.startService()  # first, so that the view has every change before the clients
-        self.serf.watcher.subscribe(self._subscriber)
+        self.serf._watcher.subscribe(self._subscriber)
 
     def stopService(self) -> Deferred[None]:
         """Stop following the cluster."""
         super().stopService()
         self.stream.stop()
-        self.serf.watcher.unsubscribe(self._subscriber)
+        self.serf._watcher.unsubscribe(self._subscriber)
         return self.view.stopService()
 
     # -- the state
@@ -95,8 +95,8 @@ class ClusterMonitor(Service):
         this is when it last answered. Before the first connection, it is the start of the service.
         """
         stream = self.stream.current
-        if stream is not None and stream.lost_at is not None:
-            return stream.lost_at
+        if stream is not None and stream._lost_at is not None:
+            return stream._lost_at
         return self._since
 
     @property

@@ -194,7 +194,7 @@ class Metrics(Collector):
             yield self._members_by_status()
         yield self._events_by_type()
 
-        serf = self._service.serf
+        serf = self._service._serf
         yield _gauge_family(CONNECTED, serf.why_disconnected is None)
         yield _counter_family(CONNECTIONS, serf.connections)
         yield _counter_family(FAILOVERS, serf.failovers)

@@ -114,20 +114,13 @@ class ServiceEndpoint:
         """
 
         def connect_to(name: str, host: Host) -> Deferred[IProtocol]:
-            endpoint = host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
+            endpoint = host._make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
             return endpoint.connect(protocolFactory)
 
-        return self.try_members(connect_to)
-
-    def try_members(self, attempt: Callable[[str, Host], Deferred[T]]) -> Deferred[T]:
-        """
-        Call *attempt* with the name and host of each member until it connects. Return its result.
-
-        :meta private:
-        """
-        return Deferred.fromCoroutine(self._try_members(attempt))
+        return Deferred.fromCoroutine(self._try_members(connect_to))
 
     async def _try_members(self, attempt: Callable[[str, Host], Deferred[T]]) -> T:
+        """Call *attempt* with the name and host of each member until an attempt connects."""
         await self._view.when_ready()
         for name in tuple(self._avoid_until):
             if name not in self._view.members:

@@ -118,7 +118,7 @@ class ServiceAgent:
             response: Deferred[IResponse] = agent.request(method, member_uri, headers, bodyProducer)
             return response
 
-        return service_endpoint.try_members(send)
+        return Deferred.fromCoroutine(service_endpoint._try_members(send))
 
     def _endpoint_for(self, url_host: str, url_port: int) -> ServiceEndpoint:
         key = (url_host, url_port)
@@ -161,7 +161,7 @@ class _MemberEndpoint:
         if member is None or member.status != MemberStatus.ALIVE:
             return fail(ConnectError("it is no longer alive"))
 
-        endpoint = self._host.make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
+        endpoint = self._host._make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
         return endpoint.connect(protocolFactory).addCallback(self._connected)
 
     def _connected(self, protocol: Any) -> Any:

@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from functools import partial
 from inspect import isasyncgen, isawaitable, isgenerator, ismethod
-from typing import Protocol, cast
+from typing import cast
 
 import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from txserf._cluster.handlers.local_node import LocalNode
+from txserf._cluster.handlers.local_node import LocalNode, LocalNodeCache
 from txserf._cluster.handlers.scripts import run_script
 from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Event, MemberEvent, QueryEvent
+from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor
 from txserf._support.text import encodable
@@ -26,15 +27,21 @@ _log = Logger(namespace="txserf.handlers")
 RESPONSE_TYPES = (bytes, str)
 
 
-class Context(Protocol):
+class Context:
     """What a handler may need in addition to its event."""
+
+    def __init__(self, serf: Serf) -> None:
+        self._serf = serf
+        self.local_node_cache = LocalNodeCache(serf)
 
     @property
     def clock(self) -> IReactorTime:
         """The reactor, or the clock of a test."""
+        return self._serf.clock
 
     def local_node(self) -> Deferred[LocalNode]:
-        """Return the name and tags of the agent's node."""
+        """Return the name and tags of the agent's node. See `LocalNodeCache.get`."""
+        return Deferred.fromCoroutine(self.local_node_cache.get())
 
 
 @attrs.define(eq=False)

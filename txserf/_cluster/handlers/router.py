@@ -224,7 +224,7 @@ class Router(Generic[T]):
             other.serf = self._serf
 
     @property
-    def scripts(self) -> list[str]:
+    def _scripts(self) -> list[str]:
         """The shell commands of all scripts."""
         handlers = [route.handler for route in self._routes]
         commands = [handler.command for handler in handlers if isinstance(handler, ScriptHandler)]

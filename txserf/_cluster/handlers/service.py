@@ -9,12 +9,11 @@ from typing import Literal
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._cluster.handlers.dispatcher import Dispatcher
-from txserf._cluster.handlers.local_node import LocalNode, LocalNodeCache
+from txserf._cluster.handlers.handler import Context
 from txserf._cluster.handlers.observer import Observer, notify
 from txserf._cluster.handlers.routes import Routes
 from txserf._cluster.membership.isolation import enable_isolation_failover
@@ -35,16 +34,7 @@ _log = Logger(namespace="txserf.handlers")
 
 
 class RouterService(Service):
-    """
-    Runs the handlers of a router for the events of a cluster. See `Router.bind`.
-
-    :ivar serf: the connection to the agent.
-    :ivar clock: the source of time. It is available after the start.
-    :ivar failed: called with the reason if every agent refuses the RPC key, or an agent refuses the
-        stream. The service continues if a later connection succeeds.
-    """
-
-    clock: IReactorTime
+    """Runs the handlers of a router for the events of a cluster. See `Router.bind`."""
 
     def __init__(
         self,
@@ -61,8 +51,10 @@ class RouterService(Service):
         state: Path | None,
         observer: Observer,
     ) -> None:
-        self.serf = serf
-        self.failed: Callable[[BaseException], object] = lambda reason: None
+        self._serf = serf
+        # Called with the reason if every agent refuses the RPC key, or an agent refuses the stream.
+        # The service continues if a later connection succeeds.
+        self._on_failure: Callable[[BaseException], object] = lambda reason: None
         self._any_node = any_node
         self._check_routes(routes)
         self._drain_timeout = drain
@@ -76,10 +68,10 @@ class RouterService(Service):
 
         self._deduplicator = Deduplicator(serf, state)
         self._tracker = MemberTracker()
-        self._local_node = LocalNodeCache(serf)
+        self._context = Context(serf)
         self._dispatcher = Dispatcher(
             routes,
-            context=self,
+            context=self._context,
             deduplicator=self._deduplicator,
             concurrency=concurrency,
             timeout=timeout,
@@ -110,23 +102,22 @@ class RouterService(Service):
             # The previous `stopService` no longer has to wait. Queued events are still handled.
             self._drained.callback(None)
 
-        self.clock = self.serf.clock
-        if not self.serf.running:
-            self.serf.startService()
-        self.serf.close_hooks.append(self._delay_close)
+        if not self._serf.running:
+            self._serf.startService()
+        self._serf._close_hooks.append(self._delay_close)
 
-        enable_isolation_failover(self.serf)
+        enable_isolation_failover(self._serf)
         self._tracker = MemberTracker()
         self._subscribe()
 
     def _subscribe(self) -> None:
         self._stream.follow(self._dispatcher.routes.stream_filter)
-        self.serf.watcher.subscribe(self._subscriber)
+        self._serf._watcher.subscribe(self._subscriber)
 
     def _interval(self) -> Resync:
         """Return how often this service needs the members."""
         routes = self._dispatcher.routes
-        may_fail_over = bool(routes.stream_filter) and len(self.serf.hosts) > 1
+        may_fail_over = bool(routes.stream_filter) and len(self._serf.hosts) > 1
         if not routes.has_event_handlers and not may_fail_over:
             return math.inf
         if self._deduplicator.needs_polling:
@@ -137,7 +128,7 @@ class RouterService(Service):
         if snapshot.connection is not self._connection:
             self._connection = snapshot.connection
             _log.info("ready: handling events")
-        self._local_node.update(snapshot.stats)
+        self._context.local_node_cache.update(snapshot.stats)
         self._deduplicator.expire(snapshot)
 
         is_first = not self._tracker.members
@@ -167,7 +158,7 @@ class RouterService(Service):
         self._next_snapshot.fail(reason)
         if not isinstance(reason, Closed):
             _log.error("cannot follow the events: {reason}", reason=reason_text(reason))
-            self.failed(reason)
+            self._on_failure(reason)
 
     # -- stopping
 
@@ -186,7 +177,7 @@ class RouterService(Service):
             self._drained = Deferred()
             self._stopped = Deferred.fromCoroutine(self._drain_and_close())
 
-            self.serf.watcher.unsubscribe(self._subscriber)
+            self._serf._watcher.unsubscribe(self._subscriber)
             self._stream.stop()
             self._interrupted(Closed("the service of the router was stopped"))
             self._dispatcher.process_queues()
@@ -194,12 +185,12 @@ class RouterService(Service):
         return shield(self._stopped)
 
     async def _drain_and_close(self) -> None:
-        timer = self.clock.callLater(self._drain_timeout, self._dispatcher.abort)
+        timer = self._serf.clock.callLater(self._drain_timeout, self._dispatcher.abort)
         await self._drained
         if timer.active():
             timer.cancel()
 
-        self.serf.close_hooks.remove(self._delay_close)
+        self._serf._close_hooks.remove(self._delay_close)
         if self.running:  # the service was started again in the meantime
             return
 
@@ -216,7 +207,8 @@ class RouterService(Service):
     async def _delay_close(self) -> None:
         """Keep the `Serf` open for the last handlers, if this service is stopped along with it."""
         if self.running and self.in_progress:
-            await deferLater(self.clock, 0)  # a MultiService stops all its services in one turn
+            # A MultiService stops all its services in one turn.
+            await deferLater(self._serf.clock, 0)
         if self._is_draining:
             await shield(self._drained)
 
@@ -255,7 +247,7 @@ class RouterService(Service):
 
     def _check_routes(self, routes: Routes) -> None:
         if not self._any_node:
-            routes.require_one_node(self.serf.hosts)
+            routes.require_one_node(self._serf.hosts)
 
     @property
     def concurrency(self) -> int:
@@ -317,15 +309,11 @@ class RouterService(Service):
         stream = self._stream.current
         if stream is not None and stream.error is not None:
             return reason_text(stream.error)
-        if self.serf.why_disconnected:
-            return self.serf.why_disconnected
+        if self._serf.why_disconnected:
+            return self._serf.why_disconnected
         if not self._stream.is_active or self._connection is None:
             return "not subscribed"
         return None
-
-    def local_node(self) -> Deferred[LocalNode]:
-        """Return the name and tags of the agent's node. See `LocalNodeCache.get`."""
-        return Deferred.fromCoroutine(self._local_node.get())
 
     def when_active(self, timeout: float | None = None) -> Deferred[None]:
         """
@@ -340,7 +328,7 @@ class RouterService(Service):
         if not self.running:
             message = "the service of the router is not running; call startService() first"
             return fail(Disconnected(message))
-        if self.serf.state is SerfState.CLOSED:
+        if self._serf.state is SerfState.CLOSED:
             return fail(Closed("the Serf of this router is closed"))
 
         async def wait() -> None:
@@ -350,4 +338,4 @@ class RouterService(Service):
                 await self._stream.current.when_active(math.inf)
 
         waiting = Deferred.fromCoroutine(wait())
-        return self.serf.add_timeout(waiting, timeout, f"{self!r}: not subscribed")
+        return self._serf._add_timeout(waiting, timeout, f"{self!r}: not subscribed")

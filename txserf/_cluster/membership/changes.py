@@ -78,7 +78,7 @@ class Changes(EndlessFeed[Change]):
         if not self._was_read() and not self._ended:
             what = "ClusterView: the members were not read"
             try:
-                await self._serf.add_timeout(self._readers.wait(), None, what)
+                await self._serf._add_timeout(self._readers.wait(), None, what)
             except RequestTimeout:
                 if not self._was_read():  # otherwise, the view's filter has matched no member
                     raise
@@ -91,13 +91,13 @@ class Changes(EndlessFeed[Change]):
 
     _stop_receiving = stop
 
-    def put(self, change: Change) -> None:
+    def _put(self, change: Change) -> None:
         """Deliver a change."""
         if self._buffer_grows:
             self._resize_buffer(max(self._limit or 0, 2 * self._count_members()))
         self._deliver(change)
 
-    def finish(self, reason: SerfError) -> None:
+    def _finish(self, reason: SerfError) -> None:
         """End the iteration after the buffered changes. A normal stop is not an error."""
         self._unsubscribe(self)
         if isinstance(reason, Closed):
@@ -125,7 +125,7 @@ class ChangeCallback:
         self._merge_threshold: int | None = None
         self._draining = False
 
-    def put(self, change: Change) -> None:
+    def _put(self, change: Change) -> None:
         """Call the function with this change, after the changes before it."""
         self._queue.append(change)
         self._drain()

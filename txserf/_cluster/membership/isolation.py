@@ -52,9 +52,9 @@ def enable_isolation_failover(serf: Serf) -> IsolationDetector:
 
     :returns: the detector that checks every snapshot from now on. A `Serf` has only one.
     """
-    if not isinstance(serf.watcher.checker, IsolationDetector):
-        serf.watcher.checker = IsolationDetector(serf)
-    return serf.watcher.checker
+    if not isinstance(serf._watcher.checker, IsolationDetector):
+        serf._watcher.checker = IsolationDetector(serf)
+    return serf._watcher.checker
 
 
 @attrs.define
@@ -210,18 +210,18 @@ class IsolationDetector:
             return
 
         connection._multiplexer.isolated_since = self._healthy_at
-        if self.isolated and self._serf.pinned_by:
+        if self.isolated and self._serf._pinned_by:
             return  # A stream would lose the events that this agent catches up on later.
         if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
             return
 
-        others = await self._serf.stats_of_other_agents()
+        others = await self._serf._stats_of_other_agents()
         self._searched_at = self._serf.clock.seconds()
         better_hosts = [host for host, stats in others if _reaches_cluster(stats)]
         if not better_hosts:
             return
 
-        await self._serf.when_safe_to_switch()
+        await self._serf._when_safe_to_switch()
         if self._standalone and connection.is_open:
             members = await self._serf.members()
             if len(_names_with(MemberStatus.ALIVE, members)) > 1:
@@ -229,7 +229,7 @@ class IsolationDetector:
         if connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
-            self._serf.switch_to(better_hosts[0], reason)
+            self._serf._switch_to(better_hosts[0], reason)
 
 
 def _reaches_cluster(stats: Stats) -> bool:

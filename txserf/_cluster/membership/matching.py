@@ -67,13 +67,13 @@ class MemberMatcher:
 
     def matches_patterns(self, member: Member) -> bool:
         for tag, pattern in self.patterns.items():
-            value = member.status if tag is None else member.get_tag(tag)
+            value = member.status if tag is None else member._get_tag(tag)
             if value is None or not pattern.fullmatch(value):
                 return False
         return True
 
     def matches_predicates(self, member: Member) -> bool:
-        return all(predicate(member.get_tag(tag)) for tag, predicate in self.predicates.items())
+        return all(predicate(member._get_tag(tag)) for tag, predicate in self.predicates.items())
 
 
 def _compile(label: str, text: str) -> re.Pattern[str]:

@@ -68,7 +68,7 @@ class ChangeNotifier:
             change, listeners = self._queue.popleft()
             for listener in listeners:
                 if listener in self.listeners:
-                    listener.put(change)
+                    listener._put(change)
 
         self._waiters.fire(None)
 
@@ -83,7 +83,7 @@ class ChangeNotifier:
 
         def end() -> None:
             for iterator in iterators:
-                iterator.finish(reason)
+                iterator._finish(reason)
             waiters.fail(reason)
             ended.callback(None)
 

@@ -130,7 +130,7 @@ class ClusterView(Service):
         return shield(Deferred.fromCoroutine(self._stop_after_routers(self.parent)))
 
     async def _stop_after_routers(self, parent: Service) -> None:
-        for hook in list(self.serf.close_hooks):
+        for hook in list(self.serf._close_hooks):
             await hook()
         if not parent.running:  # the parent may have been started again
             await self._stop()
@@ -141,7 +141,7 @@ class ClusterView(Service):
             return succeed(None)
         self._stopped = True
 
-        self.serf.watcher.unsubscribe(self._subscriber)
+        self.serf._watcher.unsubscribe(self._subscriber)
         return self._interrupted(Closed("this ClusterView was stopped"))
 
     def close(self) -> Deferred[None]:
@@ -220,18 +220,14 @@ class ClusterView(Service):
     @property
     def stale(self) -> bool:
         """Whether the members may be out of date, as after the loss of the agent."""
-        return self.trust is Trust.STALE
+        return self._trust is Trust.STALE
 
     @property
-    def trust(self) -> Trust:
-        """
-        How far the members can be trusted now.
-
-        :meta private:
-        """
+    def _trust(self) -> Trust:
+        """How far the members can be trusted now."""
         if not self._ready:
             return Trust.STALE
-        return trust_in(self.serf.watcher.current, self._isolation)
+        return trust_in(self.serf._watcher.current, self._isolation)
 
     @property
     def isolated(self) -> bool:
@@ -321,17 +317,13 @@ class ClusterView(Service):
             return self
 
         waiting = Deferred.fromCoroutine(ready())
-        return self.serf.add_timeout(waiting, timeout, "ClusterView: the members were not read")
+        return self.serf._add_timeout(waiting, timeout, "ClusterView: the members were not read")
 
-    def when_trusted(self, level: Trust) -> Deferred[None]:
-        """
-        Wait until `trust` has at least this level, even if the view is stopped in the meantime.
-
-        :meta private:
-        """
+    def _when_trusted(self, level: Trust) -> Deferred[None]:
+        """Wait until `_trust` has at least this level, even if the view is stopped meanwhile."""
 
         async def wait() -> None:
-            while self.trust < level:
+            while self._trust < level:
                 with suppress(SerfError):  # the watcher has logged the error, and tries again
                     await self._notifier.next_update()
 
@@ -403,7 +395,7 @@ class ClusterView(Service):
             if not callable(count):
                 progress += f" of {count}"
             message = f"wait_for: {progress} members matched within {timeout} s"
-            raise self.serf.timeout_error(message)
+            raise self.serf._timeout_error(message)
 
         if timeout is None:
             return Deferred.fromCoroutine(wait(ready_timeout=None))
@@ -473,7 +465,7 @@ class ClusterView(Service):
         """Start the view if it is not running."""
         self._check_open()
         if not self._ready:
-            self.serf.watcher.subscribe(self._subscriber)
+            self.serf._watcher.subscribe(self._subscriber)
             self._notifier.flush_soon()  # there may be changes from before the last stop
         super().startService()
 

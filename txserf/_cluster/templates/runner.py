@@ -201,9 +201,9 @@ class TemplateRunner:
             required = max(runner.required_trust for runner in group)
             if busy:
                 await busy[0].when_updated()
-            elif self.view.trust < required:
+            elif self.view._trust < required:
                 self._log_hold_once()
-                await self.view.when_trusted(required)
+                await self.view._when_trusted(required)
             else:
                 return
 

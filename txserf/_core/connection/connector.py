@@ -38,7 +38,7 @@ def connect_to(
 ) -> Deferred[IProtocol]:
     """Connect the protocol that *build* returns. A custom endpoint may fail with any error."""
     try:
-        return host.make_endpoint(reactor_or_global(reactor), timeout).connect(_Builder(build))
+        return host._make_endpoint(reactor_or_global(reactor), timeout).connect(_Builder(build))
     except Exception:
         return fail()
 

@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 from urllib.parse import unquote
 
 import attrs
+from msgspec import UNSET, UnsetType
 from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.python.reflect import safe_repr
 
@@ -42,7 +43,7 @@ def _repr_key(key: str | None) -> str:
     return "'***'"
 
 
-@attrs.frozen
+@attrs.frozen(init=False)
 class Host:
     """
     The address of an agent's RPC.
@@ -53,10 +54,25 @@ class Host:
     :ivar endpoint: an ``IStreamClientEndpoint`` that replaces address and port.
     """
 
-    address: str = attrs.Factory(lambda: constant.DEFAULT_HOST)
-    port: int = attrs.Factory(lambda: constant.DEFAULT_PORT)
-    auth_key: str | None = attrs.field(default=None, repr=_repr_key)
-    endpoint: IStreamClientEndpoint | None = attrs.field(default=None, kw_only=True, repr=safe_repr)
+    address: str
+    port: int
+    auth_key: str | None = attrs.field(repr=_repr_key)
+    endpoint: IStreamClientEndpoint | None = attrs.field(kw_only=True, repr=safe_repr)
+
+    @hides_arguments
+    def __init__(
+        self,
+        address: str | UnsetType = UNSET,
+        port: int | UnsetType = UNSET,
+        auth_key: str | None = None,
+        *,
+        endpoint: IStreamClientEndpoint | None = None,
+    ) -> None:
+        if address is UNSET:
+            address = constant.DEFAULT_HOST
+        if port is UNSET:
+            port = constant.DEFAULT_PORT
+        self.__attrs_init__(address, port, auth_key, endpoint=endpoint)
 
     def __attrs_post_init__(self) -> None:
         # These messages hide everything that may be an RPC key in the wrong place.
@@ -82,7 +98,7 @@ class Host:
             return _endpoint_label(self.endpoint)
         return address_label(self.address, self.port)
 
-    def make_endpoint(self, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
+    def _make_endpoint(self, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
         """Return an endpoint for this host. Your own endpoint ignores *timeout*."""
         if self.endpoint is not None:
             return self.endpoint
@@ -100,10 +116,6 @@ class Host:
         if version == 4:
             return TCP4ClientEndpoint(reactor, self.address, self.port, timeout)
         return TCP6ClientEndpoint(reactor, self.address, self.port, timeout)
-
-
-# The arguments of an invalid host never appear in a traceback.
-Host.__init__ = hides_arguments(Host.__init__)  # type: ignore[method-assign]
 
 
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
@@ -243,7 +255,7 @@ def parse_hosts(
 
 def _with_default_key(host: Host, key: str | None) -> Host:
     if host.auth_key is None:
-        return attrs.evolve(host, auth_key=key)
+        return Host(host.address, host.port, key, endpoint=host.endpoint)
     return host
 
 

@@ -91,7 +91,7 @@ def read_event(packed: bytes) -> Event:
 
 def read_log_line(packed: bytes) -> LogLine:
     """Decode a record of ``monitor``."""
-    return LogLine.parse(_read_log_record(packed).line)
+    return LogLine._parse(_read_log_record(packed).line)
 
 
 def read_coordinate(packed: bytes) -> Coordinate | None:

@@ -76,7 +76,7 @@ class Tags(dict[str, str]):
 
 
 class _Value(Struct, frozen=True, gc=False):
-    def to_wire(self) -> dict[str, Any]:
+    def _to_wire(self) -> dict[str, Any]:
         """Return the value in the form that an agent sends, for the embedded agent."""
         record: dict[str, Any] = msgspec.to_builtins(self, builtin_types=(bytes,), order="sorted")
         for name, value in record.items():
@@ -143,12 +143,8 @@ class Member(_Value, frozen=True, kw_only=True):
         """The tags. You cannot change them, but ``dict(member.tags)`` is a copy."""
         return Tags(self._tags)
 
-    def get_tag(self, name: str) -> str | None:
-        """
-        Return the value of one tag, or None. Unlike `tags`, this does not copy all of them.
-
-        :meta private:
-        """
+    def _get_tag(self, name: str) -> str | None:
+        """Return the value of one tag, or None. Unlike `tags`, this does not copy all of them."""
         return self._tags.get(name)
 
     @property
@@ -246,9 +242,9 @@ class MemberEvent(Struct, frozen=True, gc=False):
         """Return plain data for ``json.dumps()``."""
         return {"type": self.type, "members": [member.as_dict() for member in self.members]}
 
-    def to_wire(self) -> dict[str, Any]:
+    def _to_wire(self) -> dict[str, Any]:
         """Return the event in the form that an agent sends, for the embedded agent."""
-        return {"Event": self.type, "Members": [member.to_wire() for member in self.members]}
+        return {"Event": self.type, "Members": [member._to_wire() for member in self.members]}
 
 
 class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True, gc=True):
@@ -285,7 +281,7 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
             answered before. It fails with `ConnectionLost` if the connection that delivered the
             query is lost.
         """
-        responder = self.__dict__.get("responder")
+        responder = self.__dict__.get("_responder")
         if responder is None:
             raise AssertionError(
                 "this QueryEvent was not received from an agent, so it cannot be answered"
@@ -293,10 +289,10 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
         accepted: Deferred[None] = responder(self.id, payload)
         return accepted
 
-    def bound(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
+    def _bound(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
         """Make `respond` call *responder(id, payload)*, and return this query."""
         # The responder is not a field, so that it does not count when queries are compared.
-        self.__dict__["responder"] = responder
+        self.__dict__["_responder"] = responder
         return self
 
 
@@ -366,7 +362,7 @@ class LogLine:
     text: str = ""
 
     @classmethod
-    def parse(cls, line: str) -> LogLine:
+    def _parse(cls, line: str) -> LogLine:
         """Split a line into its parts."""
         match = re.fullmatch(_LOG_LINE, line)
         if match is None:
@@ -379,7 +375,11 @@ class LogLine:
 
 
 class Ack(Struct, frozen=True, gc=False, tag_field="Type", tag="ack"):
-    """The confirmation of a node that it has received the query."""
+    """
+    The confirmation of a node that it has received the query.
+
+    :ivar node: the name of the node.
+    """
 
     node: str = field(name="From")
 
@@ -389,7 +389,12 @@ ERROR_PREFIX = b"txserf-error: "
 
 
 class Answer(_Value, frozen=True, tag_field="Type", tag="response"):
-    """The answer of a node to the query."""
+    """
+    The answer of a node to the query.
+
+    :ivar node: the name of the node.
+    :ivar payload: the answer, as bytes.
+    """
 
     node: str = field(name="From")
     payload: bytes = field(name="Payload", default=b"")
@@ -490,6 +495,6 @@ def coordinate_to_wire(coordinate: Coordinate | None) -> dict[str, Any]:
     if coordinate is None:
         coordinate = Coordinate(error=0.0, height=0.0)
 
-    fields = coordinate.to_wire()
+    fields = coordinate._to_wire()
     fields["Vec"] = list(coordinate.vec) or None
     return {"Coord": fields, "Ok": is_known}

@@ -277,7 +277,7 @@ class _ScriptLog:
         self._busy_for = 0.0
 
     def record_received(self, record: Mapping[str, Any]) -> None:
-        line = LogLine.parse(record["Log"])
+        line = LogLine._parse(record["Log"])
         self._lines += 1
         if self._lines <= commands.REPLAYED_LINES:
             self.progress += 1

@@ -84,7 +84,7 @@ class DurableStream:
     def _open(self) -> None:
         stream = self.current = self._serf.stream(self._filter, gaps=True)
         if not self._pins_agent:
-            self._serf.pinned_by.discard(stream)
+            self._serf._pinned_by.discard(stream)
 
         self._replacing.cancel()
         if self._streams:
@@ -93,7 +93,7 @@ class DurableStream:
 
         self._streams[stream] = Counter()
         stream.add_callback(partial(self._received, stream))
-        stream.finished.addCallback(lambda _: self._ended(stream))
+        stream._finished.addCallback(lambda _: self._ended(stream))
 
     async def _replace_with(self, stream: EventStream) -> None:
         await stream.when_active(math.inf)

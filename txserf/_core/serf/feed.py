@@ -26,8 +26,6 @@ class Feed(Generic[T]):
 
     :param buffer: how many items may wait for a slow callback or reader before the oldest is
         discarded.
-    :ivar finished: a Deferred of None, which fires at the end. The feed may then still have items
-        for its readers.
     """
 
     def __init__(self, buffer: int | None) -> None:
@@ -41,13 +39,9 @@ class Feed(Generic[T]):
         )
         self._readers: Waiters[None] = Waiters()
         self._ended = False
-        self.finished: Deferred[None] = Deferred()
+        # Fires at the end. The feed may then still have items for its readers.
+        self._finished: Deferred[None] = Deferred()
         self._error: BaseException | None = None
-
-    @property
-    def dropped(self) -> int:
-        """The number of items that were discarded because the buffer was full."""
-        return self._dropped + self._chain.dropped
 
     @property
     def unreadable(self) -> int:
@@ -139,7 +133,7 @@ class Feed(Generic[T]):
             self._items.clear()
             self._chain.close()
         self._readers.fire(None)
-        self.finished.callback(None)
+        self._finished.callback(None)
 
     def _stop_receiving(self) -> None:
         """Stop, because a callback has raised `StopReceiveData`."""
@@ -155,6 +149,11 @@ class Feed(Generic[T]):
 
 class EndlessFeed(Feed[T]):
     """A feed that continues until it is stopped, unlike a query."""
+
+    @property
+    def dropped(self) -> int:
+        """The number of items that were discarded because the buffer was full."""
+        return self._dropped + self._chain.dropped
 
     def add_callback(self, *functions: Callback[T]) -> Self:
         """

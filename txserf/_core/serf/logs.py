@@ -16,6 +16,8 @@ class LogStream(Stream[LogLine]):
     The lines of the agent's log at or above a level, in order; see `Serf.monitor`.
 
     Iterate over them with ``async for``, or add callbacks.
+
+    :ivar level: the lowest level, such as ``INFO``.
     """
 
     def __init__(self, session: Session, guard: ScriptGuard, level: str, buffer: int) -> None:

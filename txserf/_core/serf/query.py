@@ -241,6 +241,8 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
     connection is lost; the ``result`` of that error contains the answers so far. Other errors are
     `Closed`, `Overloaded` and `RequestTimeout`. With ``expect="all"``, it also fails with
     `RpcError` if the agent cannot list the members.
+
+    :ivar name: the name of the query.
     """
 
     def __init__(

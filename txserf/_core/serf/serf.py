@@ -108,7 +108,7 @@ class Serf(Service):
     ) -> None:
         self._state = SerfState.IDLE
         self._state_listeners = StateListeners()
-        self.session = Session(
+        self._session = Session(
             parse_hosts(hosts, auth_key=auth_key),
             reconnect=True,
             reactor=reactor,
@@ -118,13 +118,13 @@ class Serf(Service):
             report_state=self._set_state,
         )
         # Routers add a function that waits for their last handlers, which can still make calls.
-        self.close_hooks: list[Callable[[], Awaitable[None]]] = []
+        self._close_hooks: list[Callable[[], Awaitable[None]]] = []
         # When an isolation ends, the agent catches up on missed events. A switch to another agent
         # would lose those events, so we stay with an isolated agent while these streams are open.
-        self.pinned_by: set[EventStream] = set()
-        self._script_guard = ScriptGuard(self.session)
-        self.watcher = MemberWatcher(self)  # for views and routers; not public API
-        self._advertiser = Advertiser(self.session, self.watcher)
+        self._pinned_by: set[EventStream] = set()
+        self._script_guard = ScriptGuard(self._session)
+        self._watcher = MemberWatcher(self)
+        self._advertiser = Advertiser(self._session, self._watcher)
 
     def __repr__(self) -> str:
         return f"<Serf: {self.factory._summary}>"
@@ -134,7 +134,7 @@ class Serf(Service):
     def startService(self) -> None:
         """Start connecting."""
         super().startService()
-        self.session.connect()
+        self._session.connect()
 
     def stopService(self) -> Deferred[None]:
         """Close the connection; see `close`."""
@@ -148,14 +148,14 @@ class Serf(Service):
             self._set_state(SerfState.CLOSED)
             return
 
-        for hook in list(self.close_hooks):
+        for hook in list(self._close_hooks):
             await hook()
         if not self.running:
             self._set_state(SerfState.CLOSED)
             # Both at the same time, because each waits a second for an agent that is gone.
             await gatherResults([self._advertiser.close(), self._script_guard.close()])
         if self._state is SerfState.CLOSED:
-            await self.session.disconnect()
+            await self._session.disconnect()
 
     def close(self) -> Deferred[None]:
         """
@@ -195,9 +195,9 @@ class Serf(Service):
             return fail(Closed("this Serf is closed"))
 
         self._ensure_started()
-        self.session.connect()  # the factory may have given up
-        connected = self.session.factory.when_connected().addCallback(lambda _: self)
-        return self.session.add_timeout(connected, timeout, "not connected")
+        self._session.connect()  # the factory may have given up
+        connected = self._session.factory.when_connected().addCallback(lambda _: self)
+        return self._session.add_timeout(connected, timeout, "not connected")
 
     # The state
 
@@ -247,7 +247,7 @@ class Serf(Service):
     @property
     def factory(self) -> SerfClientFactory:
         """The connection factory. Its attributes, such as ``maxDelay``, control the backoff."""
-        return self.session.factory
+        return self._session.factory
 
     @property
     def clock(self) -> IReactorTime:
@@ -257,14 +257,14 @@ class Serf(Service):
         As with all interfaces of Twisted, mypy needs the plugin mypy-zope to accept calls of its
         methods.
         """
-        return self.session.clock
+        return self._session.clock
 
     @property
     def why_disconnected(self) -> str | None:
         """The reason why there is no connection, or None if there is one."""
         if self.factory.open_connection is not None:
             return None
-        failures = failures_text(self.session.last_failures)
+        failures = failures_text(self._session.last_failures)
         if failures:
             return f"not connected: {failures}"
         return "not connected"
@@ -509,10 +509,10 @@ class Serf(Service):
         if expect == "all":
             filters = member_filters(values)
 
-        query = Query(self.session, values, expected_count, timeout)
+        query = Query(self._session, values, expected_count, timeout)
         try:
             self._ensure_started()
-            self.session.check_capacity(1 + len(filters))
+            self._session.check_capacity(1 + len(filters))
         except (Closed, Overloaded) as error:
             query._finish(error)
         else:
@@ -567,10 +567,10 @@ class Serf(Service):
         buffer = _check_buffer("stream", buffer)
 
         self._ensure_started()
-        self.session.check_capacity()
-        stream: EventStream = EventStream(self.session, self._script_guard, values, buffer, gaps)
-        self.pinned_by.add(stream)
-        stream.finished.addCallback(lambda _: self.pinned_by.discard(stream))
+        self._session.check_capacity()
+        stream: EventStream = EventStream(self._session, self._script_guard, values, buffer, gaps)
+        self._pinned_by.add(stream)
+        stream._finished.addCallback(lambda _: self._pinned_by.discard(stream))
         return stream
 
     def monitor(self, level: str = "INFO", *, buffer: int | None = None) -> LogStream:
@@ -593,8 +593,8 @@ class Serf(Service):
         buffer = _check_buffer("monitor", buffer)
 
         self._ensure_started()
-        self.session.check_capacity()
-        return LogStream(self.session, self._script_guard, log_level, buffer)
+        self._session.check_capacity()
+        return LogStream(self._session, self._script_guard, log_level, buffer)
 
     # Gossip keys
 
@@ -675,67 +675,41 @@ class Serf(Service):
 
         Wire: ``stop`` for a stream that does not exist.
         """
-        seq = self.session.next_seq()
+        seq = self._session.next_seq()
         return self._call(commands.STOP, timeout, Ping, seq=seq).result
 
     # For the other packages of txserf
 
-    def replace_hosts(self, hosts: tuple[Host, ...]) -> None:
-        """
-        Use these hosts and their RPC keys from the next connection on.
-
-        :meta private:
-        """
+    def _replace_hosts(self, hosts: tuple[Host, ...]) -> None:
+        """Use these hosts and their RPC keys from the next connection on."""
         self.factory.hosts = hosts
 
-    def set_backoff(self, max_delay: float, max_retries: int | None = None) -> None:
-        """
-        Limit the seconds between two rounds over the hosts, and the number of further rounds.
-
-        :meta private:
-        """
+    def _set_backoff(self, max_delay: float, max_retries: int | None = None) -> None:
+        """Limit the seconds between two rounds over the hosts, and the number of further rounds."""
         self.factory.maxDelay = max_delay
         self.factory.maxRetries = max_retries
 
-    def stats_of_other_agents(self) -> Deferred[list[tuple[Host, Stats]]]:
-        """
-        Return the ``stats`` of the other hosts that answer, in the order of a failover.
+    def _stats_of_other_agents(self) -> Deferred[list[tuple[Host, Stats]]]:
+        """Return the ``stats`` of the other hosts that answer, in the order of a failover."""
+        return Deferred.fromCoroutine(stats_of_other_agents(self._session))
 
-        :meta private:
-        """
-        return Deferred.fromCoroutine(stats_of_other_agents(self.session))
+    def _switch_to(self, host: Host, reason: SerfError) -> None:
+        """Drop the connection because of *reason*, and try *host* next."""
+        self._session.switch_to(host, reason)
 
-    def switch_to(self, host: Host, reason: SerfError) -> None:
-        """
-        Drop the connection because of *reason*, and try *host* next.
-
-        :meta private:
-        """
-        self.session.switch_to(host, reason)
-
-    def when_safe_to_switch(self) -> Deferred[None]:
-        """
-        Wait until the agent would survive the end of all streams; see `ScriptGuard`.
-
-        :meta private:
-        """
+    def _when_safe_to_switch(self) -> Deferred[None]:
+        """Wait until the agent would survive the end of all streams; see `ScriptGuard`."""
         return self._script_guard.when_safe()
 
-    def add_timeout(self, deferred: Deferred[_T], timeout: float | None, what: str) -> Deferred[_T]:
-        """
-        Limit a wait; see `Session.add_timeout`.
+    def _add_timeout(
+        self, deferred: Deferred[_T], timeout: float | None, what: str
+    ) -> Deferred[_T]:
+        """Limit a wait; see `Session.add_timeout`."""
+        return self._session.add_timeout(deferred, timeout, what)
 
-        :meta private:
-        """
-        return self.session.add_timeout(deferred, timeout, what)
-
-    def timeout_error(self, message: str) -> RequestTimeout:
-        """
-        Return an error that also says why there is no connection.
-
-        :meta private:
-        """
-        return self.session.timeout_error(message)
+    def _timeout_error(self, message: str) -> RequestTimeout:
+        """Return an error that also says why there is no connection."""
+        return self._session.timeout_error(message)
 
     # Internals
 
@@ -758,20 +732,20 @@ class Serf(Service):
         if command.args:
             values = command.typed_arguments(arguments)
         if timeout is None:
-            timeout = self.session.timeout
+            timeout = self._session.timeout
         else:
             timeout = check_seconds(timeout, f"{command.name}: timeout")
 
         try:
             self._ensure_started()
-            self.session.check_capacity()
+            self._session.check_capacity()
         except (Closed, Overloaded) as error:
-            call = call_class(self.session, command, values, None)
+            call = call_class(self._session, command, values, None)
             call.lost(error)
             return call
 
-        call = call_class(self.session, command, values, timeout)
-        self.session.submit([call])
+        call = call_class(self._session, command, values, timeout)
+        self._session.submit([call])
         return call
 
 

@@ -99,7 +99,7 @@ class Subscription(Exchange):
             if type(record) is QueryEvent:
                 # Only the connection that delivered a query can answer it.
                 assert self.connection is not None
-                record = record.bound(partial(self._respond, self.connection))
+                record = record._bound(partial(self._respond, self.connection))
             records.append(record)
         self._on_records(*records)
 
@@ -259,8 +259,7 @@ class EventStream(Stream[T]):
     Iterate over them with ``async for``, or add callbacks. ``async with`` stops the stream at the
     end of the block.
 
-    :ivar lost_at: the start of the current `Gap`, in seconds of the reactor's clock. None while
-        events arrive, and without ``gaps=True``.
+    :ivar type: the filter, such as ``user:deploy``.
     """
 
     def __init__(
@@ -274,7 +273,8 @@ class EventStream(Stream[T]):
         super().__init__(session, guard, commands.STREAM, values, buffer)
         self.type: str = values["Type"]
         self._report_gaps = gaps
-        self.lost_at: float | None = None
+        # The start of the current `Gap`. None while events arrive, and without `gaps`.
+        self._lost_at: float | None = None
 
         session.submit([self._subscription])
 
@@ -292,8 +292,8 @@ class EventStream(Stream[T]):
         super()._activated()
 
     def _interrupted(self, gap_start: float) -> None:
-        if self._report_gaps and self.lost_at is None:
-            self.lost_at = gap_start
+        if self._report_gaps and self._lost_at is None:
+            self._lost_at = gap_start
         super()._interrupted(gap_start)
 
     def _records_received(self, *records: T) -> None:
@@ -305,7 +305,7 @@ class EventStream(Stream[T]):
         super()._failed(reason)
 
     def _deliver_gap(self) -> None:
-        if self.lost_at is not None:
-            gap: Any = Gap(self.lost_at, self._session.clock.seconds())
-            self.lost_at = None
+        if self._lost_at is not None:
+            gap: Any = Gap(self._lost_at, self._session.clock.seconds())
+            self._lost_at = None
             self._deliver(gap)
