@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import weakref
-from collections.abc import Iterator
 from typing import Any
 
-import pytest
 from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Agent, Endpoint
+from tests.fakes import Agent, Endpoint, case
 from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
@@ -20,7 +20,6 @@ from txserf.errors import AuthenticationError, SerfError
 # The name is a pattern that gives ``members-filtered`` its own connection.
 ARGUMENTS = {"name": "n[12]", "node": "n1", "addresses": ["n2"], "level": "INFO", "key": "k"}
 MORE_ARGUMENTS = {"auth_key": "wrong", "seq": 1, "id": 1}
-FAULTS = ["missing key", "wrong key", "closes first", "closes after handshake", "closes at request"]
 
 
 def serve(agent: Agent, fault: str) -> bool:
@@ -58,30 +57,43 @@ def submit(session: Session, command: Command, outcomes: list[Any]) -> weakref.r
     return weakref.ref(call.result)
 
 
-@pytest.fixture
-def no_garbage_collector() -> Iterator[None]:
-    gc.disable()
-    yield
-    gc.enable()
+class RetryTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        # Without the collector, a reference cycle keeps a result alive, so that the test sees it.
+        gc.disable()
+        self.addCleanup(gc.enable)
 
+    def assert_every_command_ends(self, fault: str) -> None:
+        is_refused = fault.endswith("key")
+        error_type = AuthenticationError if is_refused else SerfError
+        for command, reconnect in itertools.product(commands.TABLE, (True, False)):
+            with case(command.name, reconnect):
+                clock = Clock()
+                endpoint = Endpoint(clock=clock)
+                session = Session([endpoint], reconnect=reconnect, reactor=clock)
+                if fault == "wrong key":
+                    session.factory.auth_key = "wrong"
+                outcomes: list[Any] = []
+                result = submit(session, command, outcomes)
+                run(clock, endpoint, fault, seconds=5)
 
-@pytest.mark.usefixtures("no_garbage_collector")
-@pytest.mark.parametrize("reconnect", [True, False])
-@pytest.mark.parametrize("fault", FAULTS)
-def test_every_command_ends_after_a_few_connections(fault: str, reconnect: bool) -> None:
-    is_refused = fault.endswith("key")
-    for command in commands.TABLE:
-        clock = Clock()
-        endpoint = Endpoint(clock=clock)
-        session = Session([endpoint], reconnect=reconnect, reactor=clock)
-        if fault == "wrong key":
-            session.factory.auth_key = "wrong"
-        outcomes: list[Any] = []
-        result = submit(session, command, outcomes)
-        run(clock, endpoint, fault, seconds=5)
+                (outcome,) = outcomes
+                if command is not commands.HANDSHAKE:  # most of these agents accept it
+                    self.assertTrue(issubclass(outcome, error_type), outcome)
+                self.assertLessEqual(endpoint.attempts, 14 if reconnect and not is_refused else 2)
+                self.assertIsNone(result(), "an unhandled failure would not be logged")
 
-        (outcome,) = outcomes
-        if command is not commands.HANDSHAKE:  # most of these agents accept it
-            assert issubclass(outcome, AuthenticationError if is_refused else SerfError)
-        assert endpoint.attempts <= (14 if reconnect and not is_refused else 2), command.name
-        assert result() is None, f"an unhandled failure of {command.name} would not be logged"
+    def test_every_command_ends_if_the_key_is_missing(self) -> None:
+        self.assert_every_command_ends("missing key")
+
+    def test_every_command_ends_if_the_key_is_wrong(self) -> None:
+        self.assert_every_command_ends("wrong key")
+
+    def test_every_command_ends_if_the_agent_closes_immediately(self) -> None:
+        self.assert_every_command_ends("closes first")
+
+    def test_every_command_ends_if_the_agent_closes_after_the_handshake(self) -> None:
+        self.assert_every_command_ends("closes after handshake")
+
+    def test_every_command_ends_if_the_agent_closes_at_the_request(self) -> None:
+        self.assert_every_command_ends("closes at request")

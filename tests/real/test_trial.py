@@ -1,0 +1,58 @@
+"""The Protocol and its factory on real agents. trial also checks that the reactor is left clean."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import Any
+
+from twisted.internet.defer import DeferredQueue
+from twisted.trial.unittest import TestCase
+
+from tests.agents import cluster, new_encrypt_key
+from txserf import SerfClientFactory, SerfProtocol
+
+
+class Subscriber(SerfProtocol):
+    """Subscribes to user events on every connection."""
+
+    factory: SubscriberFactory
+
+    def connectionMade(self) -> None:
+        subscribed = self.call("stream", {"Type": "user"}, on_record=self.factory.events.put)
+        subscribed.addCallback(lambda _: self.factory.subscribers.put(self))
+
+
+class SubscriberFactory(SerfClientFactory):
+    protocol = Subscriber
+
+    def __init__(self, hosts: str, auth_key: str) -> None:
+        super().__init__(hosts, auth_key=auth_key)
+        self.subscribers: DeferredQueue[Subscriber] = DeferredQueue()
+        self.events: DeferredQueue[Any] = DeferredQueue()
+
+
+class RealAgentTests(TestCase):
+    __test__ = False  # pytest ignores this class, because trial has to start the reactor itself
+
+    def setUp(self) -> None:
+        stack = ExitStack()
+        self.addCleanup(stack.close)
+        self.agents = stack.enter_context(cluster(2, rpc_auth="s3cret", encrypt=new_encrypt_key()))
+        self.hosts = ",".join(agent.rpc for agent in self.agents)
+
+    async def test_a_stream_continues_on_the_next_agent(self) -> None:
+        factory = SubscriberFactory(self.hosts, auth_key="s3cret")
+        self.addCleanup(factory.disconnect)
+        factory.start()
+
+        first = await factory.subscribers.get()
+        self.assertEqual(first.host, self.agents[0].rpc)
+        await first.call("event", {"Name": "deploy", "Payload": b"v1"})
+        self.assertEqual((await factory.events.get())["Payload"], b"v1")
+
+        self.agents[0].kill()
+
+        second = await factory.subscribers.get()
+        self.assertEqual(second.host, self.agents[1].rpc)
+        await second.call("event", {"Name": "deploy", "Payload": b"v2"})
+        self.assertEqual((await factory.events.get())["Payload"], b"v2")
