@@ -119,6 +119,17 @@ class DuplicateTests(RouterCase):
             self.deploy_on_new_cluster(state, nodes=1, after=0)
         self.assertEqual(len(self.received), 3)
 
+    def test_a_single_node_that_has_just_joined_a_cluster_skips_a_replay(self) -> None:
+        cluster = EmbeddedCluster(self.clock, nodes=1)
+        serf = Serf(cluster.endpoints(), reactor=self.clock)
+        deduplicator = Deduplicator(serf, None)
+        deduplicator.mark_started(DEPLOY)
+        cluster.add("n2")
+
+        is_duplicate = Deferred.fromCoroutine(deduplicator.is_duplicate(DEPLOY))
+        cluster.settle(self.clock)
+        self.assertTrue(self.successResultOf(is_duplicate))
+
 
 DEPLOY = UserEvent("deploy", b"s3cret", 5)
 

@@ -246,6 +246,15 @@ class WaitTests(SerfCase):
         self.advance(0.1)
         self.successResultOf(stopped)
 
+    def test_a_warning_says_why_the_log_of_the_agent_cannot_be_read(self) -> None:
+        log = Log(self)
+        stopped = self.stream.stop()
+        self.answer_stats()
+        self.endpoint.refuse()
+        self.agent.reply(self.expect_request("stop").seq)
+        self.successResultOf(stopped)
+        self.assertRegex(log.texts[-1], "cannot wait for the agent's scripts: .*connection refused")
+
     def test_a_silent_agent_is_given_up_after_a_second(self) -> None:
         stopped = self.stream.stop()
         self.expect_request("stats")

@@ -78,8 +78,7 @@ class StateFile:
         """Return the events and the members. Skip lines that a crash has left incomplete."""
         keys = []
         members: set[int] = set()
-        self._file.seek(0)
-        for line in self._file.readall().splitlines():
+        for line in self._file.readall().splitlines():  # opening the file has read its header
             match = _EVENT_LINE.fullmatch(line)
             if match:
                 keys.append(EventKey(ltime=int(match[1]), checksum=int(match[2])))
