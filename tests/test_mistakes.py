@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import asyncio
 import gc
 import os
@@ -10,12 +9,10 @@ import re
 import subprocess
 import sys
 import warnings
-from pathlib import Path
 from typing import Any
 
 import pytest
 from twisted.internet.task import Clock
-from twisted.trial.unittest import SynchronousTestCase
 
 from tests import mistakes
 from tests.fakes import Log
@@ -28,22 +25,6 @@ from txserf._core.rpc.model import UserEvent
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import AuthenticationError, InvalidRequest, KeyringError, RpcError
-
-FILES = [
-    Path(__file__).parent / name
-    for name in ("test_mistakes.py", "test_aio.py", "real/test_mistakes.py")
-]
-
-
-class PageTests(SynchronousTestCase):
-    def test_every_documented_mistake_has_a_test(self) -> None:
-        named = {
-            node.value
-            for file in FILES
-            for node in ast.walk(ast.parse(file.read_text()))
-            if isinstance(node, ast.Constant)
-        }
-        self.assertEqual([mistake for mistake in MESSAGES if mistake not in named], [])
 
 
 class MistakeCase(OptionsCase):

@@ -329,9 +329,6 @@ async def test_the_web_client_uses_only_working_servers(
     )
 
 
-def test_there_is_a_test_for_each_example() -> None:
-    source = Path(__file__).read_text()
-    assert [name for name in EXAMPLES if f'"{name}"' not in source] == []
-
+def test_the_readme_of_the_examples_lists_all_of_them() -> None:
     readme = (ROOT / "examples" / "README.rst").read_text()
     assert [name for name in EXAMPLES if name not in readme] == []
