@@ -7,7 +7,7 @@ import pickle
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.client.client_case import ClientCase
-from tests.fakes import MEMBERS, Agent, Endpoint, Log, body_of, header, reply, user_event
+from tests.fakes import MEMBERS, Agent, Endpoint, Log, body_of, case, header, reply, user_event
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Host
 from txserf.errors import (
@@ -352,20 +352,24 @@ class OrderTests(ClientCase):
 class AuthenticationRequiredTests(ClientCase):
     def test_a_filter_on_a_dedicated_connection_moves_to_the_next_host(self) -> None:
         for reconnect in (False, True):
-            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
-            waiting = self.make_client(auto_reconnect=reconnect).members(Name="n[0-9]").request()
-            agent = self.hosts[0].accept_and_handshake()
-            dedicated = self.hosts[0].accept_and_handshake()
-            dedicated.reply(
-                dedicated.expect_request("members-filtered").seq, error="Authentication required"
-            )
-            dedicated.finish_closing()
-            agent.reply(agent.read_requests()[0].seq, error="Authentication required")
-            agent.finish_closing()
-            self.hosts[1].accept_and_handshake()
-            dedicated = self.hosts[1].accept_and_handshake()
-            dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
-            self.assertTrue(self.successResultOf(waiting).is_success)
+            with case(reconnect):
+                self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
+                waiting = (
+                    self.make_client(auto_reconnect=reconnect).members(Name="n[0-9]").request()
+                )
+                agent = self.hosts[0].accept_and_handshake()
+                dedicated = self.hosts[0].accept_and_handshake()
+                dedicated.reply(
+                    dedicated.expect_request("members-filtered").seq,
+                    error="Authentication required",
+                )
+                dedicated.finish_closing()
+                agent.reply(agent.read_requests()[0].seq, error="Authentication required")
+                agent.finish_closing()
+                self.hosts[1].accept_and_handshake()
+                dedicated = self.hosts[1].accept_and_handshake()
+                dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
+                self.assertTrue(self.successResultOf(waiting).is_success)
 
     def test_all_sent_commands_move_to_the_next_host(self) -> None:
         waiting = self.make_client().event(Name="e").members().request()
@@ -381,15 +385,18 @@ class AuthenticationRequiredTests(ClientCase):
 
     def test_a_request_fails_if_all_hosts_require_a_key(self) -> None:
         for reconnect in (False, True):
-            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
-            waiting = self.make_client(auto_reconnect=reconnect).members().request()
-            for host in self.hosts:
-                agent = host.accept_and_handshake()
-                agent.reply(agent.expect_request("members").seq, error="Authentication required")
-                agent.finish_closing()
-            self.error_of(waiting, AuthenticationError)
-            self.clock.advance(1000)
-            self.assertEqual([host.attempts for host in self.hosts], [1, 1])
+            with case(reconnect):
+                self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
+                waiting = self.make_client(auto_reconnect=reconnect).members().request()
+                for host in self.hosts:
+                    agent = host.accept_and_handshake()
+                    agent.reply(
+                        agent.expect_request("members").seq, error="Authentication required"
+                    )
+                    agent.finish_closing()
+                self.error_of(waiting, AuthenticationError)
+                self.clock.advance(1000)
+                self.assertEqual([host.attempts for host in self.hosts], [1, 1])
 
 
 class FilterTests(ClientCase):
@@ -397,17 +404,18 @@ class FilterTests(ClientCase):
 
     def test_an_invalid_filter_fails_only_its_command(self) -> None:
         for reconnect in (False, True):
-            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
-            client, shared = self.connect_client(auto_reconnect=reconnect)
-            waiting = client.members(Name="(").stats().request()
-            shared.reply(shared.expect_request("stats").seq, {})
-            self.hosts[0].accept_and_handshake().lose()
-            shared.send(*(header(request.seq) for request in shared.read_requests()))
-            filtered, stats = self.successResultOf(waiting)
-            self.assertIn("regular expression", filtered.error)
-            self.assertTrue(stats.is_success)
-            self.assertFalse(shared.closed_by_client)
-            self.assertEqual(self.hosts[0].attempts, 2)
+            with case(reconnect):
+                self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
+                client, shared = self.connect_client(auto_reconnect=reconnect)
+                waiting = client.members(Name="(").stats().request()
+                shared.reply(shared.expect_request("stats").seq, {})
+                self.hosts[0].accept_and_handshake().lose()
+                shared.send(*(header(request.seq) for request in shared.read_requests()))
+                filtered, stats = self.successResultOf(waiting)
+                self.assertIn("regular expression", filtered.error)
+                self.assertTrue(stats.is_success)
+                self.assertFalse(shared.closed_by_client)
+                self.assertEqual(self.hosts[0].attempts, 2)
 
     def test_disconnect_fails_a_filter_that_is_still_connecting(self) -> None:
         for accepted in (False, True):

@@ -21,7 +21,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from tests.fakes import Endpoint
+from tests.fakes import Endpoint, case
 from tests.properties import given
 from txserf import Client, InvalidRequest, Serf, constant
 from txserf._core.connection.hosts import Host, Hosts, parse_hosts
@@ -117,12 +117,12 @@ def visible_text(hosts: Any) -> str:
 class HostListTests(SynchronousTestCase):
     def test_every_form_of_an_entry_is_parsed(self) -> None:
         for hosts, expected in VALID:
-            with self.subTest(hosts):
+            with case(hosts):
                 self.assertEqual(list(parse_hosts(hosts, {})), expected)
 
     def test_an_error_shows_the_entry_without_its_key(self) -> None:
         for hosts, text in INVALID:
-            with self.subTest(hosts):
+            with case(hosts):
                 error = self.assertRaises(InvalidHostURL, parse_hosts, hosts, {})
                 self.assertTrue(str(error).startswith(text), str(error))
                 self.assertNotIn("s3cret", visible_text(hosts))
@@ -152,9 +152,10 @@ class HostListTests(SynchronousTestCase):
             ),
         ]
         for hosts, environ, expected in cases:
-            self.assertEqual(list(parse_hosts(hosts, environ)), expected)
-            self.patch(os, "environ", environ)
-            self.assertEqual(list(parse_hosts(hosts)), expected)
+            with case(hosts, environ):
+                self.assertEqual(list(parse_hosts(hosts, environ)), expected)
+                self.patch(os, "environ", environ)
+                self.assertEqual(list(parse_hosts(hosts)), expected)
 
     def test_the_default_port_can_be_changed(self) -> None:
         self.patch(constant, "DEFAULT_PORT", 7400)
@@ -180,7 +181,7 @@ class HostTests(SynchronousTestCase):
         for name, values in invalid_values.items():
             for value in values:
                 fields = {name: value}
-                with self.subTest(fields):
+                with case(fields):
                     error = self.assertRaises(InvalidHostURL, Host, **fields)
                     self.assertNotIn("s3cret", str(error))
 
@@ -214,7 +215,8 @@ class HostTests(SynchronousTestCase):
             ("::1", TCP6ClientEndpoint),
             ("db.example", HostnameEndpoint),
         ):
-            self.assertIsInstance(Host(address)._make_endpoint(reactor, 5.0), endpoint_type)
+            with case(address, endpoint_type):
+                self.assertIsInstance(Host(address)._make_endpoint(reactor, 5.0), endpoint_type)
 
 
 class AuthKeyTests(SynchronousTestCase):

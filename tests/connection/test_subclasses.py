@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import itertools
 import os
 from collections.abc import Callable
@@ -12,7 +13,7 @@ from twisted.internet.protocol import Protocol, ReconnectingClientFactory
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Agent, Log, Reactor
+from tests.fakes import Agent, Log, Reactor, case
 from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
 from txserf._core.connection import connector as failover
 
@@ -129,15 +130,15 @@ class HookTests(SynchronousTestCase):
     def assertSeesTheCallsOfTwisted(self, way: str, hosts: str) -> None:
         self.patch(os, "environ", {"SERF_RPC_AUTH": "k", "SERF_RPC_ADDR": hosts})
         cases = itertools.product(REACTIONS, (True, False), (None, 0, 2), (OUTCOMES, OUTCOMES[2:]))
-        for case in cases:
-            reaction, calls_super, retries, outcomes = case
+        for values in cases:
+            reaction, calls_super, retries, outcomes = values
             react = REACTIONS[reaction]
             ours = make_factory((SerfClientFactory, SerfProtocol), react, calls_super)
             theirs = make_factory((ReconnectingClientFactory, Protocol), react, calls_super)
             self.assertEqual(
                 self.record(ours, way, retries, outcomes),
                 self.record(theirs, "connectTCP", retries, outcomes),
-                case,
+                values,
             )
 
     def test_with_start_a_subclass_sees_the_calls_of_twisted(self) -> None:
@@ -267,29 +268,31 @@ class MissingSuperTests(SynchronousTestCase):
             lambda: Reactor().connectTCP("127.0.0.1", 7400, Factory()),
             lambda: Agent(Client()),
         ):
-            error = self.assertRaises(TypeError, connect)
-            self.assertIn("__init__() has to call its base class", str(error))
+            with case(inspect.getsource(connect)):
+                error = self.assertRaises(TypeError, connect)
+                self.assertIn("__init__() has to call its base class", str(error))
 
     def test_a_missing_call_of_connection_lost_is_logged_and_nothing_hangs(self) -> None:
         log = Log(self)
         for way in ("start", "connectTCP"):
-            reactor = Reactor()
-            factory = SerfClientFactory("127.0.0.1", reactor=reactor)
-            factory.protocol = Forgetful
-            if way == "start":
-                factory.start()
-            else:
-                reactor.connectTCP("127.0.0.1", 7373, factory)
+            with case(way):
+                reactor = Reactor()
+                factory = SerfClientFactory("127.0.0.1", reactor=reactor)
+                factory.protocol = Forgetful
+                if way == "start":
+                    factory.start()
+                else:
+                    reactor.connectTCP("127.0.0.1", 7373, factory)
 
-            for _ in range(2):
-                agent = reactor.connectors[-1].accept()
-                agent.answer_handshake()
-                call = self.successResultOf(factory.when_connected()).call("members")
-                log.events.clear()
-                agent.lose()
-                self.failureResultOf(call, ConnectionLost)
-                self.assertIn(self.MESSAGE, log.texts, way)
-                reactor.advance(1)
+                for _ in range(2):
+                    agent = reactor.connectors[-1].accept()
+                    agent.answer_handshake()
+                    call = self.successResultOf(factory.when_connected()).call("members")
+                    log.events.clear()
+                    agent.lose()
+                    self.failureResultOf(call, ConnectionLost)
+                    self.assertIn(self.MESSAGE, log.texts, way)
+                    reactor.advance(1)
 
     def test_without_a_factory_the_next_heartbeat_finds_it(self) -> None:
         log = Log(self)

@@ -8,6 +8,7 @@ from decimal import Decimal
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.fakes import case
 from tests.properties import given, settings
 from txserf._core.rpc.arguments import anchor_pattern, timeout_to_nanoseconds
 from txserf._support.checks import check_positive_int, check_seconds
@@ -42,20 +43,22 @@ class AnchorPatternTests(SynchronousTestCase):
         anchored = anchor_pattern(pattern)
         # ``query`` uses a pattern unchanged, and ``members-filtered`` adds its own anchors.
         for sent in (anchored, f"^{anchored}$"):
-            try:
-                original = compile_pattern(pattern)
-            except BadPattern:
-                self.assertRaises(BadPattern, compile_pattern, sent)
-            else:
-                expected = original._compiled.fullmatch(text) is not None
-                self.assertEqual(compile_pattern(sent).matches(text), expected)
+            with case(sent):
+                try:
+                    original = compile_pattern(pattern)
+                except BadPattern:
+                    self.assertRaises(BadPattern, compile_pattern, sent)
+                else:
+                    expected = original._compiled.fullmatch(text) is not None
+                    self.assertEqual(compile_pattern(sent).matches(text), expected)
 
 
 class SecondsTests(SynchronousTestCase):
     def test_ints_and_floats_become_floats(self) -> None:
         for value in (0, 0.0, 1, 2.5, 1e9, math.inf):
-            self.assertEqual(check_seconds(value, "timeout"), value)
-            self.assertIs(type(check_seconds(value, "timeout")), float)
+            with case(value):
+                self.assertEqual(check_seconds(value, "timeout"), value)
+                self.assertIs(type(check_seconds(value, "timeout")), float)
 
     def test_the_error_for_an_invalid_value_names_the_argument(self) -> None:
         for value in (
@@ -72,19 +75,21 @@ class SecondsTests(SynchronousTestCase):
             Decimal(5),
             5j,
         ):
-            error = self.assertRaises(InvalidRequest, check_seconds, value, "connect_timeout")
-            self.assertEqual(
-                str(error),
-                f"connect_timeout must be a number of seconds, not {value!r}",
-                repr(value),
-            )
+            with case(value):
+                error = self.assertRaises(InvalidRequest, check_seconds, value, "connect_timeout")
+                self.assertEqual(
+                    str(error),
+                    f"connect_timeout must be a number of seconds, not {value!r}",
+                    repr(value),
+                )
 
 
 class PositiveIntTests(SynchronousTestCase):
     def test_the_error_for_an_invalid_value_names_the_argument(self) -> None:
         for value in (0, -1, True, 1.0, "1", None):
-            error = self.assertRaises(InvalidRequest, check_positive_int, value, "buffer")
-            self.assertEqual(str(error), f"buffer must be an int of at least 1, not {value!r}")
+            with case(value):
+                error = self.assertRaises(InvalidRequest, check_positive_int, value, "buffer")
+                self.assertEqual(str(error), f"buffer must be an int of at least 1, not {value!r}")
 
 
 class NanosecondsTests(SynchronousTestCase):
@@ -95,10 +100,11 @@ class NanosecondsTests(SynchronousTestCase):
 
     def test_timeouts_out_of_range_are_rejected(self) -> None:
         for value in (0, 0.0009, 1e10, math.inf):
-            error = self.assertRaises(InvalidRequest, timeout_to_nanoseconds, value)
-            self.assertEqual(
-                str(error), f"query: timeout must be from 0.001 s to 4611686018 s, not {value}"
-            )
+            with case(value):
+                error = self.assertRaises(InvalidRequest, timeout_to_nanoseconds, value)
+                self.assertEqual(
+                    str(error), f"query: timeout must be from 0.001 s to 4611686018 s, not {value}"
+                )
 
 
 class DidYouMeanTests(SynchronousTestCase):

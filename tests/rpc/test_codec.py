@@ -9,7 +9,7 @@ import msgspec
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import header, split_at
+from tests.fakes import case, header, split_at
 from tests.properties import given
 from txserf import constant
 from txserf._core.rpc import codec
@@ -67,9 +67,10 @@ class FramerTests(SynchronousTestCase):
         closed.close()
 
         for framer in (failed, closed):
-            self.assertIsInstance(framer.failure, ProtocolError)
-            self.assertEqual(framer.feed(codec.pack(3)), [])
-            self.assertEqual(framer.buffered, 0)
+            with case(framer):
+                self.assertIsInstance(framer.failure, ProtocolError)
+                self.assertEqual(framer.feed(codec.pack(3)), [])
+                self.assertEqual(framer.buffered, 0)
 
     def test_the_limit_applies_only_to_an_incomplete_object(self) -> None:
         framer = codec.Framer(52)
@@ -87,11 +88,12 @@ class FramerTests(SynchronousTestCase):
             b"\xdf\xff\xff\xff\xff",
             b"\xdd\xff\xff\xff\xff" * 99,
         ):
-            tracemalloc.start()
-            framer = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
-            framer.feed(length_prefix)
-            self.assertLess(tracemalloc.get_traced_memory()[1], 200_000)
-            tracemalloc.stop()
+            with case(length_prefix):
+                tracemalloc.start()
+                framer = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
+                framer.feed(length_prefix)
+                self.assertLess(tracemalloc.get_traced_memory()[1], 200_000)
+                tracemalloc.stop()
 
 
 class ReaderTests(SynchronousTestCase):
@@ -110,7 +112,8 @@ class ReaderTests(SynchronousTestCase):
     def test_a_wrong_shape_raises_a_short_printable_error(self) -> None:
         bodies: list[object] = [{}, [], {"Name": 1}, {"Name": None}, "Name"]
         for body in bodies:
-            self.assertRaises(ProtocolError, self.read, codec.pack(body))
+            with case(body):
+                self.assertRaises(ProtocolError, self.read, codec.pack(body))
 
         hostile_name = "\x1b[31m\n" + "x" * 999
         with self.assertRaises(ProtocolError) as caught:
@@ -120,7 +123,8 @@ class ReaderTests(SynchronousTestCase):
 
     def test_nesting_that_would_overflow_the_stack_is_refused(self) -> None:
         for read in (self.read, codec.read_map):
-            self.assertRaises(ProtocolError, read, b"\x81\xa1a" * 1_000_000 + b"\x80")
+            with case(read):
+                self.assertRaises(ProtocolError, read, b"\x81\xa1a" * 1_000_000 + b"\x80")
 
     @given(st.binary())
     def test_random_bytes_raise_only_protocol_error(self, data: bytes) -> None:
@@ -139,14 +143,16 @@ class ReaderTests(SynchronousTestCase):
 class HeaderTests(SynchronousTestCase):
     def test_the_order_of_the_keys_does_not_matter(self) -> None:
         for record in ({"Error": "no", "Seq": 2**64 - 1}, {"Seq": 2**64 - 1, "Error": "no"}):
-            packed = codec.pack(record)
-            self.assertTrue(codec.is_header(packed))
-            self.assertEqual(codec.read_header(packed), codec.Header(2**64 - 1, "no"))
+            with case(record):
+                packed = codec.pack(record)
+                self.assertTrue(codec.is_header(packed))
+                self.assertEqual(codec.read_header(packed), codec.Header(2**64 - 1, "no"))
 
     def test_a_body_is_not_a_header(self) -> None:
         bodies: list[object] = [{}, {"Num": 1}, {"Adjustment": 1.0, "Error": 1.5}, [], "Error"]
         for body in bodies:
-            self.assertFalse(codec.is_header(codec.pack(body)))
+            with case(body):
+                self.assertFalse(codec.is_header(codec.pack(body)))
 
 
 class RequestTests(SynchronousTestCase):
@@ -156,8 +162,9 @@ class RequestTests(SynchronousTestCase):
 
     def test_text_is_packed_as_str_and_bytes_as_bin(self) -> None:
         for length in (1, 32, 300, 70_000):
-            self.assertIn(codec.pack("a" * length)[0], (0xA1, 0xD9, 0xDA, 0xDB))
-            self.assertIn(codec.pack(b"a" * length)[0], (0xC4, 0xC5, 0xC6))
+            with case(length):
+                self.assertIn(codec.pack("a" * length)[0], (0xA1, 0xD9, 0xDA, 0xDB))
+                self.assertIn(codec.pack(b"a" * length)[0], (0xC4, 0xC5, 0xC6))
 
     def test_the_packer_still_works_after_an_error(self) -> None:
         self.assertRaises(UnicodeEncodeError, codec.pack, {"a": "\ud800"})

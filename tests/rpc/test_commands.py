@@ -12,7 +12,7 @@ import msgpack
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import DONE, answer
+from tests.fakes import DONE, answer, case
 from tests.properties import given, settings
 from txserf import constant
 from txserf._core.client.client import Client
@@ -138,16 +138,17 @@ class TableTests(SynchronousTestCase):
 
     def test_the_signatures_of_client_match_the_table(self) -> None:
         for command in commands.TABLE:
-            if command is commands.MEMBERS:
-                continue  # `Client.members` without a filter; members-filtered covers the method
-            parameters = client_parameters(command)
-            self.assertEqual(set(parameters), {arg.name for arg in command.args}, command.name)
-            for arg in command.args:
-                default = parameters[arg.name].default
-                if arg.required:
-                    self.assertIs(default, inspect.Parameter.empty, (command.name, arg.name))
-                else:
-                    self.assertEqual(default, arg.default, (command.name, arg.name))
+            with case(command.name):
+                if command is commands.MEMBERS:
+                    continue  # `Client.members` without a filter; members-filtered covers it
+                parameters = client_parameters(command)
+                self.assertEqual(set(parameters), {arg.name for arg in command.args}, command.name)
+                for arg in command.args:
+                    default = parameters[arg.name].default
+                    if arg.required:
+                        self.assertIs(default, inspect.Parameter.empty, (command.name, arg.name))
+                    else:
+                        self.assertEqual(default, arg.default, (command.name, arg.name))
 
     def test_the_shapes_of_the_responses_match_serf(self) -> None:
         def names_where(predicate: Callable[[Command], object]) -> str:
@@ -182,25 +183,28 @@ class ArgumentTests(SynchronousTestCase):
         for command in commands.TABLE:
             for arg in command.args:
                 for value, expected in INVALID[arg.kind]:
-                    text = self.error_message(
-                        command, {**REQUIRED.get(command.name, {}), arg.name: value}
-                    )
-                    self.assertEqual(text, f"{command.name}: {arg.name} {expected}")
+                    with case(command.name, arg.name, value):
+                        text = self.error_message(
+                            command, {**REQUIRED.get(command.name, {}), arg.name: value}
+                        )
+                        self.assertEqual(text, f"{command.name}: {arg.name} {expected}")
 
     def test_the_error_for_a_missing_argument_names_it(self) -> None:
         for command in commands.TABLE:
-            required = REQUIRED.get(command.name, {})
-            self.assertEqual({arg.name for arg in command.args if arg.required}, set(required))
-            for name in required:
-                given = {other: value for other, value in required.items() if other != name}
-                self.assertEqual(
-                    self.error_message(command, given), f"{command.name}: {name} is missing"
-                )
+            with case(command.name):
+                required = REQUIRED.get(command.name, {})
+                self.assertEqual({arg.name for arg in command.args if arg.required}, set(required))
+                for name in required:
+                    given = {other: value for other, value in required.items() if other != name}
+                    self.assertEqual(
+                        self.error_message(command, given), f"{command.name}: {name} is missing"
+                    )
 
     def test_the_error_for_an_unknown_argument_suggests_a_similar_one(self) -> None:
         for name in ("payload", "Pyload", "PAYLOAD"):
-            text = self.error_message(commands.EVENT, {"Name": "e", name: b""})
-            self.assertEqual(text, f"event: unknown argument {name!r} (did you mean Payload?)")
+            with case(name):
+                text = self.error_message(commands.EVENT, {"Name": "e", name: b""})
+                self.assertEqual(text, f"event: unknown argument {name!r} (did you mean Payload?)")
 
     def test_the_error_for_a_lone_surrogate_names_the_argument(self) -> None:
         for command, values, name in (
@@ -209,8 +213,9 @@ class ArgumentTests(SynchronousTestCase):
             (commands.JOIN, {"Existing": ["\ud800"]}, "Existing"),
             (commands.EVENT, {"Name": "e", "Payload": "\ud800"}, "Payload"),
         ):
-            with self.assertRaisesRegex(InvalidRequest, f"^{command.name}: {name} "):
-                command.body(check_arguments(command, **values))
+            with case(command.name, values):
+                with self.assertRaisesRegex(InvalidRequest, f"^{command.name}: {name} "):
+                    command.body(check_arguments(command, **values))
 
     def test_a_subclass_of_str_is_converted_to_str(self) -> None:
         for command, name, value, plain in (
@@ -220,13 +225,14 @@ class ArgumentTests(SynchronousTestCase):
             (commands.JOIN, "Existing", [Color.RED, "b"], ("red", "b")),
             (commands.TAGS, "Tags", {Color.RED: Color.RED, "b": "c"}, {"red": "red", "b": "c"}),
         ):
-            values = check_arguments(command, **{name: value})
-            self.assertEqual(repr(values[name]), repr(plain), name)
+            with case(command.name, name):
+                values = check_arguments(command, **{name: value})
+                self.assertEqual(repr(values[name]), repr(plain), name)
 
-            on_wire: object = plain
-            if isinstance(plain, tuple):
-                on_wire = list(plain)
-            self.assertEqual(sent_body(command, **{name: value})[name], on_wire)
+                on_wire: object = plain
+                if isinstance(plain, tuple):
+                    on_wire = list(plain)
+                self.assertEqual(sent_body(command, **{name: value})[name], on_wire)
 
     def test_the_payload_limit_is_read_on_every_call(self) -> None:
         check_arguments(commands.EVENT, Payload=b"x" * 1024)
@@ -311,9 +317,10 @@ class MayCloseTests(SynchronousTestCase):
             "\\(x\\)",
         )
         for name in plain:
-            self.assertFalse(self.may_close(Name=name), name)
-            self.assertFalse(self.may_close(Status=name), name)
-            self.assertFalse(self.may_close(Tags={"role": name}), name)
+            with case(name):
+                self.assertFalse(self.may_close(Name=name))
+                self.assertFalse(self.may_close(Status=name))
+                self.assertFalse(self.may_close(Tags={"role": name}))
 
     @given(
         st.lists(
@@ -330,9 +337,10 @@ class MayCloseTests(SynchronousTestCase):
     def test_filters_that_may_not_compile_do_not_share_a_connection(self) -> None:
         risky = r"( [ a{2 * + a** \ (?=x) a|* \1 a?+ a) ()* \a (?i:a) é".split()
         for name in [*risky, "\udcff", "(" * 900 + "a" + ")" * 900]:
-            self.assertTrue(self.may_close(Name=name), name)
-            self.assertTrue(self.may_close(Status=name), name)
-            self.assertTrue(self.may_close(Tags={"fine": "x", "role": name}), name)
+            with case(name):
+                self.assertTrue(self.may_close(Name=name))
+                self.assertTrue(self.may_close(Status=name))
+                self.assertTrue(self.may_close(Tags={"fine": "x", "role": name}))
 
 
 class ReplyTests(SynchronousTestCase):
@@ -357,15 +365,16 @@ class ReplyTests(SynchronousTestCase):
             (commands.INSTALL_KEY, keys, KeyringError, {"reply": reply}),
             (commands.LIST_KEYS, keys, KeyringError, {"reply": reply}),
         ):
-            packed = None
-            if body is not None:
-                packed = codec.pack(body)
+            with case(command.name, body):
+                packed = None
+                if body is not None:
+                    packed = codec.pack(body)
 
-            error = command.make_error("no", packed)
-            self.assertEqual(type(error), error_type)
-            self.assertEqual(error.command, command.name)
-            self.assertEqual(error.message, "no")
-            self.assertEqual({name: getattr(error, name) for name in data}, data)
+                error = command.make_error("no", packed)
+                self.assertEqual(type(error), error_type)
+                self.assertEqual(error.command, command.name)
+                self.assertEqual(error.message, "no")
+                self.assertEqual({name: getattr(error, name) for name in data}, data)
 
     def test_a_keyring_error_quotes_the_first_node(self) -> None:
         for messages, expected in (
@@ -373,10 +382,17 @@ class ReplyTests(SynchronousTestCase):
             ({"n1": "bad"}, "list-keys: failed (n1: bad)"),
             ({"n2": "worse", "n1": "bad", "n3": ""}, "list-keys: failed (n1: bad, and 2 more)"),
         ):
-            body = {"Messages": messages, "Keys": None, "NumNodes": 3, "NumErr": 1, "NumResp": 3}
-            error = commands.LIST_KEYS.make_error("failed", codec.pack(body))
-            self.assertEqual(str(error), expected)
-            self.assertEqual(error.message, "failed")
+            with case(messages, expected):
+                body = {
+                    "Messages": messages,
+                    "Keys": None,
+                    "NumNodes": 3,
+                    "NumErr": 1,
+                    "NumResp": 3,
+                }
+                error = commands.LIST_KEYS.make_error("failed", codec.pack(body))
+                self.assertEqual(str(error), expected)
+                self.assertEqual(error.message, "failed")
 
     def test_a_body_of_the_wrong_shape_is_a_protocol_error(self) -> None:
         for command, body in (
@@ -386,4 +402,5 @@ class ReplyTests(SynchronousTestCase):
             (commands.LIST_KEYS, {"Keys": 1}),
             (commands.GET_COORDINATE, {}),
         ):
-            self.assertRaises(ProtocolError, command.decode, codec.pack(body))
+            with case(command.name, body):
+                self.assertRaises(ProtocolError, command.decode, codec.pack(body))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.fakes import case
 from txserf._core.rpc.filters import TYPES, EventFilter, parse_filter
 from txserf.errors import InvalidRequest
 
@@ -39,8 +40,9 @@ class ParsingTests(SynchronousTestCase):
             "*:a": "*:a",
             "member-": "member-",
         }.items():
-            error = self.assertRaises(InvalidRequest, parse_filter, text)
-            self.assertIn(f"{element!r} is not an event type; use *", str(error))
+            with case(text, element):
+                error = self.assertRaises(InvalidRequest, parse_filter, text)
+                self.assertIn(f"{element!r} is not an event type; use *", str(error))
 
     def test_a_wildcard_is_rejected_with_a_hint(self) -> None:
         error = self.assertRaises(InvalidRequest, parse_filter, "member-join,user:crawl-*")

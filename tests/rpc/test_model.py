@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
+from tests.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, case, user_event
 from tests.properties import given, settings
 from txserf import constant
 from txserf._core.rpc import codec, decoders, model
@@ -114,13 +114,14 @@ class MemberTests(ModelCase):
 
     def test_a_status_equals_its_text_even_if_it_is_unknown(self) -> None:
         for text in ("alive", "left", "suspect"):
-            status = member_from_wire({**MEMBER, "Status": text}).status
-            self.assertEqual(status, text)
-            self.assertEqual(str(status), text)
-            self.assertEqual(hash(status), hash(text))
-            self.assertEqual(copy.copy(status), text)
-            self.assertEqual(copy.deepcopy(status), text)
-            self.assertEqual(pickle.loads(pickle.dumps(status)), text)
+            with case(text):
+                status = member_from_wire({**MEMBER, "Status": text}).status
+                self.assertEqual(status, text)
+                self.assertEqual(str(status), text)
+                self.assertEqual(hash(status), hash(text))
+                self.assertEqual(copy.copy(status), text)
+                self.assertEqual(copy.deepcopy(status), text)
+                self.assertEqual(pickle.loads(pickle.dumps(status)), text)
         self.assertIs(member_from_wire(MEMBER).status, MemberStatus.ALIVE)
 
     def test_tags_are_immutable(self) -> None:
@@ -183,9 +184,10 @@ class EventTests(ModelCase):
 
     def test_a_nil_or_missing_payload_is_empty(self) -> None:
         for record in (user_event(), QUERY):
-            rest = {name: value for name, value in record.items() if name != "Payload"}
-            for payload in ({"Payload": None}, {"Payload": b""}, {}):
-                self.assertEqual(event_from_wire({**rest, **payload}).payload, b"")
+            with case(record):
+                rest = {name: value for name, value in record.items() if name != "Payload"}
+                for payload in ({"Payload": None}, {"Payload": b""}, {}):
+                    self.assertEqual(event_from_wire({**rest, **payload}).payload, b"")
 
     def test_the_responder_of_a_query_does_not_affect_equality(self) -> None:
         query = QueryEvent(7, "load")
@@ -213,8 +215,9 @@ class LogLineTests(ModelCase):
             ("[INFO] two words: and more", ("INFO", "", "two words: and more")),
             ("[ERR]  agent: 1 error:\n\t* no\n", ("ERR", "agent", "1 error:\n\t* no\n")),
         ):
-            parsed = LogLine._parse(f"2026/11/24 00:47:08 {line}")
-            self.assertEqual((parsed.level, parsed.subsystem, parsed.text), parts)
+            with case(line, parts):
+                parsed = LogLine._parse(f"2026/11/24 00:47:08 {line}")
+                self.assertEqual((parsed.level, parsed.subsystem, parsed.text), parts)
 
     def test_an_unparsable_line_becomes_the_text(self) -> None:
         for text in (
@@ -254,7 +257,8 @@ class CoordinateTests(ModelCase):
             converted.adjustment,
             converted.height,
         ):
-            self.assertIs(type(value), float)
+            with case(value):
+                self.assertIs(type(value), float)
 
     def test_an_unknown_coordinate_is_none(self) -> None:
         self.assertIsNone(coordinate_from_wire(NO_COORDINATE))
@@ -273,7 +277,8 @@ class ShapeTests(ModelCase):
     def test_a_field_of_the_wrong_type_is_rejected(self) -> None:
         for read, record in READERS:
             for name in record:
-                self.assertRejected(read, {**record, name: 1.5})
+                with case(read, name):
+                    self.assertRejected(read, {**record, name: 1.5})
 
     def test_an_unknown_field_is_ignored(self) -> None:
         """A newer agent may send fields that txserf does not know."""
@@ -284,7 +289,8 @@ class ShapeTests(ModelCase):
     def test_values_are_immutable(self) -> None:
         for value in VALUES:
             for name in getattr(value, "__match_args__", ("name", "tags", "status")):
-                self.assertRaises(AttributeError, setattr, value, name, None)
+                with case(value, name):
+                    self.assertRaises(AttributeError, setattr, value, name, None)
 
     def test_values_survive_copy_and_pickle(self) -> None:
         for value in VALUES:
@@ -293,8 +299,9 @@ class ShapeTests(ModelCase):
                 copy.deepcopy(value),
                 pickle.loads(pickle.dumps(value)),
             ):
-                self.assertEqual(duplicate, value)
-                self.assertIs(type(duplicate), type(value))
+                with case(value, duplicate):
+                    self.assertEqual(duplicate, value)
+                    self.assertIs(type(duplicate), type(value))
 
 
 VALUES: list[Any] = [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from tests.fakes import Log
+from tests.fakes import Log, case
 from tests.serf.serf_case import SerfCase
 from txserf import Closed, EventStream
 
@@ -92,12 +92,13 @@ class OwnEventTests(SerfCase):
 
     def test_the_wait_begins_again_when_a_slow_agent_accepts_an_event_or_query(self) -> None:
         for command, send in (("event", self.serf.event), ("query", self.serf.query)):
-            stream = self.open_stream()
-            send("deploy").addErrback(Failure.trap, Closed)
-            self.clock.advance(1)
-            self.agent.reply(self.expect_request(command).seq)
-            stream.stop()
-            self.assert_stops_after_50_ms()
+            with case(command):
+                stream = self.open_stream()
+                send("deploy").addErrback(Failure.trap, Closed)
+                self.clock.advance(1)
+                self.agent.reply(self.expect_request(command).seq)
+                stream.stop()
+                self.assert_stops_after_50_ms()
 
     def test_another_event_extends_the_wait(self) -> None:
         stream = self.open_stream()

@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.fakes import MEMBERS, Reactor, header
+from tests.fakes import MEMBERS, Reactor, case, header
 from tests.serf.serf_case import SerfCase
 from txserf import constant
 from txserf._core.connection.hosts import Host
@@ -101,17 +101,18 @@ class LossTests(SerfCase):
         too_large = b"\x81\xa7Members\xc6\x00\x00\x08\x00" + bytes(1500)
         not_msgpack = b"\xc1"
         for body in (too_large, not_msgpack, header(2)):
-            members = self.serf.members()
-            stats = self.serf.stats()
-            first, second = self.agent.read_requests()
-            self.agent.send(header(first.seq), body)
-            self.assertTrue(self.agent.closed_by_client)
-            self.clock.advance(1)
-            self.reconnect()
-            self.failureResultOf(members, ProtocolError)
-            self.assertEqual(self.expect_request("stats").seq, second.seq)
-            self.agent.reply(second.seq, {})
-            self.successResultOf(stats)
+            with case(body[:20]):
+                members = self.serf.members()
+                stats = self.serf.stats()
+                first, second = self.agent.read_requests()
+                self.agent.send(header(first.seq), body)
+                self.assertTrue(self.agent.closed_by_client)
+                self.clock.advance(1)
+                self.reconnect()
+                self.failureResultOf(members, ProtocolError)
+                self.assertEqual(self.expect_request("stats").seq, second.seq)
+                self.agent.reply(second.seq, {})
+                self.successResultOf(stats)
 
     def test_an_invalid_stream_record_fails_no_call(self) -> None:
         self.serf.stream()
@@ -126,18 +127,19 @@ class LossTests(SerfCase):
     def test_stop_trying_lasts_until_the_next_call(self) -> None:
         self.agent.lose()
         for during_backoff in (False, True):
-            if during_backoff:
-                self.endpoint.refuse()
-            call = self.serf.members()
-            event = self.serf.stream().when_active()
-            self.serf.factory.stopTrying()
-            self.failureResultOf(call, Disconnected)
-            self.failureResultOf(event, Disconnected)
-            self.clock.advance(100)
-            self.assertEqual(self.endpoint.waiting, 0)
-            self.assertEqual(self.clock.getDelayedCalls(), [])
-            self.serf.members().addErrback(lambda _: None)
-            self.assertEqual(self.endpoint.waiting, 1)
+            with case(during_backoff):
+                if during_backoff:
+                    self.endpoint.refuse()
+                call = self.serf.members()
+                event = self.serf.stream().when_active()
+                self.serf.factory.stopTrying()
+                self.failureResultOf(call, Disconnected)
+                self.failureResultOf(event, Disconnected)
+                self.clock.advance(100)
+                self.assertEqual(self.endpoint.waiting, 0)
+                self.assertEqual(self.clock.getDelayedCalls(), [])
+                self.serf.members().addErrback(lambda _: None)
+                self.assertEqual(self.endpoint.waiting, 1)
 
 
 class DedicatedConnectionTests(SerfCase):
@@ -185,12 +187,13 @@ class DedicatedConnectionTests(SerfCase):
             ({"Num": 0}, "1 error occurred", JoinError, "1 error occurred"),
             ({"Num": None}, "no", ProtocolError, "join: "),
         ):
-            join = self.serf.join(iter(["n2", "n3"]), replay=True)
-            dedicated = self.endpoint.accept_and_handshake()
-            request = dedicated.expect_request("join")
-            self.assertEqual(request.body, {"Existing": ["n2", "n3"], "Replay": True})
-            dedicated.reply(request.seq, body, error)
-            self.assertIn(text, str(self.failureResultOf(join, error_type).value))
+            with case(body, error):
+                join = self.serf.join(iter(["n2", "n3"]), replay=True)
+                dedicated = self.endpoint.accept_and_handshake()
+                request = dedicated.expect_request("join")
+                self.assertEqual(request.body, {"Existing": ["n2", "n3"], "Replay": True})
+                dedicated.reply(request.seq, body, error)
+                self.assertIn(text, str(self.failureResultOf(join, error_type).value))
 
     def test_the_connection_closes_with_the_shared_one(self) -> None:
         calls: list[Deferred[Any]] = [
@@ -217,14 +220,17 @@ class DedicatedConnectionTests(SerfCase):
 
     def test_a_keyring_error_contains_the_reply(self) -> None:
         for change in (self.serf.install_key, self.serf.use_key, self.serf.remove_key):
-            call = change("k1")
-            dedicated = self.endpoint.accept_and_handshake()
-            (request,) = dedicated.read_requests()
-            self.assertEqual(request.body, {"Key": "k1"})
-            dedicated.reply(request.seq, {**KEYS, "Keys": None}, error="1/2 nodes reported failure")
-            dedicated.finish_closing()
-            error = self.failureResultOf(call, KeyringError).value
-            self.assertEqual(error.reply, KeyReply({}, {"n1": "hm"}, 2, 0, 2))
+            with case(change):
+                call = change("k1")
+                dedicated = self.endpoint.accept_and_handshake()
+                (request,) = dedicated.read_requests()
+                self.assertEqual(request.body, {"Key": "k1"})
+                dedicated.reply(
+                    request.seq, {**KEYS, "Keys": None}, error="1/2 nodes reported failure"
+                )
+                dedicated.finish_closing()
+                error = self.failureResultOf(call, KeyringError).value
+                self.assertEqual(error.reply, KeyReply({}, {"n1": "hm"}, 2, 0, 2))
 
     def test_after_a_loss_join_fails_and_list_keys_is_retried(self) -> None:
         join = self.serf.join(["n2"])
@@ -263,19 +269,20 @@ class DedicatedConnectionTests(SerfCase):
     def test_an_authentication_error_fails_only_that_call(self) -> None:
         """Other agents may be behind the same address."""
         for key in (None, "wrong"):
-            self.serf.factory.auth_key = key
-            join = self.serf.join(["n2"])
-            dedicated = self.endpoint.accept()
-            if key is None:
-                dedicated.answer_handshake()
-                request = dedicated.expect_request("join")
-                dedicated.reply(request.seq, error="Authentication required")
-            else:
-                dedicated.answer_handshake("Invalid authentication token")
-            dedicated.finish_closing()
-            self.agent.reply(self.agent.expect_request("stop").seq)
-            self.failureResultOf(join, AuthenticationError)
-            self.assertEqual(self.endpoint.waiting, 0)
+            with case(key):
+                self.serf.factory.auth_key = key
+                join = self.serf.join(["n2"])
+                dedicated = self.endpoint.accept()
+                if key is None:
+                    dedicated.answer_handshake()
+                    request = dedicated.expect_request("join")
+                    dedicated.reply(request.seq, error="Authentication required")
+                else:
+                    dedicated.answer_handshake("Invalid authentication token")
+                dedicated.finish_closing()
+                self.agent.reply(self.agent.expect_request("stop").seq)
+                self.failureResultOf(join, AuthenticationError)
+                self.assertEqual(self.endpoint.waiting, 0)
 
 
 class OverloadTests(SerfCase):

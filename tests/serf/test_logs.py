@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.fakes import Log, reply
+from tests.fakes import Log, case, reply
 from tests.serf.serf_case import SerfCase
 from txserf._core.serf.logs import LogStream
 from txserf.errors import RpcError
@@ -57,13 +57,14 @@ class ReplayTests(LogCase):
             ("abc", "ca", "abca"),  # a replay is in order: this is another "a"
             ("ab", "xb", "abxb"),  # the log of another agent
         ):
-            stream = self.open_monitor()
-            self.send_lines(*written)
-            self.reopen_monitor()
-            self.send_lines(*replayed)
-            self.assertEqual(self.read_texts(stream), list(expected))
-            stream.stop()
-            self.agent.reply(self.expect_request("stop").seq)
+            with case(written, replayed):
+                stream = self.open_monitor()
+                self.send_lines(*written)
+                self.reopen_monitor()
+                self.send_lines(*replayed)
+                self.assertEqual(self.read_texts(stream), list(expected))
+                stream.stop()
+                self.agent.reply(self.expect_request("stop").seq)
 
     def test_a_loss_during_a_replay_causes_no_duplicates(self) -> None:
         stream = self.open_monitor()

@@ -8,6 +8,7 @@ from unittest import mock
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.fakes import case
 from txserf import ClusterView, Host, MemberEvent, Router, Serf
 from txserf.embedded import EmbeddedCluster
 
@@ -90,16 +91,17 @@ class SharedPollTests(SynchronousTestCase):
         self.patch(self.endpoint, "connect", connect)
 
         for auth_key in ("wrong", ""):
-            self.cluster.settle(self.clock)
-            connect.reset_mock()
-            self.reconnect_with(auth_key)
-            self.requests_within(seconds=100)
-            self.assertIn("RPC key", str(service.why_not_ready))
-            self.assertLess(connect.call_count, 10)
+            with case(auth_key):
+                self.cluster.settle(self.clock)
+                connect.reset_mock()
+                self.reconnect_with(auth_key)
+                self.requests_within(seconds=100)
+                self.assertIn("RPC key", str(service.why_not_ready))
+                self.assertLess(connect.call_count, 10)
 
-            self.reconnect_with("right")
-            self.requests_within(seconds=61)
-            self.assertIsNone(service.why_not_ready)
-            query = self.serf.query("load")
-            self.cluster.settle(self.clock)
-            self.assertEqual(self.successResultOf(query).responses, {"n1": b"answer"})
+                self.reconnect_with("right")
+                self.requests_within(seconds=61)
+                self.assertIsNone(service.why_not_ready)
+                query = self.serf.query("load")
+                self.cluster.settle(self.clock)
+                self.assertEqual(self.successResultOf(query).responses, {"n1": b"answer"})
