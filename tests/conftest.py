@@ -7,6 +7,7 @@ automatically. Tests that use the browser, and all tests in ``tests/apps``, get 
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,6 +26,9 @@ ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
 _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "encrypted_agents", "shared_cluster"}
 _REAL = Path(__file__).parent / "real"
 _APPS = Path(__file__).parent / "apps"
+
+# The tests start Python hundreds of times. Without bytecode, each start takes up to twice as long.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # A shell's background jobs ignore Ctrl-C. The programs that tests interrupt must not inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

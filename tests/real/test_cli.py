@@ -282,7 +282,7 @@ def test_a_partial_write_gives_a_one_line_error(
     environ.pop("COVERAGE_PROCESS_CONFIG", None)  # Its data would exceed the limit, too.
     with open(tmp_path / "out", "w") as file:
         result = subprocess.run(
-            [sys.executable, "-m", "txserf", *argv],
+            [sys.executable, "-B", "-m", "txserf", *argv],  # the limit would truncate bytecode
             env=environ,
             stdout=file,
             stderr=subprocess.PIPE,

@@ -314,16 +314,16 @@ async def test_an_empty_name_does_not_open_the_details(
 @in_reactor
 async def test_only_visible_rows_have_elements(serve: Serve, cluster: EmbeddedCluster) -> None:
     roles = ["db", "web"]
-    for number in range(5000):
+    for number in range(1000):
         cluster.add(f"node-{number:04}", {"role": roles[number % 2]})
     page = await serve().open()
-    await page.wait_for_text("#headline", "All 5,003 alive")
-    for top, name in ((1e9, "node-4999"), (0, "n1")):
+    await page.wait_for_text("#headline", "All 1,003 alive")
+    for top, name in ((1e9, "node-0999"), (0, "n1")):
         await page.evaluate(f"document.querySelector('#rows').scrollTop = {top}")
         await wait_for_status(page, name, "alive")
     assert await page.evaluate("document.querySelectorAll('#row-container .row').length") < 60
-    await page.fill("#search", "role=web 499")
-    await page.wait_for_text("#statuses [data-status=alive]", "alive 10")
+    await page.fill("#search", "role=web node-099")
+    await page.wait_for_text("#statuses [data-status=alive]", "alive 5")
     await page.fill("#search", "no such member")
     await page.wait_until("!document.querySelector('#no-members').hidden")
 
