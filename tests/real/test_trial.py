@@ -34,10 +34,14 @@ class SubscriberFactory(SerfClientFactory):
 class RealAgentTests(TestCase):
     __test__ = False  # pytest ignores this class, because trial has to start the reactor itself
 
+    def run(self, result: Any = None) -> None:
+        # Kill the agents only after trial's check. Their end would close a forgotten connection.
+        with ExitStack() as self.stack:
+            super().run(result)
+
     def setUp(self) -> None:
-        stack = ExitStack()
-        self.addCleanup(stack.close)
-        self.agents = stack.enter_context(cluster(2, rpc_auth="s3cret", encrypt=new_encrypt_key()))
+        agents = cluster(2, rpc_auth="s3cret", encrypt=new_encrypt_key())
+        self.agents = self.stack.enter_context(agents)
         self.hosts = ",".join(agent.rpc for agent in self.agents)
 
     async def test_a_stream_continues_on_the_next_agent(self) -> None:
