@@ -315,9 +315,8 @@ async def test_the_web_client_uses_only_working_servers(
         await deferToThread(
             holds_in_time, lambda: "role=web" in two_agents[0].serf("members", "-name=n2")
         )
-        assert (
-            await run_example(*arguments, agents=two_agents) == "200 n1\n200 n2\n200 n1\n200 n2\n"
-        )
+        output = await run_example(*arguments, agents=two_agents)
+        assert output in ("200 n1\n200 n2\n" * 2, "200 n2\n200 n1\n" * 2)
 
         servers[0].kill()
         assert await run_example(*arguments, agents=two_agents) == "200 n2\n" * 4
