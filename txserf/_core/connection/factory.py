@@ -115,7 +115,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     delay: float = initialDelay
     maxDelay: float = 5.0  # type: ignore[assignment]  # Twisted declares an int
     maxRetries: int | None = None  # type: ignore[assignment]  # Twisted declares None
-    continueTrying: int  # 0 if the program has stopped the factory, but not if it has given up
+    continueTrying: int  # 0 after `stopTrying`; it stays 1 if all hosts have failed
     clock: Any = None
     connector: Any = None  # stays None with ``endpoint.connect()``
     _callID: IDelayedCall | None = None  # the timer of the next attempt
@@ -162,7 +162,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def start(self) -> None:
         """Begin to connect, unless the factory is connected or already trying."""
         require_init(self, "_policy")
-        if self._will_connect:
+        if self._is_active:
             return
         self.continueTrying = 1
         if self.open_connection is not None:
@@ -173,7 +173,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         protocol = self._attempt.protocol
         if self._connector_is_idle:
             self._policy.reset()
-            # Inside ``clientConnectionLost``, `doStop` has not run, so Twisted skips `doStart`.
+            # If ``clientConnectionLost`` has called `start`, the connector skips `doStart`.
             self._begin_attempt()
             self.connector.connect()
         elif protocol is not None and protocol.close_reason is not None:
@@ -272,7 +272,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if protocol.is_open:  # the listener may have closed it
             self._waiters.fire(protocol)
 
-    # 4. The connection ends, or the attempt fails
+    # 4. The connection ends, or the attempt fails. ``clientConnectionLost`` is Twisted's own.
 
     def _protocol_closed(
         self, protocol: SerfProtocol, reason: SerfError, unanswered: Sequence[Exchange]
@@ -284,7 +284,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             _log.info("{reason}", reason=reason_text(reason))
             if self._listener is not None:
                 self._listener.connection_lost(reason, unanswered)
-        if self.connector is None and isinstance(reason, AuthenticationError):
+        if self.connector is None and isinstance(reason, AuthenticationError):  # with an endpoint
             self._give_up(reason)
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
@@ -406,6 +406,7 @@ class SerfClientFactory(ReconnectingClientFactory):
                 self.connector.stopConnecting()
 
     def _give_up(self, reason: SerfError) -> None:
+        """Tell all who wait that there will be no connection, after failures or `stopTrying`."""
         self._final_error = reason
         waiters, self._waiters = self._waiters, Waiters()  # the listener may start again
         if self._listener is not None:
@@ -466,8 +467,8 @@ class SerfClientFactory(ReconnectingClientFactory):
         return getattr(self.connector, "state", "disconnected") == "disconnected"
 
     @property
-    def _will_connect(self) -> bool:
-        """Whether another connection is to be expected without a call of `start`."""
+    def _is_active(self) -> bool:
+        """Whether the factory is trying to connect, or is connected and would try after a loss."""
         if not self.continueTrying or not self._is_busy:
             return False
         if self._attempt.opened_at is None or self._callID is not None:
@@ -481,7 +482,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         """The hosts and the state, for a repr."""
         if self.open_connection:
             state = "a connection is open"
-        elif self._will_connect:
+        elif self._is_active:
             state = "trying"
         else:
             state = "not trying"

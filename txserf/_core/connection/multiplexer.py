@@ -83,7 +83,7 @@ class Multiplexer:
         self.is_open = False
         self._is_closed = True
 
-    def take_unanswered(self, reason: SerfError) -> list[Exchange]:
+    def end_pending_calls(self, reason: SerfError) -> list[Exchange]:
         """Return the pending exchanges of a session. Raw calls fail, as nobody retries them."""
         pending = self.calls | self._streams
         self.calls.clear()

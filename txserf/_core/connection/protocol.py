@@ -363,8 +363,8 @@ class SerfProtocol(Protocol):
             self.connected = self._has_socket = False
             return
 
-        # The requests of `call` fail here. Those of a `Serf` or `Client` may be sent again.
-        unanswered = self._multiplexer.take_unanswered(self.close_reason)
+        # The requests of `call` fail. Those of a `Serf` or `Client` are returned for a retry.
+        unanswered = self._multiplexer.end_pending_calls(self.close_reason)
         while self._early_calls:
             self._early_calls.pop(0).lost(copy.copy(self.close_reason))
         if not self._handshake_result.called:

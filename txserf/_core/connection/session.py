@@ -278,7 +278,7 @@ class Session:
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
         may_have_effect = exchange.connection is not None and exchange.command.mutates
-        return self.factory._will_connect and not may_have_effect
+        return self.factory._is_active and not may_have_effect
 
     def _requeue(self, exchange: Exchange) -> None:
         lost_connection = exchange.connection
