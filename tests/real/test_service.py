@@ -267,7 +267,8 @@ def hang(event):
 async def test_a_second_signal_exits_immediately_and_kills_scripts(
     start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
-    script = "user=echo $$ >pid.new; mv pid.new pid; sleep 1000"
+    # The end of the input shows that the service has returned from spawning, and knows the script.
+    script = "user=cat >/dev/null; echo $$ >pid.new; mv pid.new pid; sleep 1000"
     service = start_service(
         "--embedded", "1", "--handler", script, "--handler-timeout", "0", "--drain-timeout", "1000"
     )
