@@ -372,6 +372,8 @@ class SerfProtocol(Protocol):
         self.connected = self._has_socket = False
         if self._reports_to is not None:
             self._reports_to._protocol_closed(self, self.close_reason, unanswered)
+        # A traceback may keep this frame, and Twisted logs a failed call only when it is freed.
+        del unanswered
         self._close_waiters.fire(self.close_reason)
 
     def _require_connection_lost(self) -> None:
