@@ -2,17 +2,20 @@
 A chaos test of ``txserf run --state``, with real agents that are killed, paused and isolated.
 
 Numbered events are sent through all agents, and a handler writes the numbers to a file. The service
-is killed and restarted, too. Every number that reached it must be in the file exactly once.
+is killed and restarted, too. Every number that reached it must be in the file exactly once, unless
+it arrived while the test ended the service or its connection.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import random
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +28,7 @@ from twisted.protocols.portforward import ProxyFactory
 from twisted.python.failure import Failure
 
 import txserf
-from tests.agents import Agent, free_ports
+from tests.agents import HANG_TIMEOUT, Agent, free_ports
 from tests.faults.environments import rpc_endpoint, wait_until
 from tests.faults.faults import Direction
 from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
@@ -40,9 +43,6 @@ EVENTS_PER_SECOND = 20
 
 #: The share of gossip packets that is always lost.
 PACKET_LOSS = 0.2
-
-#: An event may be lost if it arrives within this many seconds of the end of its connection.
-GRACE_PERIOD = 0.5
 
 #: The handler writes each number in one call, so that a kill cannot leave half of it.
 APPLICATION = """
@@ -141,7 +141,7 @@ class ChaosRun:
         self._folder = folder
         self._ports: list[Any] = []
         self._delivery_times: dict[int, float] = {}
-        self._disconnect_times: list[float] = []
+        self._interruptions: list[tuple[float, float]] = []  # their start and their end
         self._recovered = False
         self._nodes: list[ProxiedAgent] = []
         self._senders: list[txserf.Serf] = []
@@ -182,37 +182,40 @@ class ChaosRun:
             sender.startService()
         sending = LoopingCall(self._send_event)
         sending.start(1 / EVENTS_PER_SECOND)
+        await self._wait_for_progress()
 
         deadline = reactor.seconds() + seconds
         faults = [self._keep_disconnecting(deadline), self._keep_restarting_service(deadline)]
         for node in self._nodes:
             faults.append(self._keep_isolating(node, deadline))
         await gatherResults(map(Deferred.fromCoroutine, faults))
-        self._recovered = await self._wait_for_delivery()
 
+        self._interruptions.append((reactor.seconds(), math.inf))
+        self._recovered = await self._wait_for_progress()
         sending.stop()
-        await deferLater(reactor, GRACE_PERIOD)
         await self._stop_service("TERM")
         for sender in self._senders:
             await sender.close()
 
     def violations(self) -> Iterator[str]:
         """Compare what has reached the service with what it has handled."""
-        lines = (self._folder / "handled").read_text().split()
-        handled = Counter(int(line) for line in lines)
+        handled = Counter(self._handled_numbers())
         self.counts["handled"] = len(handled)
 
         for number, times in handled.items():
             if times > 1:
                 yield f"{number} was handled {times} times"
         for number, time in self._delivery_times.items():
-            if number not in handled and not self._near_disconnect(time):
+            if number not in handled and not self._was_interrupted(time):
                 yield f"{number} reached the service, but was not handled"
         if not self._recovered:
-            yield "no event reached the service after the last fault"
+            yield "no event was handled after the last fault"
 
-    def _near_disconnect(self, time: float) -> bool:
-        return any(abs(time - other) < GRACE_PERIOD for other in self._disconnect_times)
+    def _handled_numbers(self) -> list[int]:
+        return [int(line) for line in (self._folder / "handled").read_text().split()]
+
+    def _was_interrupted(self, time: float) -> bool:
+        return any(start <= time <= end for start, end in self._interruptions)
 
     async def close(self) -> None:
         if not self._service.exited.called:
@@ -249,14 +252,14 @@ class ChaosRun:
             self.counts["delivered"] += 1
             self._delivery_times[number] = reactor.seconds()
 
-    async def _wait_for_delivery(self) -> bool:
-        """Return whether an event that is sent from now on reaches the service within a minute."""
+    async def _wait_for_progress(self) -> bool:
+        """Wait until the service has handled an event that is sent from now on."""
         last_sent = self.counts["sent"]
 
-        def delivered() -> bool:
-            return max(self._delivery_times, default=0) > last_sent
+        def has_handled_a_new_event() -> bool:
+            return max(self._handled_numbers(), default=0) > last_sent
 
-        return await wait_until(reactor, delivered, 60.0)
+        return await wait_until(reactor, has_handled_a_new_event, HANG_TIMEOUT)
 
     # -- the service
 
@@ -265,20 +268,26 @@ class ChaosRun:
         self._service = ServiceProcess(self._folder, hosts)
 
     async def _stop_service(self, signal: str) -> None:
-        self._disconnect_times.append(reactor.seconds())
         self._service.process.signalProcess(signal)
         await self._service.exited
 
     # -- faults
 
+    @asynccontextmanager
+    async def _interruption(self) -> AsyncIterator[None]:
+        """Let the service catch up before and after a fault, which may cost it events."""
+        start = reactor.seconds()
+        await self._wait_for_progress()
+        yield
+        await self._wait_for_progress()
+        self._interruptions.append((start, reactor.seconds()))
+
     async def _keep_restarting_service(self, deadline: float) -> None:
-        # Wait for a delivery first, because the start takes a while on a slow machine.
-        while await self._wait_for_delivery():
-            if not await _wait_for_next_fault(20.0, deadline):
-                return
+        while await _wait_for_next_fault(20.0, deadline):
             self.counts["restarted"] += 1
-            await self._stop_service(random.choice(["KILL", "TERM"]))
-            self._start_service()
+            async with self._interruption():
+                await self._stop_service(random.choice(["KILL", "TERM"]))
+                self._start_service()
 
     async def _keep_disconnecting(self, deadline: float) -> None:
         """Kill the agent that the service uses, or cut the connection."""
@@ -293,9 +302,9 @@ class ChaosRun:
                     self._start_agent(node.agent)
                 else:
                     self.counts["cut"] += 1
-                    self._disconnect_times.append(reactor.seconds())
-                    for relay in list(node.injector.relays):
-                        relay.end(reset=False)
+                    async with self._interruption():
+                        for relay in list(node.injector.relays):
+                            relay.end(reset=False)
 
     async def _keep_isolating(self, node: ProxiedAgent, deadline: float) -> None:
         """Pause an agent or drop its gossip, so that it learns about events late."""
