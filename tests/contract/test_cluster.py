@@ -96,7 +96,7 @@ async def test_both_agents_report_a_join(single: Harness) -> None:
     other = await single.connect(index)
     stream = await client.subscribe("stream", {"Type": "member-join"})
     other_stream = await other.subscribe("stream", {"Type": "member-join"})
-    await single.sleep(1.2)  # only for the duration below: an earlier event would shorten it
+    await wait_for_earlier_events(client, "n1")  # they would shorten the duration below
 
     with single.assert_duration(minimum=1.0, maximum=1.1):
         reply = await client.call("join", {"Existing": [single.backend.agents[index].bind]})
@@ -169,11 +169,9 @@ async def test_a_single_agent_replies_to_leave_and_exits(single: Harness) -> Non
     stream = await other.subscribe("stream", {"Type": "member-leave"})
     leave = client.request("leave")
 
-    async def is_leaving() -> bool:
-        return await single.status(other, "n1") in ("leaving", "left")
-
-    await single.wait_until(is_leaving)
     refused = await other.call("join", {"Existing": []})
+    while not refused.error:  # until the agent has begun to leave
+        refused = await other.call("join", {"Existing": []})
     assert refused == ("Serf can't Join after Leave or Shutdown", {"Num": 0})
     assert (await client.reply("leave", leave)) == ("", None)
     assert await client.read() == CLOSED
@@ -201,17 +199,11 @@ async def test_the_other_agents_see_a_node_leave(pair: Harness) -> None:
 
 @on_agents
 async def test_a_second_leave_ends_the_agent_immediately(pair: Harness) -> None:
-    client = await pair.connect()
-    other = await pair.connect()
-    client.request("leave")
-
-    async def is_leaving() -> bool:
-        return await pair.status(other, "n1") != "alive"
-
-    await pair.wait_until(is_leaving)
-    assert await other.call("leave") == ("Leave already in progress", None)
-    assert await other.read() == CLOSED
-    assert await client.read() == CLOSED
+    clients = [await pair.connect() for _ in range(2)]
+    for client in clients:
+        client.request("leave", seq=7)
+    received = [await client.read_until_closed() for client in clients]
+    assert sorted(received, key=len) == [[], [{"Error": "Leave already in progress", "Seq": 7}]]
 
 
 # -- failures
@@ -240,44 +232,48 @@ async def test_a_quick_restart_causes_no_event(pair: Harness) -> None:
     client = await pair.connect()
     await wait_for_earlier_events(client, "n1")
     stream = await client.subscribe("stream", {"Type": "member-failed,member-join,member-leave"})
+
+    pair.backend.agents[0].pause()  # so that no restart is too slow for it
     pair.backend.fail(1)
     pair.backend.recover(1)
+    pair.backend.agents[0].resume()
+
     await pair.wait_for_status(await pair.connect(1), "n1", "alive")
-    assert await client.records_after(stream, seconds=1.5) == []
+    await wait_for_earlier_events(client, "n1")
+    assert not client.records[stream]
 
 
 # -- updates
 
 
 @on_agents
-async def test_updates_within_a_second_are_coalesced(pair: Harness) -> None:
-    client = await pair.connect(0)
-    remote = await pair.connect(1)
-    streams = [
-        await connection.subscribe("stream", {"Type": "member-update"})
-        for connection in (client, remote)
-    ]
-    for number in ("1", "2"):
-        await client.check_call("tags", {"Tags": {"a": number}})
-    for connection, stream in zip((client, remote), streams, strict=True):
-        record = await connection.next_record(stream)
-        (member,) = record["Members"]
-        assert member["Name"] == "n1"
-        assert member["Tags"] == {"a": "2"}
+async def test_updates_within_a_second_are_coalesced(single: Harness) -> None:
+    client = await single.connect()
+    await wait_for_earlier_events(client, "n1")
+    stream = await client.subscribe("stream", {"Type": "member-update"})
 
-    assert await client.records_after(streams[0], seconds=1.3) == []
+    # Send both without waiting, so that no second passes between them.
+    requests = [client.request("tags", {"Tags": {"a": number}}) for number in ("1", "2")]
+    for request in requests:
+        await client.reply("tags", request)
+    (member,) = (await client.next_record(stream))["Members"]
+    assert member["Tags"]["a"] == "2"
+
     await client.check_call("tags", {"Tags": {"a": "3"}})
-    assert await member_event(client, streams[0], "update", "n1") == {"n1": "alive"}
+    (member,) = (await client.next_record(stream))["Members"]
+    assert member["Tags"]["a"] == "3"
 
 
 @on_agents
-async def test_unchanged_tags_cause_no_event(pair: Harness) -> None:
-    client = await pair.connect()
-    stream = await client.subscribe("stream", {"Type": "member-update"})
+async def test_only_changed_tags_cause_an_event(pair: Harness) -> None:
+    client = await pair.connect(0)
+    remote = await pair.connect(1)
+    stream = await remote.subscribe("stream", {"Type": "member-update"})
     await client.check_call("tags", {"Tags": {"a": "1"}})
-    await member_event(client, stream, "update", "n1")
+    await member_event(remote, stream, "update", "n1")
+
     await client.check_call("tags", {"Tags": {"a": "1"}})
-    assert await client.records_after(stream, seconds=1.3) == []
+    assert await remote.records_after(stream, seconds=1.3) == []
 
 
 # -- force-leave

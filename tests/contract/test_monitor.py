@@ -23,11 +23,14 @@ async def test_a_monitor_sends_old_and_new_lines_until_stopped(single: Harness) 
     assert lines[0].endswith("Serf agent starting")
     assert any("EventMemberJoin: n1 127.0.0.1" in line for line in lines)
     assert any("send: deploy" in line and '"v2"' in line for line in lines)
+
+    other = await single.connect()
+    other_seq = await other.subscribe("monitor", {"LogLevel": "DEBUG"})
     await client.check_call("stop", {"Stop": seq})
     await client.check_call("event", {"Name": "late"})
-    assert not any(
-        "late" in record["Log"] for record in await client.records_after(seq, seconds=0.1)
-    )
+    await other.find_record(other_seq, lambda record: "user-event: late" in record["Log"])
+    await client.check_call("stop", {"Stop": UNUSED_SEQ})
+    assert not any("late" in record["Log"] for record in client.records[seq])
 
 
 @pytest.mark.parametrize(

@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 
+from tests.agents import HANG_TIMEOUT
 from tests.contract.harness import CLOSED, UNUSED_SEQ, Harness, RawClient, on_agents
 
 # In nanoseconds. A busy machine can miss the short one, so only use it to wait for a query's end.
 SHORT_TIMEOUT = 300_000_000
-QUERY_TIMEOUT = 60_000_000_000
+QUERY_TIMEOUT = int(HANG_TIMEOUT * 1e9)
 
 DONE = {"From": "", "Payload": None, "Type": "done"}
 
@@ -278,9 +279,12 @@ async def test_a_response_after_the_deadline_is_refused(shared: Harness) -> None
     seq = await start_query(client, "late", timeout=SHORT_TIMEOUT)
     event = await next_query(client, stream, "late")
     await client.query_records(seq)
-    await shared.sleep(0.1)
-    reply = await client.call("respond", {"ID": event["ID"]})
-    assert reply.error == "No pending queries matching ID"
+
+    async def is_forgotten() -> bool:  # the agent has one timer for the query, and one for the ID
+        reply = await client.call("respond", {"ID": event["ID"]})
+        return reply.error == "No pending queries matching ID"
+
+    await shared.wait_until(is_forgotten)
 
 
 @on_agents
