@@ -429,10 +429,12 @@ def accepts(address: str) -> bool:
 def holds_in_time(condition: Callable[[], bool]) -> bool:
     """Poll *condition* until it is true or the time is up, and return whether it became true."""
     deadline = time.monotonic() + HANG_TIMEOUT
+    interval = 0.01
     while not condition():
         if time.monotonic() > deadline:
             return False
-        time.sleep(0.02)
+        time.sleep(interval)
+        interval = min(interval * 1.3, 0.2)  # many conditions start a program
     return True
 
 

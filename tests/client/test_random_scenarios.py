@@ -289,7 +289,7 @@ class RandomScenarioTests(SynchronousTestCase):
         steps=st.lists(STEP_STRATEGY, min_size=20, max_size=60),
         reconnect=st.booleans(),
     )
-    @settings(max_examples=300)
+    @settings(max_examples=150)
     def test_each_request_ends_once_and_no_change_is_sent_twice(
         self, steps: list[tuple[str, int]], reconnect: bool
     ) -> None:

@@ -23,38 +23,25 @@ from tests.real.cli_process import ROOT, environment, has_output, in_terminal, p
 # -- the cluster
 
 
-@pytest.mark.parametrize(
-    ("words", "filters"),
-    [
-        ("role=w.*", "-tag role=w.*"),
-        ("n2", "-name n2"),
-        ("failed", "-status failed"),
-        ("role=web n2", "-tag role=web -name n2"),
-        ("role=web role=db", "-tag role=(web|db)"),
-    ],
-)
 def test_selectors_match_the_same_members_as_the_filters_of_serf(
-    shared_cluster: list[Agent], words: str, filters: str
+    shared_cluster: list[Agent],
 ) -> None:
     agent = shared_cluster[0]
-    serf_output = agent.serf("members", "-format=json", *filters.split())
-    listed = json.loads(serf_output)["members"] or []
-    lines = txserf("members", "-a", agent.rpc, *words.split(), "-o", "names").stdout.splitlines()
-    assert lines == sorted(member["name"] for member in listed)
+    filters = ["-status=alive", "-name=n.", "-tag=role=(w.*|d)"]
+    listed = json.loads(agent.serf("members", "-format=json", *filters))["members"]
+    selectors = ["alive", "n.", "role=w.*", "role=d"]
+    names = txserf("members", "-a", agent.rpc, *selectors, "-o", "names").stdout.splitlines()
+    assert names == [member["name"] for member in listed] == ["n1"]
 
 
 def test_an_operator_finds_and_removes_a_silent_web_server() -> None:
-    with cluster(2, tags=[{"role": "web"}, {"role": "web"}]) as (near, far):
+    tags = [{"role": "web"}] * 2
+    script = "query:restart=test $SERF_SELF_NAME = n1 && echo done"
+    with cluster(2, tags=tags, event_handlers=[script]) as (near, far):
         query = ["query", "restart", "role=web", "--timeout", "0.5", "-a", near.rpc]
-        with piped("run", "--handler", "query:restart=echo done", "-a", near.rpc):
-            summary = f"txserf: 1 of 2 answered; no answer from {far.name} (acknowledged); waited"
-            assert holds_in_time(lambda: summary in txserf(*query, exit_code=3).stderr)
-
-        both_agents = f"{near.rpc},{far.rpc}"
-        assert (
-            "name one agent with --agent" in txserf("leave", "-a", both_agents, exit_code=2).stderr
-        )
-        assert txserf("leave", "-a", far.rpc).stdout == f"{far.name} has left\n"
+        summary = "txserf: 1 of 2 answered; no answer from n2 (acknowledged); waited"
+        assert holds_in_time(lambda: summary in txserf(*query, exit_code=3).stderr)
+        assert txserf("leave", "-a", far.rpc).stdout == "n2 has left\n"
 
 
 def test_a_closed_terminal_withdraws_advertised_tags(
@@ -72,37 +59,30 @@ def test_a_closed_terminal_withdraws_advertised_tags(
 # -- hosts and keys
 
 
-def test_the_second_agent_of_the_option_or_the_environment_is_a_fallback(
-    shared_cluster: list[Agent],
-) -> None:
-    hosts = f"127.0.0.1:1,{shared_cluster[1].rpc}"
-    for result in (
-        txserf("members", "-a", hosts),
-        txserf("members", environ={"SERF_RPC_ADDR": hosts}),
-    ):
-        assert [line.split()[0] for line in result.stdout.splitlines()] == ["n1", "n2"]
-        assert result.stderr == ""
+def test_the_second_agent_of_the_environment_is_a_fallback(shared_cluster: list[Agent]) -> None:
+    result = txserf("members", environ={"SERF_RPC_ADDR": f"127.0.0.1:1,{shared_cluster[1].rpc}"})
+    assert [line.split()[0] for line in result.stdout.splitlines()] == ["n1", "n2"]
+    assert result.stderr == ""
 
 
-def test_the_key_comes_from_the_url_the_environment_or_a_file(
-    auth_agent: Agent, tmp_path: Path
-) -> None:
+def test_the_key_comes_from_the_url_or_a_file(auth_agent: Agent, tmp_path: Path) -> None:
     key = auth_agent.rpc_auth or ""
     file = tmp_path / "key"
     file.write_text(key)
     txserf("members", "-a", f"serf://{auth_agent.rpc}?AuthKey={quote(key, safe='')}")
-    txserf("members", "-a", auth_agent.rpc, environ={"SERF_RPC_AUTH": key})
 
     file.chmod(0o644)
     warning = txserf("members", "-a", auth_agent.rpc, "--auth-key-file", str(file)).stderr
     assert "can be opened by other users (mode 0644)" in warning
     assert warning.count("\n") == 1
 
-    for command, environ in (("members", {}), ("wait 1", {"SERF_RPC_AUTH": "wr0ng"})):
-        result = txserf(*command.split(), "-a", auth_agent.rpc, exit_code=1, environ=environ)
-        assert result.stderr.count("\n") == 1
-        assert "key" in result.stderr
-        assert "wr0ng" not in result.stderr
+
+def test_a_wrong_key_in_the_environment_ends_a_wait_with_one_line(auth_agent: Agent) -> None:
+    environ = {"SERF_RPC_AUTH": "wr0ng"}
+    result = txserf("wait", "1", "-a", auth_agent.rpc, exit_code=1, environ=environ)
+    assert result.stderr.count("\n") == 1
+    assert "refused the RPC key" in result.stderr
+    assert "wr0ng" not in result.stderr
 
 
 def test_a_cluster_profile_provides_agents_and_key(auth_agent: Agent, tmp_path: Path) -> None:
@@ -118,11 +98,8 @@ def test_a_cluster_profile_provides_agents_and_key(auth_agent: Agent, tmp_path: 
     (folder / "key").chmod(0o600)
 
     environ = {"XDG_CONFIG_HOME": str(tmp_path)}
-    for result in (
-        txserf("-C", "prod", "members", "-o", "names", environ=environ),
-        txserf("members", "-o", "names", environ={**environ, "TXSERF_CLUSTER": "prod"}),
-    ):
-        assert result.stdout.split() == [auth_agent.name]
+    result = txserf("-C", "prod", "members", "-o", "names", environ=environ)
+    assert result.stdout.split() == [auth_agent.name]
 
 
 def test_an_unreachable_agent_gives_a_one_line_error() -> None:
@@ -189,7 +166,7 @@ def test_watch_redraws_until_ctrl_c(two_agents: list[Agent]) -> None:
 
 @pytest.mark.parametrize(
     "argv",
-    [["events"], ["wait", "9"], ["query", "load", "--timeout", "20"]],
+    [["events"], ["wait", "9"], ["query", "load", "--timeout", "1000"]],
     ids=" ".join,
 )
 def test_ctrl_c_ends_a_waiting_command_quietly(

@@ -122,19 +122,19 @@ def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machi
     watcher, other, database = fleet
     program = documented_file("/etc/txserf/alert.py")
     program = program.replace('["n3"]', '["n2", "n3"]').replace("reactor, 1)", "reactor, 0.02)")
+    program = program.replace("continue", 'print("skipped", flush=True); continue')
     watcher.write("alert.py", watcher.adapt(program))
     for machine in (other, database):
-        machine.run("txserf tags set postgres=5432")
-    watcher.run("txserf wait 2 postgres=5432 --timeout 120")
+        machine.agent.serf("tags", "-set", "postgres=5432")
+    assert holds_in_time(lambda: watcher.agent.serf("members").count("postgres=5432") == 2)
     watcher.start(watcher.adapt(unit_command("database-alert")))
 
-    database.run("txserf tags delete postgres")
+    database.agent.serf("tags", "-delete", "postgres")
     watcher.wait_for_log("n3 is down")
 
     for machine in (database, other):
-        machine.run("txserf leave")
-        watcher.agent.wait_for_member(machine.agent.name, "left")
-    watcher.run("txserf events user --timeout 3")  # a wrong page would come in this time
+        machine.agent.stop()
+    watcher.wait_for_log("skipped\n" * 31)  # a page takes 30 rounds
     assert re.findall("on (.*) is down", watcher.log.read_text()) == ["n3"]
 
 

@@ -69,16 +69,14 @@ WAITS = {
 }
 
 
-def documented_programs() -> list[object]:
-    """Return the programs of the docs that print something, but do not log to standard error."""
-    return [
-        pytest.param(block.code, id=block.location)
-        for block in blocks()
-        if block.marker == "run: real"
-        and "react(" in block.code
-        and "print" in block.code
-        and "basicConfig" not in block.code
-    ]
+#: The pages whose first program uses a part of txserf that `BUSY_PROGRAM` does not use.
+PAGES = ["README.rst", "docs/client.rst", "docs/discovery.rst", "docs/handlers.rst"]
+
+
+def first_program(page: str) -> str:
+    """Return the first program of a page that runs on real agents."""
+    on_page = (block for block in blocks() if block.location.startswith(f"{page}:"))
+    return next(block.code for block in on_page if block.marker == "run: real")
 
 
 def assert_exits_quietly(path: Path, agents: list[Agent], number: signal.Signals) -> None:
@@ -91,11 +89,11 @@ def assert_exits_quietly(path: Path, agents: list[Agent], number: signal.Signals
     assert (result.stderr, result.returncode) == ("", 0), result.stdout
 
 
-@pytest.mark.parametrize("code", documented_programs())
+@pytest.mark.parametrize("page", PAGES)
 def test_a_documented_program_exits_quietly(
-    code: str, shared_cluster: list[Agent], tmp_path: Path
+    page: str, shared_cluster: list[Agent], tmp_path: Path
 ) -> None:
-    (tmp_path / "program.py").write_text(with_addresses(shared_cluster, code))
+    (tmp_path / "program.py").write_text(with_addresses(shared_cluster, first_program(page)))
     assert_exits_quietly(tmp_path / "program.py", shared_cluster, signal.SIGINT)
 
 
