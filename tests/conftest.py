@@ -1,5 +1,5 @@
 """
-Fixtures with real Serf agents, and with a browser.
+Fixtures with real Serf agents, with a browser, and for tests in real time.
 
 Tests that use an agent, and all tests in ``tests/real``, get the mark ``real``
 automatically. Tests that use the browser, and all tests in ``tests/apps``, get the mark ``ci``.
@@ -7,21 +7,33 @@ automatically. Tests that use the browser, and all tests in ``tests/apps``, get 
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.agents import Agent, cluster, find_serf, new_encrypt_key, restart_dead_agents
+from tests.agents import (
+    HANG_TIMEOUT,
+    Agent,
+    cluster,
+    find_serf,
+    new_encrypt_key,
+    restart_dead_agents,
+)
+from txserf import constant
 
 if TYPE_CHECKING:
     from tests.web.browser import Browser
 
 #: A key of characters that have to be percent-encoded in a URL, or escaped in a shell or in JSON.
 ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
+
+#: Takes a reactor, and returns a function that sets its clock forward by some seconds.
+ControlTime = Callable[[Any], Callable[[float], None]]
 
 _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "encrypted_agents", "shared_cluster"}
 _REAL = Path(__file__).parent / "real"
@@ -47,6 +59,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
+    gc.freeze()  # otherwise, every full collection stalls a test to scan all modules and tests
+
     # Download serf now, so that it does not count for the time limit of the first test.
     if any(item.get_closest_marker("real") for item in session.items):
         find_serf()
@@ -59,6 +73,31 @@ def check_shared_agents() -> Iterator[None]:
     # The test's own clusters are closed by now, so only the shared ones are left.
     restarted = restart_dead_agents()
     assert not restarted, "a shared agent died; see the captured stderr for its log"
+
+
+@pytest.fixture
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make txserf's default timeouts so long that only a hang reaches them."""
+    for name in ("DEFAULT_TIMEOUT", "SERF_TIMEOUT", "CONNECT_TIMEOUT"):
+        monkeypatch.setattr(constant, name, HANG_TIMEOUT)
+
+
+@pytest.fixture
+def control_time(monkeypatch: pytest.MonkeyPatch) -> ControlTime:
+    """Let a long timeout expire when the test says so. Call it before txserf uses the reactor."""
+
+    def control(reactor: Any) -> Callable[[float], None]:
+        real_seconds = reactor.seconds
+        skipped: list[float] = []
+        monkeypatch.setattr(reactor, "seconds", lambda: real_seconds() + sum(skipped))
+
+        def skip_time(seconds: float) -> None:
+            skipped.append(seconds)
+            reactor.wakeUp()
+
+        return skip_time
+
+    return control
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 import txserf
+from tests.agents import HANG_TIMEOUT
 from tests.mistakes import MESSAGES
 from txserf.aio import ClusterView, QueryEvent, Serf, from_twisted
 from txserf.embedded import EmbeddedCluster
@@ -109,7 +110,7 @@ async def a_query_has_answers_and_a_result_and_can_be_cancelled(
     answering = asyncio.create_task(answer())
     await serf.ping()
     seen: asyncio.Queue[object] = asyncio.Queue()
-    query = serf.query("load", acks=False, expect=1).on_item(seen.put)
+    query = serf.query("load", acks=False, expect=1, timeout=HANG_TIMEOUT).on_item(seen.put)
     assert txserf.Answer("n1", b"0.31") in [item async for item in query]
     assert await seen.get() == txserf.Answer("n1", b"0.31")
     assert (await query).responses == {"n1": b"0.31"}
@@ -169,7 +170,7 @@ async def an_async_callback_may_await_asyncio_and_deferreds(
     done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     async def changed(old: txserf.Member | None, new: txserf.Member | None) -> None:
-        await asyncio.wait_for(asyncio.sleep(0), 10)  # works only in a task
+        await asyncio.wait_for(asyncio.sleep(0), HANG_TIMEOUT)  # works only in a task
         (member,) = await serf.twisted.members(name="w1")
         done.set_result(member.name)
 
@@ -192,7 +193,8 @@ async def an_async_handler_answers_after_awaiting_asyncio(
     with pytest.raises(txserf.InvalidRequest, match=r"use serf\.handling\(router\)"):
         router.bind(serf)  # type: ignore[arg-type]  # a likely mistake
     async with serf.handling(router):
-        assert (await serf.query("load", expect=1)).responses == {"n1": b"0.31"}
+        result = await serf.query("load", expect=1, timeout=HANG_TIMEOUT)
+        assert result.responses == {"n1": b"0.31"}
 
 
 @scenario
@@ -202,7 +204,8 @@ async def a_script_that_exits_after_closing_its_output_finishes(
     router = txserf.Router()
     router.add_script("query:load=printf 0.31; exec <&- >&- 2>&-; sleep 0.1")
     async with serf.handling(router):
-        assert (await serf.query("load", expect=1, timeout=15)).responses == {"n1": b"0.31"}
+        result = await serf.query("load", expect=1, timeout=HANG_TIMEOUT)
+        assert result.responses == {"n1": b"0.31"}
 
 
 @scenario
@@ -212,7 +215,8 @@ async def calls_of_a_handler_work_as_tasks(serf: Serf, cluster: EmbeddedCluster)
 
     @router.query("name")
     async def name(event: QueryEvent) -> None:
-        me, _ = await asyncio.gather(router.serf.me(), asyncio.wait_for(router.serf.ping(), 20))
+        ping = asyncio.wait_for(router.serf.ping(), HANG_TIMEOUT)
+        me, _ = await asyncio.gather(router.serf.me(), ping)
         await asyncio.create_task(event.respond(me.name))
         outcomes = await asyncio.gather(event.respond("again"), return_exceptions=True)
         assert isinstance(outcomes[0], txserf.QueryError)
@@ -220,7 +224,7 @@ async def calls_of_a_handler_work_as_tasks(serf: Serf, cluster: EmbeddedCluster)
 
     async with serf.handling(router) as service:
         await asyncio.create_task(service.when_active())
-        query = serf.query("name", expect=1, timeout=20)
+        query = serf.query("name", expect=1, timeout=HANG_TIMEOUT)
         for task in [asyncio.create_task(query), asyncio.create_task(query)]:
             assert (await task).responses == {"n1": b"n1"}
         await done.wait()
@@ -231,7 +235,8 @@ async def a_plain_handler_answers_with_its_result(serf: Serf, cluster: EmbeddedC
     router = txserf.Router()
     router.query("load")(lambda _: "0.31")
     async with serf.handling(router):
-        assert (await serf.query("load", expect=1, timeout=60)).responses == {"n1": b"0.31"}
+        result = await serf.query("load", expect=1, timeout=HANG_TIMEOUT)
+        assert result.responses == {"n1": b"0.31"}
 
 
 @scenario
@@ -253,7 +258,8 @@ async def an_answer_is_sent_without_await(serf: Serf, cluster: EmbeddedCluster) 
 
     await serf.stream("query").add_callback(answer).when_active()
     gc.collect()  # a stream with a callback needs no other reference
-    assert (await serf.query("status", expect=1, timeout=20)).responses == {"n1": b"up"}
+    result = await serf.query("status", expect=1, timeout=HANG_TIMEOUT)
+    assert result.responses == {"n1": b"up"}
 
 
 @scenario
@@ -332,7 +338,7 @@ async def run_scenario(function: Scenario) -> None:
     cluster = EmbeddedCluster(nodes=1)
     cluster.add("w1", tags={"role": "web"})
     async with Serf(cluster.agents["n1"].endpoint()) as serf:
-        await asyncio.wait_for(function(serf, cluster), 20)
+        await asyncio.wait_for(function(serf, cluster), HANG_TIMEOUT)
     assert cluster.agents["n1"].connections == 0, "the block has ended, but a connection is left"
     await from_twisted(cluster.close())
 

@@ -172,7 +172,9 @@ def with_addresses(agents: list[Agent], code: str) -> str:
 @pytest.fixture
 def agents_with_load() -> Iterator[list[Agent]]:
     """Two web servers that answer the query ``load``, like those of the demo."""
-    with cluster(2, tags=[{"role": "web"}] * 2, event_handlers=["query:load=echo 0.31"]) as agents:
+    tags = [{"role": "web"}] * 2
+    # The profile "wan" has the longest default timeout for queries.
+    with cluster(2, tags=tags, profile="wan", event_handlers=["query:load=echo 0.31"]) as agents:
         yield agents
 
 

@@ -10,7 +10,11 @@ import pytest
 
 import txserf.blocking as serf
 from tests.agents import holds_in_time
+from tests.conftest import ControlTime
 from txserf import Response
+from txserf.blocking._thread import reactor_thread
+
+pytestmark = pytest.mark.usefixtures("long_timeouts")
 
 
 @pytest.fixture
@@ -22,28 +26,32 @@ def client(blocking_cluster: serf.EmbeddedCluster) -> Iterator[serf.Client]:
 def test_every_thread_has_its_own_queue(client: serf.Client) -> None:
     client.members()
     with ThreadPoolExecutor() as pool:
-        (stats,) = pool.submit(lambda: client.stats().request(30)).result()
-    (members,) = client.request(30)
+        (stats,) = pool.submit(lambda: client.stats().request()).result()
+    (members,) = client.request()
     assert "agent" in stats.body
     assert "Members" in members.body
 
 
-def test_the_time_of_a_callback_does_not_count(client: serf.Client) -> None:
+def test_the_time_of_a_callback_does_not_count(
+    client: serf.Client, control_time: ControlTime
+) -> None:
     def outlast_the_timeout(_: Response) -> None:
         assert threading.current_thread() is caller
-        client.stream().request(timeout=1)
+        client.stats().request()  # after this round trip, the reactor is done with the reply
+        skip_time(100)
+        client.stats().request()  # and after this one, it has run its timers
 
     caller = threading.current_thread()
-    client.connect()
+    skip_time = control_time(reactor_thread().reactor)
     client.members().add_callback(outlast_the_timeout)
-    assert client.request(timeout=1).is_success
+    assert client.request(timeout=100).is_success
 
 
 def test_a_thread_disconnects_only_itself(client: serf.Client) -> None:
     def send_event() -> None:
         with client:
-            client.members().request(30)
-        client.event(Name="later").request(30)
+            client.members().request()
+        client.event(Name="later").request()
 
     def stop(response: Response) -> None:
         names.append(response.body["Name"])
@@ -52,7 +60,7 @@ def test_a_thread_disconnects_only_itself(client: serf.Client) -> None:
     names: list[str] = []
     with ThreadPoolExecutor() as pool:
         client.stream(Type="user").add_callback(stop)
-        client.stats().add_callback(lambda _: pool.submit(send_event).result()).watch(timeout=30)
+        client.stats().add_callback(lambda _: pool.submit(send_event).result()).watch()
     assert names == ["later"]
 
 
@@ -67,7 +75,7 @@ def test_the_connection_of_a_thread_ends_with_it(
 
 def test_lazy_arguments_are_read_in_the_calling_thread(client: serf.Client) -> None:
     names = (threading.current_thread().name for _ in range(1))
-    (response,) = client.tags(DeleteTags=names).request(30)
+    (response,) = client.tags(DeleteTags=names).request()
     assert response.request.values["DeleteTags"] == (threading.current_thread().name,)
 
 
@@ -85,14 +93,14 @@ def test_no_callback_runs_after_stop_receive_data(client: serf.Client) -> None:
 def test_a_callback_that_disconnects_receives_no_more_records(client: serf.Client) -> None:
     seen: list[Response] = []
     client.stream(Type="user").add_callback(seen.append, lambda _: client.disconnect())
-    client.stats().event(Name="first").event(Name="second").request(30)
+    client.stats().event(Name="first").event(Name="second").request()
     assert [record.body["Name"] for record in seen] == ["first"]
 
 
 def test_an_error_in_a_callback_is_raised_and_the_client_stays_usable(client: serf.Client) -> None:
     with pytest.raises(ZeroDivisionError):
         client.stream().add_callback(lambda _: 1 / 0).stats().event(Name="e").watch()
-    assert client.members().request(30).is_success
+    assert client.members().request().is_success
 
 
 @pytest.mark.parametrize("auto_reconnect", [False, True])
@@ -128,5 +136,5 @@ def test_a_slow_agent_is_not_a_connection_error(
 def test_it_can_disconnect_after_the_responses(
     client: serf.Client, blocking_cluster: serf.EmbeddedCluster
 ) -> None:
-    assert client.members().disconnect(wait=True).request(30)[0].is_success
+    assert client.members().disconnect(wait=True).request()[0].is_success
     assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)

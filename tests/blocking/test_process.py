@@ -11,16 +11,19 @@ from typing import Any
 
 import pytest
 
+from tests.agents import HANG_TIMEOUT
 from txserf import blocking
 
 pytestmark = pytest.mark.subprocess
 
 ProgramRunner = Callable[[str], str]
 
-PRELUDE = """
+PRELUDE = f"""
 import os, signal, sys, threading
 import txserf
 from txserf import blocking
+HANG_TIMEOUT = {HANG_TIMEOUT}
+txserf.constant.SERF_TIMEOUT = txserf.constant.CONNECT_TIMEOUT = HANG_TIMEOUT
 address = sys.argv[1]
 serf = blocking.Serf(address)
 view = blocking.ClusterView(serf)
@@ -55,7 +58,8 @@ def test_the_start_is_lazy_and_installs_no_reactor(run_program: ProgramRunner) -
         router = txserf.Router()
         router.add_script("query=echo up")
         with serf.handling(router):
-            assert serf.query("status", expect=1, timeout=30).responses == {"n1": b"up\\n"}
+            result = serf.query("status", expect=1, timeout=HANG_TIMEOUT)
+        assert result.responses == {"n1": b"up\\n"}
         assert "twisted.internet.reactor" not in sys.modules
     """)
 
@@ -148,7 +152,7 @@ def test_a_child_can_connect_after_a_fork_during_name_resolution(
         stream = serf.stream()
         importing.wait()
         if os.fork() == 0:
-            signal.alarm(20)
+            signal.alarm(int(HANG_TIMEOUT))
             serf.members()
             sys.exit()
         forked.set()

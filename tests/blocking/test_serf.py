@@ -17,9 +17,11 @@ from twisted.internet.task import Clock
 from typing_extensions import assert_type
 
 import txserf
-from tests.agents import holds_in_time
+from tests.agents import HANG_TIMEOUT, holds_in_time
 from txserf import blocking, constant
 from txserf.blocking import ClusterView, EmbeddedCluster, Serf
+
+pytestmark = pytest.mark.usefixtures("long_timeouts")
 
 
 def test_calls_return_values_and_raise_errors(blocking_serf: Serf) -> None:
@@ -38,7 +40,7 @@ def test_threads_get_the_answers_to_their_own_queries(
     blocking_cluster.agents["n1"].handle_query("echo", lambda query: query.payload)
 
     def ask(number: int) -> int:
-        result = blocking_serf.query("echo", str(number), expect="all", timeout=30)
+        result = blocking_serf.query("echo", str(number), expect="all", timeout=HANG_TIMEOUT)
         return int(assert_type(result, txserf.QueryResult).responses["n1"])
 
     with ThreadPoolExecutor(16) as pool:
@@ -76,7 +78,8 @@ def test_callbacks_make_calls_in_one_thread_that_ends_with_the_stream(blocking_s
 
     blocking_serf.stream("query").add_callback(record).add_callback(answer)
     for _ in range(2):
-        assert blocking_serf.query("name", expect=1, timeout=30).responses == {"n1": b"n1"}
+        result = blocking_serf.query("name", expect=1, timeout=HANG_TIMEOUT)
+        assert result.responses == {"n1": b"n1"}
 
     blocking_serf.close()
     (thread,) = threads
@@ -131,7 +134,7 @@ def test_closing_gives_up_on_a_callback_once(
     blocking_serf: Serf, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(constant, "DRAIN_TIMEOUT", 0.01)
-    barrier = threading.Barrier(2, timeout=30)
+    barrier = threading.Barrier(2, timeout=HANG_TIMEOUT)
     view = ClusterView(blocking_serf)
     view.on_change(lambda old, new: [barrier.wait(), barrier.wait()])
     barrier.wait()
@@ -168,7 +171,7 @@ def test_a_forgotten_serf_is_closed_with_its_last_stream(blocking_cluster: Embed
 
 def test_handlers_run_concurrently_and_call_the_client(blocking_cluster: EmbeddedCluster) -> None:
     router = txserf.Router()
-    all_running = threading.Barrier(3, timeout=30)
+    all_running = threading.Barrier(3, timeout=HANG_TIMEOUT)
 
     @router.user_event("deploy", "dep*")
     def deploy(event: txserf.UserEvent) -> None:
@@ -191,7 +194,8 @@ def test_a_script_answers_a_query(blocking_serf: Serf) -> None:
     router = txserf.Router()
     router.add_script("query:load=printf 0.3; exec >&- 2>&- <&-; sleep 0.05")
     with blocking_serf.handling(router):
-        assert blocking_serf.query("load", expect=1, timeout=20).responses == {"n1": b"0.3"}
+        result = blocking_serf.query("load", expect=1, timeout=HANG_TIMEOUT)
+        assert result.responses == {"n1": b"0.3"}
 
 
 def test_a_call_returns_while_a_log_handler_is_locked(
@@ -263,7 +267,7 @@ def test_predicates_run_in_the_thread_of_the_caller(
     threads: set[threading.Thread] = set()
     view = ClusterView(blocking_serf, resync=0.05).when_ready()
     blocking_cluster.add("web1", {"role": "web"})
-    (member,) = view.wait_for(1, role=is_web, timeout=30)
+    (member,) = view.wait_for(1, role=is_web, timeout=HANG_TIMEOUT)
     assert view.wait_for(lambda _: is_web("web"), role="web") == [member]
     assert view.select(role=is_web) == [member]
     assert view.select(role=is_web, tags={"zone": "a"}) == []

@@ -30,6 +30,7 @@ async def wait_until_open(port: Any) -> None:
             await sleep(0.01)
 
 
+@pytest.mark.usefixtures("long_timeouts")
 @in_reactor
 async def test_a_port_is_open_while_its_agent_runs() -> None:
     cluster = EmbeddedCluster(reactor, nodes=2)

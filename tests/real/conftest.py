@@ -26,7 +26,7 @@ Listen = Callable[..., str]
 
 
 @pytest.fixture(autouse=True)
-def clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def clean_environment(monkeypatch: pytest.MonkeyPatch, long_timeouts: None) -> None:
     monkeypatch.delenv("SERF_RPC_ADDR", raising=False)
     monkeypatch.delenv("SERF_RPC_AUTH", raising=False)
 

@@ -13,7 +13,7 @@ from twisted.internet.protocol import Factory
 from tests.agents import Agent
 from tests.faults.faults import Direction
 from tests.faults.proxy import FaultInjector, FaultProxy, no_faults
-from tests.in_reactor import TEST_TIMEOUT, UNUSED_SEQ, reactor
+from tests.in_reactor import UNUSED_SEQ, reactor
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response
 
@@ -84,7 +84,7 @@ async def round_trip(client: Client) -> None:
     An agent sends the reply that opens a stream a moment before it registers the stream. After
     this round trip no event is missed.
     """
-    await client.stop(Stop=UNUSED_SEQ).request(timeout=TEST_TIMEOUT)
+    await client.stop(Stop=UNUSED_SEQ).request()
 
 
 class Proxy(FaultProxy):

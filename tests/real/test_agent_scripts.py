@@ -11,15 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import Agent, cluster, holds_in_time, new_encrypt_key
+from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time, new_encrypt_key
 from tests.apps.program import EXAMPLES, requires
-from tests.real.cli_process import PROGRAM, environment
+from tests.real.cli_process import environment
 
 #: With this, a program does not give up its wait for a script before the test counts as hung.
 WAIT_LONGER = """
 from txserf._core.serf import agent_scripts
 
 agent_scripts._MAX_WAIT *= 100
+agent_scripts.CLOSE_TIMEOUT *= 100
 """
 
 SHOW_LOG = """
@@ -55,10 +56,14 @@ async def main(reactor):
 react(main)
 """
 
+# A Deferred swallows a KeyboardInterrupt in its callbacks, as docs/asyncio.rst warns. So this
+# program delays Python's handler of Ctrl-C until no callback runs.
 AIO = """
-import asyncio, sys, txserf.aio
+import asyncio, signal, txserf.aio
 
 async def main():
+    handler = signal.getsignal(signal.SIGINT)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGINT, handler, signal.SIGINT, None)
     async with txserf.aio.Serf() as serf, serf.handling(router):
         await asyncio.Future()
 
@@ -136,7 +141,7 @@ OVERLAPPING = {
 #: Programs that follow the members, and therefore need no stream.
 WITHOUT_STREAM = {
     "library": ["-c", MEMBERSHIP],
-    "wait": ["-m", "txserf", "wait", "2", "--timeout=60"],
+    "wait": ["-m", "txserf", "wait", "2", f"--timeout={HANG_TIMEOUT}"],
     "watch": ["-m", "txserf", "members", "--watch"],
     "template": ["-m", "txserf", "run", "--template=hosts.j2:hosts"],
 }
@@ -266,7 +271,7 @@ def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) 
 def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
     environ = environment({"SERF_RPC_ADDR": node.agent.rpc, "SERF_RPC_AUTH": "s3cret"})
     pipe = subprocess.PIPE
-    command = [*PROGRAM, "events", "user"]
+    command = [sys.executable, "-c", WAIT_LONGER + TXSERF, "events", "user"]
     with subprocess.Popen(command, env=environ, stdout=pipe, stderr=pipe) as program:
         assert program.stdout is not None
         assert program.stderr is not None
@@ -290,7 +295,7 @@ def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
 
 def test_a_switch_to_a_better_agent_waits_for_the_script(node: Node) -> None:
     with cluster(2, rpc_auth="s3cret") as (better, _):
-        program = node.start(["-c", SWITCH, better.rpc])
+        program = node.start(["-c", WAIT_LONGER + SWITCH, better.rpc])
         node.hold_script()
         with pytest.raises(subprocess.TimeoutExpired):
             program.communicate(timeout=1.5)

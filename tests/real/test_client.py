@@ -10,7 +10,7 @@ from twisted.internet.endpoints import UNIXClientEndpoint, UNIXServerEndpoint
 
 import txserf
 from tests.agents import Agent
-from tests.in_reactor import TEST_TIMEOUT, in_reactor, reactor
+from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen, NewClient
 from tests.real.helpers import Proxy, ResponseRecorder, fails, round_trip
 from txserf._core.client.requests import Response
@@ -24,7 +24,7 @@ async def test_chained_commands_are_answered_in_order(
     client = new_client(shared_cluster[0].rpc).members().stream(Type="nonsense").stats()
     client.members(Name="n[12]", Status="alive", Tags={"role": "db"}).get_coordinate(Node="n1")
     client.event(Name="chained", Payload="é").join(Existing=["127.0.0.1:1"]).respond(ID=99)
-    responses = await client.request(timeout=TEST_TIMEOUT)
+    responses = await client.request()
     members, refused, stats, filtered, coordinate, event, join, respond = responses
 
     seqs = [response.seq for response in responses]
@@ -101,7 +101,7 @@ async def test_hosts_may_be_unix_sockets_and_names(
 
     names = []
     for _ in range(2):
-        (stats,) = await client.stats().request(timeout=TEST_TIMEOUT)
+        (stats,) = await client.stats().request()
         names.append(stats.body["agent"]["name"])
         proxy.cut()
         await round_trip(client)

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.agents import HANG_TIMEOUT
 from tests.real.cli_process import environment
 
 # A clock that always runs backwards, so a timer that relies on it never fires.
@@ -25,7 +26,7 @@ def test_retries_continue_when_the_system_clock_is_set_back(
     command: list[str],
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(20)
+        server.settimeout(HANG_TIMEOUT)
         agent = f"127.0.0.1:{server.getsockname()[1]}"
         argv = [sys.executable, "-c", PROGRAM, *command, "--agent", agent]
         program = subprocess.Popen(

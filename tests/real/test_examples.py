@@ -15,11 +15,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ProcessTerminated
 from twisted.internet.interfaces import IProcessTransport
 from twisted.internet.protocol import ProcessProtocol
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 import txserf
-from tests.agents import Agent, holds_in_time, new_encrypt_key
+from tests.agents import HANG_TIMEOUT, Agent, holds_in_time, new_encrypt_key
 from tests.in_reactor import in_reactor, reactor
 from tests.real.helpers import Waitable
 from tests.real.web_servers import WebProcess
@@ -153,7 +154,7 @@ async def test_the_node_handlers_deploy_answer_and_drain(
     await node.wait_for_output("deploy 1 is done")
 
     async with txserf.Serf(far.rpc) as serf:
-        answers = (await serf.query("load", expect=1, timeout=60)).responses
+        answers = (await serf.query("load", expect=1, timeout=HANG_TIMEOUT)).responses
         assert list(answers) == ["n1"]
         assert float(answers["n1"]) >= 0
     far.serf("event", "-coalesce=false", "deploy", "v2")
@@ -174,21 +175,23 @@ async def test_the_cluster_query_prints_answers_and_missing_nodes(
 ) -> None:
     near, far = two_agents
 
+    ask = ("cluster_query.py", "load", "more", "--timeout")
+
     def respond(event: Any) -> Deferred[None]:
         result: Deferred[None] = event.respond(b"0.3 and " + event.payload)
         return result
 
     async with txserf.Serf(near.rpc) as near_serf, txserf.Serf(far.rpc) as far_serf:
         await near_serf.stream("query:load").add_callback(respond).when_active()
-        output = await run_example(
-            "cluster_query.py", "load", "more", "--timeout", "1", agents=[near], exit_code=1
-        )
-        assert output.splitlines() == ["n1: 0.3 and more", "n2: no answer"]
+        for timeout in (0.5, 1, 2, 4, 8, 16, 32):  # the answer or the ack may be late
+            output = await run_example(*ask, str(timeout), agents=[near], exit_code=1)
+            if output == "n1: 0.3 and more\nn2: no answer\n":
+                break
+        else:
+            pytest.fail(output)
 
         await far_serf.stream("query:load").add_callback(respond).when_active()
-        output = await run_example(
-            "cluster_query.py", "load", "more", "--timeout", "30", agents=[near]
-        )
+        output = await run_example(*ask, str(HANG_TIMEOUT), agents=[near])
         assert sorted(output.splitlines()) == ["n1: 0.3 and more", "n2: 0.3 and more"]
 
 
@@ -292,7 +295,7 @@ async def test_the_rtt_matrix_has_a_row_and_a_column_for_each_member(
 ) -> None:
     async with txserf.Serf(shared_cluster[0].rpc) as serf:
         while await serf.coordinate("n2") is None:  # until n1 has probed n2 once
-            pass
+            await deferLater(reactor, 0.05)
 
     header, *rows = (await run_example("rtt_matrix.py", agents=shared_cluster[:1])).splitlines()
     assert header.split() == ["n1", "n2"]

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, DeferredList
 import txserf
 from tests.agents import Agent
 from tests.apps.program import run_program
-from tests.in_reactor import TEST_TIMEOUT, in_reactor
+from tests.in_reactor import in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import ResponseRecorder, fails, round_trip
 from tests.test_docs import blocks, with_addresses
@@ -50,17 +50,17 @@ async def test_watches_and_requests_survive_ten_kills(
 
     names = []
     for number in range(10):
-        (stats,) = await client.stats().request(timeout=TEST_TIMEOUT)
+        (stats,) = await client.stats().request()
         names.append(stats.body["agent"]["name"])
         victim = next(agent for agent in two_agents if agent.name == names[-1])
 
-        reads = [client.members().request(timeout=TEST_TIMEOUT) for _ in range(5)]
+        reads = [client.members().request() for _ in range(5)]
         victim.kill()
         assert await count_outcomes(reads) == {"success": 5}
 
         victim.start()
         await round_trip(client)
-        await client.event(Name=f"event-{number}", Coalesce=False).request(timeout=TEST_TIMEOUT)
+        await client.event(Name=f"event-{number}", Coalesce=False).request()
         await recorder.until(lambda: len(recorder.records) > number)  # noqa: B023  # awaited here
 
     assert len(set(names)) == 2
@@ -87,7 +87,7 @@ async def test_no_write_runs_twice_when_the_agent_is_killed(
     requests = []
     for number in range(100):
         client.event(Name=f"write-{number}", Coalesce=False).add_callback(replies)
-        requests.append(client.request(timeout=TEST_TIMEOUT))
+        requests.append(client.request())
     await replies.until(lambda: len(replies.responses) >= 10)
 
     near.kill()
@@ -96,8 +96,8 @@ async def test_no_write_runs_twice_when_the_agent_is_killed(
     assert outcomes["success"] >= 10
 
     # A read is sent again, so it finds the other host.
-    await client.members().request(timeout=TEST_TIMEOUT)
-    await client.event(Name="end", Coalesce=False).request(timeout=TEST_TIMEOUT)
+    await client.members().request()
+    await client.event(Name="end", Coalesce=False).request()
     await received.until(lambda: "end" in received.names)
     assert set(Counter(received.names).values()) == {1}
 
@@ -115,8 +115,8 @@ async def test_disconnecting_without_an_agent_leaves_nothing_behind(
 
     for agent in two_agents:
         agent.kill()
-    waiting = client.members().request(timeout=TEST_TIMEOUT)
-    await fails(client.members().request(timeout=0.3), txserf.RequestTimeout)
+    waiting = client.members().request()
+    await fails(client.members().request(timeout=0.01), txserf.RequestTimeout)
     connected = client.connect().when_connected()
 
     client.disconnect()

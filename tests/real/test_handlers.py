@@ -11,11 +11,14 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import CancelledError
+from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
-from tests.agents import Agent, cluster, holds_in_time
-from tests.in_reactor import in_reactor
+from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
+from tests.conftest import ControlTime
+from tests.in_reactor import in_reactor, reactor
 from tests.real.routers import EventRecorder, NewHarness
+from txserf import constant
 from txserf.handlers import Outcome
 
 # -- losses
@@ -151,7 +154,7 @@ async def test_a_script_gets_the_same_environment_and_input_byte_by_byte(
         for number, (name, payload) in enumerate(EVENTS, 2):
             await harness.serf.event(name, payload, coalesce=False)
             await harness.outcomes.wait_for(number)
-        unanswered = harness.serf.query("load", b"15m", timeout=60)
+        unanswered = harness.serf.query("load", b"15m", timeout=HANG_TIMEOUT)
         unanswered.addErrback(Failure.trap, CancelledError)
         await harness.outcomes.wait_for(len(EVENTS) + 2)
         unanswered.cancel()
@@ -209,7 +212,7 @@ async def test_a_script_gives_the_same_answers(new_harness: NewHarness, tmp_path
         await harness.start(*specs)
         queries = {}
         for name in QUERY_SCRIPTS:
-            timeout = 2 if name in UNANSWERED else 60
+            timeout = 2 if name in UNANSWERED else HANG_TIMEOUT
             queries[name] = harness.serf.query(name, b"payload", expect=2, timeout=timeout)
         results = {name: await query for name, query in queries.items()}
 
@@ -230,7 +233,9 @@ async def test_answers_that_are_too_long_for_a_relay_still_arrive(
         harness = new_harness(agent, report_status=True)
         harness.router.query("function")(lambda query: "x" * 970)
         await harness.start("query:script=seq 5000")
-        ask = partial(harness.serf.query, nodes=["n1"], expect="all", relay_factor=2, timeout=30)
+        ask = partial(
+            harness.serf.query, nodes=["n1"], expect="all", relay_factor=2, timeout=HANG_TIMEOUT
+        )
 
         assert (await ask("function")).responses == {"n1": b"x" * 970}
         assert (await ask("script")).responses["n1"].endswith(b"4999\n5000\n")
@@ -247,7 +252,7 @@ async def test_a_long_answer_is_cut_to_the_limit_of_the_agent(
     with cluster(1, query_response_size_limit=limit) as (agent,):
         harness = new_harness(agent)
         await harness.start("query=yes €€€€€€ | head -500; echo installed")
-        result = await harness.serf.query("deploy", expect="all", timeout=20)
+        result = await harness.serf.query("deploy", expect="all", timeout=HANG_TIMEOUT)
 
     answer = result.responses["n1"]
     assert re.fullmatch(r"\[\.\.\.\] [€\n]+installed\n", answer.decode())
@@ -258,19 +263,31 @@ async def test_a_long_answer_is_cut_to_the_limit_of_the_agent(
 async def test_scripts_report_their_status(
     new_harness: NewHarness, agent: Agent, log: list[str]
 ) -> None:
-    harness = new_harness(agent, report_status=True, timeout=2)
+    harness = new_harness(agent, report_status=True)
     await harness.start(
         "query=true",
         "query:loud=printf done",
         r"query:bad=seq 2000; printf '\033[2Jdisk full' >&2; exit 7",
-        "query:slow=echo migrating; sleep 100",
     )
-    ask = partial(harness.serf.query, expect="all", timeout=20)
+    ask = partial(harness.serf.query, expect="all", timeout=HANG_TIMEOUT)
 
     assert (await ask("silent")).responses == {"n1": b"ok"}
     assert (await ask("loud")).responses == {"n1": b"done"}
-    assert (await ask("slow")).errors == {"n1": "handler timeout: migrating"}
     reason = (await ask("bad")).errors["n1"]
     assert reason.startswith("exit code 7: [...] ")
     assert reason.endswith("disk full")
     assert any(line.endswith(r"2000\n\x1b[2Jdisk full") for line in log)
+
+
+@in_reactor
+async def test_a_script_that_times_out_reports_its_last_output(
+    new_harness: NewHarness, agent: Agent, tmp_path: Path, control_time: ControlTime
+) -> None:
+    skip_time = control_time(reactor)
+    harness = new_harness(agent, report_status=True)
+    await harness.start(f"query=echo migrating; touch {tmp_path}/started; sleep 1000")
+    query = harness.serf.query("slow", expect="all", timeout=HANG_TIMEOUT)
+    assert await deferToThread(holds_in_time, (tmp_path / "started").exists)
+
+    skip_time(constant.HANDLER_TIMEOUT)
+    assert (await query).errors == {"n1": "handler timeout: migrating"}

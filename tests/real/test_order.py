@@ -11,7 +11,7 @@ from twisted.internet.defer import gatherResults
 
 import txserf
 from tests.agents import Agent
-from tests.in_reactor import TEST_TIMEOUT, in_reactor
+from tests.in_reactor import in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import fails
 from txserf._core.rpc.tags import tags_fit
@@ -39,8 +39,8 @@ async def test_a_request_does_not_overtake_the_end_of_an_earlier_one(
 ) -> None:
     client = new_client(agent.rpc, auth_key="k")
     client.tags(Tags={"a": "1"}).members().tags(Tags={"state": "busy"})
-    earlier = client.request(timeout=TEST_TIMEOUT)
-    await client.tags(Tags={"state": "idle"}).request(timeout=TEST_TIMEOUT)
+    earlier = client.request()
+    await client.tags(Tags={"state": "idle"}).request()
     await earlier
     assert json.loads((tmp_path / "tags").read_text()) == {"a": "1", "state": "idle"}
 

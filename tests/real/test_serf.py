@@ -93,7 +93,7 @@ async def test_rtt_agrees_with_the_serf_program(
     near, _ = shared_cluster
     async with txserf.Serf(near.rpc) as serf:
         while await serf.coordinate("n2") is None:  # until n1 has probed n2 once
-            pass
+            await deferLater(reactor, 0.05)
 
         before = 0.0
         after = 1.0
@@ -110,25 +110,26 @@ async def test_rtt_agrees_with_the_serf_program(
 
 
 @in_reactor
-async def test_other_calls_are_answered_while_a_join_hangs(agent: Agent, listen: Listen) -> None:
-    connected: Deferred[None] = Deferred()
+async def test_other_calls_are_answered_while_a_join_hangs(listen: Listen) -> None:
+    connected: Deferred[Any] = Deferred()
 
     class Silent(Protocol):
         def connectionMade(self) -> None:
-            if not connected.called:
-                connected.callback(None)
+            connected.callback(self.transport)
 
-    async with txserf.Serf(agent.rpc) as serf:
-        joining = serf.join([listen(Factory.forProtocol(Silent)), "127.0.0.1:1"])
-        await connected  # the agent has connected, and waits for an answer
+    with cluster(1, profile="wan") as (agent,):  # which waits longest for the answer to a join
+        async with txserf.Serf(agent.rpc) as serf:
+            joining = serf.join([listen(Factory.forProtocol(Silent)), "127.0.0.1:1"])
+            transport = await connected
 
-        calls: list[Deferred[Any]] = [serf.members(), serf.event("go"), serf.set_tags({"a": "b"})]
-        await gatherResults(calls)
-        assert not joining.called
+            calls: list[Deferred[Any]] = [serf.members(), serf.event("a"), serf.set_tags({"a": ""})]
+            await gatherResults(calls)
+            assert not joining.called
 
-        error = await fails(joining, txserf.JoinError)
-        assert error.joined == 0
-        assert "connection refused" in error.message
+            transport.abortConnection()
+            error = await fails(joining, txserf.JoinError)
+    assert error.joined == 0
+    assert "connection refused" in error.message
 
 
 @in_reactor
@@ -236,8 +237,8 @@ async def test_tags_select_the_same_members_for_queries_and_lists(
 
         async def compare(tags: dict[str, str]) -> None:
             listed = [member.name for member in await serf.members(tags=tags)]
-            for _ in range(5):  # gossip may lose an acknowledgement
-                result = await serf.query("nobody answers", expect="all", tags=tags, timeout=0.5)
+            for timeout in (0.5, 1, 2, 4, 8, 16, 32):  # an acknowledgement may be late, or lost
+                result = await serf.query("nobody", expect="all", tags=tags, timeout=timeout)
                 # Only agents treat a missing tag as an empty one.
                 tagged = [name for name in result.missing if all_tags[name].keys() >= tags.keys()]
                 if result.missing == sorted(result.acks) and tagged == listed:

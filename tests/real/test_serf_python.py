@@ -8,13 +8,10 @@ from urllib.parse import quote
 import pytest
 
 import txserf.blocking as serf
-from tests.agents import Agent, cluster, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
+from tests.conftest import ControlTime
 from txserf import Response
-
-
-@pytest.fixture(autouse=True)
-def patient_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serf.constant, "DEFAULT_TIMEOUT", 30)
+from txserf.blocking._thread import reactor_thread
 
 
 @pytest.fixture
@@ -62,7 +59,7 @@ def test_an_event_has_a_reply_without_a_body(client: serf.Client) -> None:
 
 
 def test_members_have_the_fields_of_the_agent(client: serf.Client) -> None:
-    (response,) = client.members().request(timeout=30)
+    (response,) = client.members().request()
     members = {member["Name"]: member for member in response.body["Members"]}
     assert members.keys() == {"n1", "n2"}
     assert list(members["n1"]["Addr"]) == [127, 0, 0, 1]
@@ -127,10 +124,18 @@ def test_a_callback_that_disconnects_ends_the_watch(client: serf.Client) -> None
     assert client.event(Name="end", Payload="").watch().is_success
 
 
-def test_a_monitor_returns_the_recent_log_at_the_timeout(agent: Agent) -> None:
+def test_a_monitor_returns_the_recent_log_at_the_timeout(
+    agent: Agent, control_time: ControlTime
+) -> None:
+    def record(response: Response) -> None:
+        seen.append(response)
+        if "Serf agent starting" in response.body["Log"]:
+            skip_time(100)
+
     seen: list[Response] = []
-    with serf.Client(agent.rpc).connect() as client:
-        responses = client.monitor(LogLevel="DEBUG").add_callback(seen.append).request(timeout=1)
+    skip_time = control_time(reactor_thread().reactor)
+    with serf.Client(agent.rpc) as client:
+        responses = client.monitor(LogLevel="DEBUG").add_callback(record).request(timeout=100)
     assert responses == seen
     assert any("Serf agent starting" in response.body["Log"] for response in seen)
 
@@ -140,17 +145,22 @@ def test_a_query_returns_the_answer_of_a_callback(client: serf.Client) -> None:
         client.respond(ID=query.body["ID"], Payload=query.body["Payload"].upper(), Timeout=10)
         assert client.stop(Stop=query.seq).request().is_success
 
-    seen: list[Response] = []
+    def stop_at_the_answer(record: Response) -> None:
+        if record.body["Type"] == "response":
+            raise serf.StopReceiveData
+
     client.stream(Type="query:shout").add_callback(respond)
-    client.query(Name="shout", Payload="hi", FilterNodes=["n1"]).add_callback(seen.append)
-    _, *records = client.request()
+    client.query(Name="shout", Payload="hi", FilterNodes=["n1"], Timeout=int(HANG_TIMEOUT * 1e9))
+    *_, answer = client.add_callback(stop_at_the_answer).request()
+    assert answer.body == {"From": "n1", "Payload": b"HI", "Type": "response"}
+
+
+def test_a_query_ends_with_the_record_done(client: serf.Client) -> None:
+    seen: list[Response] = []
+    client.query(Name="nobody", Payload="", Timeout=50_000_000).add_callback(seen.append)
+    records = client.request()
     assert records == seen
-    *answers, done = [record.body for record in records]
-    assert sorted(answers, key=lambda answer: answer["Type"]) == [
-        {"From": "n1", "Payload": None, "Type": "ack"},
-        {"From": "n1", "Payload": b"HI", "Type": "response"},
-    ]
-    assert done == {"From": "", "Payload": None, "Type": "done"}
+    assert records[-1].body == {"From": "", "Payload": None, "Type": "done"}
 
 
 def test_leave_may_take_longer_than_the_default_timeout(

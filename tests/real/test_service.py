@@ -16,7 +16,7 @@ import pytest
 from twisted.internet.defer import gatherResults
 from twisted.internet.threads import deferToThread
 
-from tests.agents import Agent, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, holds_in_time
 from tests.in_reactor import in_reactor
 from tests.real.service_process import ROOT, ServiceLauncher, ServiceProcess
 from txserf import Serf
@@ -94,7 +94,7 @@ async def test_scripts_and_functions_handle_events_and_answer_queries(
         await service.wait_for_log("ready: ")
 
     async with Serf(two_agents[0].rpc) as serf:
-        result = await serf.query("load", expect=2, timeout=60)
+        result = await serf.query("load", expect=2, timeout=HANG_TIMEOUT)
     two_agents[0].serf("event", "deploy", "v2")
     for service in services:
         await service.wait_for_log("user 'deploy' (LTime 1) handled in ")
@@ -166,7 +166,8 @@ async def test_an_embedded_cluster_listens_on_the_requested_ports(
     await service.wait_for_log("ready: handling events")
     async with Serf("127.0.0.1:17374") as serf:
         assert (await serf.stats())["agent"]["name"] == "db-01"
-        assert (await serf.query("where", expect=1)).responses == {"web-01": b"127.0.0.1:17373"}
+        result = await serf.query("where", expect=1, timeout=HANG_TIMEOUT)
+        assert result.responses == {"web-01": b"127.0.0.1:17373"}
 
 
 # -- reloading
@@ -240,7 +241,7 @@ async def test_on_sigterm_running_handlers_are_finished(
     service = start_service("--agent", agent.rpc, "--handler", "query=cat fifo")
     await service.wait_for_log("ready: ")
     async with Serf(agent.rpc) as serf:
-        answer = serf.query("slow", timeout=20.0, expect=1)
+        answer = serf.query("slow", timeout=HANG_TIMEOUT, expect=1)
         await serf.ping()  # after this round trip the agent has the query
         with open(tmp_path / "fifo", "w") as fifo:  # blocks until the script opens its end
             service.process.signalProcess("TERM")
@@ -308,7 +309,7 @@ async def test_systemd_is_notified_of_start_reload_and_stop(
 ) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "notify"))
-        systemd.settimeout(20)
+        systemd.settimeout(HANG_TIMEOUT)
 
         async def wait_for_notification(part: str) -> str:
             message = ""

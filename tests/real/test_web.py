@@ -21,7 +21,7 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
-from tests.agents import Agent
+from tests.agents import HANG_TIMEOUT, Agent
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.real.helpers import Waitable
 from tests.real.service_process import ROOT
@@ -50,7 +50,7 @@ class WebServer:
 
         def fetch() -> tuple[int, Any]:
             try:
-                response = urlopen(f"http://localhost:{self.port}{path}", timeout=20)
+                response = urlopen(f"http://localhost:{self.port}{path}", timeout=HANG_TIMEOUT)
             except HTTPError as error:
                 response = error
 

@@ -12,8 +12,10 @@ from unittest import mock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.threads import deferToThread
 
 from tests.agents import holds_in_time
+from tests.conftest import ControlTime
 from tests.in_reactor import in_reactor, reactor
 from tests.membership.view_case import EVENT_DELAY
 from tests.templates.template_case import LIST_NAMES, TemplateCase
@@ -211,12 +213,17 @@ async def test_the_error_ends_with_the_output_and_contains_no_key(
 @in_reactor
 @pytest.mark.subprocess
 async def test_a_hanging_check_is_killed_with_its_children(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, control_time: ControlTime
 ) -> None:
-    monkeypatch.setattr(constant, "HANDLER_TIMEOUT", 1.0)
+    skip_time = control_time(reactor)
     pids = tmp_path / "pids"
-    with pytest.raises(SerfError, match="a b: the check failed: killed after 1 s"):
-        await write_with_commands(tmp_path, check=f"sleep 1000 & echo $! $$ > {pids}; wait # %s")
+    check = f"sleep 1000 & echo $! $$ > {pids}.new; mv {pids}.new {pids}; wait # %s"
+    writing = Deferred.fromCoroutine(write_with_commands(tmp_path, check=check))
+    assert await deferToThread(holds_in_time, pids.exists)
+
+    skip_time(constant.HANDLER_TIMEOUT)
+    with pytest.raises(SerfError, match="a b: the check failed: killed after 60 s"):
+        await writing
     assert not (tmp_path / "a b").exists()
 
     child, shell = map(int, pids.read_text().split())
