@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import signal
@@ -177,9 +178,9 @@ async def test_the_cluster_query_prints_answers_and_missing_nodes(
 
     ask = ("cluster_query.py", "load", "more", "--timeout")
 
-    def respond(event: Any) -> Deferred[None]:
-        result: Deferred[None] = event.respond(b"0.3 and " + event.payload)
-        return result
+    async def respond(event: Any) -> None:
+        with contextlib.suppress(txserf.QueryError):  # the query has ended
+            await event.respond(b"0.3 and " + event.payload)
 
     async with txserf.Serf(near.rpc) as near_serf, txserf.Serf(far.rpc) as far_serf:
         await near_serf.stream("query:load").add_callback(respond).when_active()

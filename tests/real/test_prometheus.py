@@ -22,7 +22,7 @@ import pytest
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
-from tests.agents import Agent
+from tests.agents import HANG_TIMEOUT, Agent
 from tests.in_reactor import in_reactor, reactor
 from tests.real.service_process import ROOT, ServiceLauncher
 from tests.real.test_service import ANY_PORT, wait_for_base_url
@@ -72,7 +72,9 @@ class Prometheus:
         while True:
             assert self._process.poll() is None, "prometheus has ended"
             try:
-                response = await deferToThread(lambda: json.load(urlopen(url, timeout=5)))
+                response = await deferToThread(
+                    lambda: json.load(urlopen(url, timeout=HANG_TIMEOUT))
+                )
             except OSError:  # it does not listen yet
                 response = {"status": "no answer"}
             if response["status"] == "success" and condition(response["data"]):
