@@ -93,7 +93,6 @@ class StateFile:
         return status.st_size >= self._size_limit or status.st_nlink == 0
 
     def append(self, line: bytes) -> None:
-        self._file.seek(0, os.SEEK_END)
         self._write(b"\n" + line)
 
     def rewrite(self, lines: Iterable[bytes]) -> None:
