@@ -42,6 +42,11 @@ _APPS = Path(__file__).parent / "apps"
 # The tests start Python hundreds of times. Without bytecode, each start takes up to twice as long.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
+# The user's settings would change the output, or even send the tests to the user's own cluster.
+for variable in ("SERF_RPC_ADDR", "SERF_RPC_AUTH", "TXSERF_CLUSTER", "NO_COLOR", "NOTIFY_SOCKET"):
+    os.environ.pop(variable, None)
+os.environ["no_proxy"] = "localhost,127.0.0.1," + os.environ.get("no_proxy", "")
+
 # A shell's background jobs ignore Ctrl-C. The programs that tests interrupt must not inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

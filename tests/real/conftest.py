@@ -26,13 +26,7 @@ Listen = Callable[..., str]
 
 
 @pytest.fixture(autouse=True)
-def clean_environment(monkeypatch: pytest.MonkeyPatch, long_timeouts: None) -> None:
-    monkeypatch.delenv("SERF_RPC_ADDR", raising=False)
-    monkeypatch.delenv("SERF_RPC_AUTH", raising=False)
-
-
-@pytest.fixture(autouse=True)
-def clean_reactor(clean_environment: None) -> Iterator[None]:
+def clean_reactor(long_timeouts: None) -> Iterator[None]:
     """Check that the test left no timer and no socket in the reactor, and no failure in the log."""
     wait_for(deferLater(reactor, 0))  # the first run of the reactor adds a few readers of its own
     before = _timers_and_sockets()
