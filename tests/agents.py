@@ -36,6 +36,16 @@ from unittest import SkipTest
 
 #: Seconds after which a wait counts as a hang. Even a busy machine needs only a fraction of this.
 HANG_TIMEOUT = 120.0
+#: Code for the top of a program, which does what the fixture ``long_timeouts`` does for a test.
+LONG_TIMEOUTS = f"""\
+import txserf
+txserf.constant.DEFAULT_TIMEOUT = {HANG_TIMEOUT}
+txserf.constant.SERF_TIMEOUT = {HANG_TIMEOUT}
+txserf.constant.CONNECT_TIMEOUT = {HANG_TIMEOUT}
+"""
+#: Seconds for a query that must get some answers, and then run into its timeout. No single value
+#: is both short and safe, because gossip may be late or lost.
+GROWING_TIMEOUTS = (0.5, 1, 2, 4, 8, 16, 32)
 # Outgoing connections use higher ports, so these are still free when an agent restarts.
 _PORTS = range(20000, 32000)
 # An agent prints this once both of its ports listen.
@@ -403,19 +413,24 @@ def new_encrypt_key() -> str:
 
 
 def free_ports(count: int) -> list[int]:
-    """Choose ports that are free now for both TCP and UDP (gossip needs both)."""
-    ports: list[int] = []
-    while len(ports) < count:
-        port = random.choice(_PORTS)
-        with (
-            socket.socket(type=socket.SOCK_STREAM) as tcp,
-            socket.socket(type=socket.SOCK_DGRAM) as udp,
-        ):
-            with contextlib.suppress(OSError):
-                tcp.bind(("127.0.0.1", port))
-                udp.bind(("127.0.0.1", port))
-                ports.append(port)
-    return ports
+    """Choose consecutive ports that are free now for both TCP and UDP (gossip needs both)."""
+    while True:
+        first = random.choice(_PORTS)
+        ports = list(range(first, first + count))
+        if all(map(_is_free, ports)):
+            return ports
+
+
+def _is_free(port: int) -> bool:
+    with (
+        socket.socket(type=socket.SOCK_STREAM) as tcp,
+        socket.socket(type=socket.SOCK_DGRAM) as udp,
+        contextlib.suppress(OSError),
+    ):
+        tcp.bind(("127.0.0.1", port))
+        udp.bind(("127.0.0.1", port))
+        return True
+    return False
 
 
 def accepts(address: str) -> bool:

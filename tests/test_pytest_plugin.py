@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -31,20 +32,24 @@ def test_the_marker_refuses_invalid_arguments(request: pytest.FixtureRequest) ->
 CLOCK = Clock()
 
 
+@pytest.fixture
+def no_timers_left() -> Iterator[None]:
+    """Check `CLOCK` after the fixtures that follow this one have ended."""
+    yield
+    CLOCK.advance(0)
+    assert CLOCK.calls == []
+
+
 @pytest.mark.serf_cluster(reactor=CLOCK, auth_key="s3cret")
-def test_serf_is_connected_to_the_cluster(serf_cluster: EmbeddedCluster, serf: txserf.Serf) -> None:
+def test_serf_is_connected_to_the_cluster_until_the_test_ends(
+    no_timers_left: None, serf_cluster: EmbeddedCluster, serf: txserf.Serf
+) -> None:
     serf_cluster.settle(CLOCK)
     assert serf_cluster.agents["n1"].connections == 1
     members: list[txserf.Member] = []
     serf.members().addCallback(members.extend)
     serf_cluster.settle(CLOCK)
     assert [member.name for member in members] == ["n1"]
-
-
-def test_serf_is_closed_after_its_test() -> None:
-    """This checks the clock that the previous test has used."""
-    CLOCK.advance(0)
-    assert CLOCK.calls == []
 
 
 @pytest.mark.subprocess

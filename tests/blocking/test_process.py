@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT
+from tests.agents import HANG_TIMEOUT, LONG_TIMEOUTS
 from txserf import blocking
 
 pytestmark = pytest.mark.subprocess
@@ -20,10 +20,10 @@ ProgramRunner = Callable[[str], str]
 
 PRELUDE = f"""
 import os, signal, sys, threading
-import txserf
+{LONG_TIMEOUTS}
 from txserf import blocking
-HANG_TIMEOUT = {HANG_TIMEOUT}
-txserf.constant.SERF_TIMEOUT = txserf.constant.CONNECT_TIMEOUT = HANG_TIMEOUT
+from txserf._core.serf import advertise, agent_scripts
+HANG_TIMEOUT = advertise.CLOSE_TIMEOUT = agent_scripts.CLOSE_TIMEOUT = {HANG_TIMEOUT}
 address = sys.argv[1]
 serf = blocking.Serf(address)
 view = blocking.ClusterView(serf)

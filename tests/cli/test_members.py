@@ -49,6 +49,7 @@ class MembersTests(CliCase):
         self.assertEqual(len(self.run_command("members", "-o", "jsonl").lines), 4)
 
     def test_words_select_by_name_status_and_tag(self) -> None:
+        self.cluster.add("db1", {"role": "db"})
         self.cluster.fail("n3")
         self.advance(10)
         for words, expected in (
@@ -56,11 +57,12 @@ class MembersTests(CliCase):
             (["n2", "web1"], ["n2", "web1"]),
             (["n[12]"], ["n1", "n2"]),
             (["role=web", "zone=a"], ["web1"]),
-            (["role=web", "role=db"], ["web1"]),
+            (["role=web", "role=db"], ["db1", "web1"]),
             (["failed"], ["n3"]),
             (["failed", "alive", "n."], ["n1", "n2", "n3"]),
         ):
-            self.assertEqual(self.run_command("members", "-o", "names", *words).lines, expected)
+            names = self.run_command("members", "-o", "names", *words).lines
+            self.assertEqual(names, expected, words)
 
     def test_an_empty_selection_lists_the_existing_values(self) -> None:
         for words, reason in (

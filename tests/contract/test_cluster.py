@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import CLOSED, Harness, RawClient, on_agents
+from tests.contract.harness import CLOSED, EmbeddedBackend, Harness, RawClient, on_agents
 
 REFUSED = "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused"
 REFUSED_BY_NEWER = REFUSED.replace("join 127.0.0.1:", "join 127.0.0.1:1:")
@@ -173,6 +173,8 @@ async def test_a_single_agent_replies_to_leave_and_exits(single: Harness) -> Non
     while not refused.error:  # until the agent has begun to leave
         refused = await other.call("join", {"Existing": []})
     assert refused == ("Serf can't Join after Leave or Shutdown", {"Num": 0})
+    if isinstance(single.backend, EmbeddedBackend):  # a real agent exits within a second
+        assert await single.status(other, "n1") in ("leaving", "left")
     assert (await client.reply("leave", leave)) == ("", None)
     assert await client.read() == CLOSED
     while (record := await other.next_record(stream)) != CLOSED:
@@ -268,12 +270,14 @@ async def test_updates_within_a_second_are_coalesced(single: Harness) -> None:
 async def test_only_changed_tags_cause_an_event(pair: Harness) -> None:
     client = await pair.connect(0)
     remote = await pair.connect(1)
-    stream = await remote.subscribe("stream", {"Type": "member-update"})
+    stream = await client.subscribe("stream", {"Type": "member-update"})
+    remote_stream = await remote.subscribe("stream", {"Type": "member-update"})
     await client.check_call("tags", {"Tags": {"a": "1"}})
-    await member_event(remote, stream, "update", "n1")
+    await member_event(client, stream, "update", "n1")
+    await member_event(remote, remote_stream, "update", "n1")
 
     await client.check_call("tags", {"Tags": {"a": "1"}})
-    assert await remote.records_after(stream, seconds=1.3) == []
+    assert await client.records_after(stream, seconds=1.3) == []
 
 
 # -- force-leave

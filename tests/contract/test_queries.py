@@ -94,11 +94,10 @@ async def test_a_stop_does_not_end_a_query(shared: Harness) -> None:
 @on_agents
 async def test_two_queries_may_share_a_seq(shared: Harness) -> None:
     client = await shared.connect()
-    await client.check_call("query", {"Name": "load", "Timeout": SHORT_TIMEOUT}, seq=40)
+    await client.check_call("query", {"Name": "load", "Timeout": QUERY_TIMEOUT}, seq=40)
     client.send({"Command": "query", "Seq": 40}, {"Name": "load", "Timeout": SHORT_TIMEOUT})
     assert await client.read() == {"Error": "", "Seq": 40}
     await client.check_call("members")
-    assert await client.query_records(40) == [DONE]
     assert await client.query_records(40) == [DONE]
 
 
@@ -284,7 +283,8 @@ async def test_a_response_after_the_deadline_is_refused(shared: Harness) -> None
         reply = await client.call("respond", {"ID": event["ID"]})
         return reply.error == "No pending queries matching ID"
 
-    await shared.wait_until(is_forgotten)
+    with shared.assert_duration(minimum=0, maximum=0.1):
+        await shared.wait_until(is_forgotten)
 
 
 @on_agents

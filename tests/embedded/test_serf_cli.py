@@ -11,11 +11,11 @@ import pytest
 from twisted.internet.threads import deferToThread
 from twisted.internet.utils import getProcessOutputAndValue
 
-from tests.agents import serf_binary
+from tests.agents import GROWING_TIMEOUTS, serf_binary
 from tests.embedded.helpers import sleep
 from tests.in_reactor import in_reactor, reactor, wait_for
 from txserf import Host, Serf
-from txserf.embedded import EmbeddedCluster
+from txserf.embedded import EmbeddedCluster, _queries
 
 pytestmark = pytest.mark.real
 
@@ -86,7 +86,10 @@ async def test_serf_lists_members_and_changes_tags(serf: SerfCLI) -> None:
 @in_reactor
 async def test_serf_sends_events_and_queries(serf: SerfCLI) -> None:
     serf.cluster.agents["n2"].handle_query("load", lambda event: b"0.31" + event.payload)
-    output = await serf("query", "-timeout=500ms", "load", "1m")
+    for timeout in GROWING_TIMEOUTS:
+        output = await serf("query", f"-timeout={timeout}s", "load", "1m")
+        if "Total Acks: 3" in output and "Total Responses: 1" in output:
+            break
     assert "Response from 'n2': 0.311m" in output
     assert "Total Acks: 3" in output
     assert "Total Responses: 1" in output
@@ -116,7 +119,8 @@ async def test_serf_reports_info_rtt_and_reachability(serf: SerfCLI) -> None:
 
 
 @in_reactor
-async def test_serf_rotates_keys(serf: SerfCLI) -> None:
+async def test_serf_rotates_keys(serf: SerfCLI, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_queries, "_TIMEOUT_MULTIPLIER", 1000)  # serf keys has no -timeout
     assert f"{KEY}  [3/3]" in await serf("keys", "-list")
     assert "Successfully installed key" in await serf("keys", f"-install={OTHER_KEY}")
     assert "Successfully changed primary key" in await serf("keys", f"-use={OTHER_KEY}")

@@ -142,7 +142,7 @@ class ChaosRun:
         self._ports: list[Any] = []
         self._delivery_times: dict[int, float] = {}
         self._interruptions: list[tuple[float, float]] = []  # their start and their end
-        self._recovered = False
+        self._has_stalled = False
         self._nodes: list[ProxiedAgent] = []
         self._senders: list[txserf.Serf] = []
         for name in ("n1", "n2", "n3"):
@@ -190,8 +190,9 @@ class ChaosRun:
             faults.append(self._keep_isolating(node, deadline))
         await gatherResults(map(Deferred.fromCoroutine, faults))
 
+        await self._wait_for_progress()  # in the meantime, isolated agents deliver their backlog
         self._interruptions.append((reactor.seconds(), math.inf))
-        self._recovered = await self._wait_for_progress()
+        await self._wait_for_progress()
         sending.stop()
         await self._stop_service("TERM")
         for sender in self._senders:
@@ -208,8 +209,8 @@ class ChaosRun:
         for number, time in self._delivery_times.items():
             if number not in handled and not self._was_interrupted(time):
                 yield f"{number} reached the service, but was not handled"
-        if not self._recovered:
-            yield "no event was handled after the last fault"
+        if self._has_stalled:
+            yield f"no new event was handled for {HANG_TIMEOUT:g} s"
 
     def _handled_numbers(self) -> list[int]:
         return [int(line) for line in (self._folder / "handled").read_text().split()]
@@ -252,14 +253,15 @@ class ChaosRun:
             self.counts["delivered"] += 1
             self._delivery_times[number] = reactor.seconds()
 
-    async def _wait_for_progress(self) -> bool:
+    async def _wait_for_progress(self) -> None:
         """Wait until the service has handled an event that is sent from now on."""
         last_sent = self.counts["sent"]
 
         def has_handled_a_new_event() -> bool:
             return max(self._handled_numbers(), default=0) > last_sent
 
-        return await wait_until(reactor, has_handled_a_new_event, HANG_TIMEOUT)
+        if not await wait_until(reactor, has_handled_a_new_event, HANG_TIMEOUT):
+            self._has_stalled = True
 
     # -- the service
 

@@ -56,8 +56,8 @@ async def main(reactor):
 react(main)
 """
 
-# A Deferred swallows a KeyboardInterrupt in its callbacks, as docs/asyncio.rst warns. So this
-# program delays Python's handler of Ctrl-C until no callback runs.
+# Twisted swallows a KeyboardInterrupt that is raised in one of its callbacks. So this program lets
+# the event loop call the usual handler of Ctrl-C between two callbacks.
 AIO = """
 import asyncio, signal, txserf.aio
 

@@ -17,7 +17,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.agents import Agent, cluster, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
 from tests.real.cli_process import ROOT, environment, has_output, in_terminal, piped, txserf
 
 # -- the cluster
@@ -27,9 +27,9 @@ def test_selectors_match_the_same_members_as_the_filters_of_serf(
     shared_cluster: list[Agent],
 ) -> None:
     agent = shared_cluster[0]
-    filters = ["-status=alive", "-name=n.", "-tag=role=(w.*|d)"]
+    filters = ["-status=alive", "-name=n.", "-tag=role=(d|w.*)"]
     listed = json.loads(agent.serf("members", "-format=json", *filters))["members"]
-    selectors = ["alive", "n.", "role=w.*", "role=d"]
+    selectors = ["alive", "n.", "role=d", "role=w.*"]
     names = txserf("members", "-a", agent.rpc, *selectors, "-o", "names").stdout.splitlines()
     assert names == [member["name"] for member in listed] == ["n1"]
 
@@ -276,7 +276,9 @@ def test_a_partial_write_gives_a_one_line_error(
 def test_bash_completes_commands_names_of_members_and_statuses(
     shared_cluster: list[Agent], tmp_path: Path
 ) -> None:
-    (tmp_path / "txserf").write_text(f'#!/bin/sh\nexec "{sys.executable}" -m txserf "$@"\n')
+    patient = f"import txserf._app.cli.completion as module; module._TIMEOUT = {HANG_TIMEOUT}"
+    program = f"{patient}; import runpy; runpy.run_module('txserf', run_name='__main__')"
+    (tmp_path / "txserf").write_text(f'#!/bin/sh\nexec "{sys.executable}" -c "{program}" "$@"\n')
     (tmp_path / "txserf").chmod(0o700)
     script = """
         eval "$(txserf completion bash)"

@@ -21,7 +21,7 @@ from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 import txserf
-from tests.agents import HANG_TIMEOUT, Agent, holds_in_time, new_encrypt_key
+from tests.agents import GROWING_TIMEOUTS, HANG_TIMEOUT, Agent, holds_in_time, new_encrypt_key
 from tests.in_reactor import in_reactor, reactor
 from tests.real.helpers import Waitable
 from tests.real.web_servers import WebProcess
@@ -184,7 +184,7 @@ async def test_the_cluster_query_prints_answers_and_missing_nodes(
 
     async with txserf.Serf(near.rpc) as near_serf, txserf.Serf(far.rpc) as far_serf:
         await near_serf.stream("query:load").add_callback(respond).when_active()
-        for timeout in (0.5, 1, 2, 4, 8, 16, 32):  # the answer or the ack may be late
+        for timeout in GROWING_TIMEOUTS:
             output = await run_example(*ask, str(timeout), agents=[near], exit_code=1)
             if output == "n1: 0.3 and more\nn2: no answer\n":
                 break

@@ -216,10 +216,14 @@ async def test_a_script_gives_the_same_answers(new_harness: NewHarness, tmp_path
             queries[name] = harness.serf.query(name, b"payload", expect=2, timeout=timeout)
         results = {name: await query for name, query in queries.items()}
 
+        def have_run_twice() -> bool:
+            return [file.read_text() for file in tmp_path.glob("n[12]")] == ["x\nx\n"] * 2
+
+        assert await deferToThread(holds_in_time, have_run_twice)
+
     for name, result in results.items():
         assert result.responses.get("n1") == result.responses.get("n2"), name
     assert sum("n2" in result.responses for result in results.values()) == 9
-    assert (tmp_path / "n1").read_text() == (tmp_path / "n2").read_text() == "x\nx\n"
 
 
 # -- scripts: long output and failures
@@ -288,6 +292,7 @@ async def test_a_script_that_times_out_reports_its_last_output(
     await harness.start(f"query=echo migrating; touch {tmp_path}/started; sleep 1000")
     query = harness.serf.query("slow", expect="all", timeout=HANG_TIMEOUT)
     assert await deferToThread(holds_in_time, (tmp_path / "started").exists)
+    await harness.serf.ping()  # by the end of this round trip, the reactor has read the output
 
     skip_time(constant.HANDLER_TIMEOUT)
     assert (await query).errors == {"n1": "handler timeout: migrating"}

@@ -14,7 +14,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 
 import txserf
-from tests.agents import Agent, cluster
+from tests.agents import GROWING_TIMEOUTS, Agent, cluster
 from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen
 from tests.real.helpers import fails
@@ -237,7 +237,7 @@ async def test_tags_select_the_same_members_for_queries_and_lists(
 
         async def compare(tags: dict[str, str]) -> None:
             listed = [member.name for member in await serf.members(tags=tags)]
-            for timeout in (0.5, 1, 2, 4, 8, 16, 32):  # an acknowledgement may be late, or lost
+            for timeout in GROWING_TIMEOUTS:
                 result = await serf.query("nobody", expect="all", tags=tags, timeout=timeout)
                 # Only agents treat a missing tag as an empty one.
                 tagged = [name for name in result.missing if all_tags[name].keys() >= tags.keys()]

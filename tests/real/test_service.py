@@ -16,7 +16,7 @@ import pytest
 from twisted.internet.defer import gatherResults
 from twisted.internet.threads import deferToThread
 
-from tests.agents import HANG_TIMEOUT, Agent, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time
 from tests.in_reactor import in_reactor
 from tests.real.service_process import ROOT, ServiceLauncher, ServiceProcess
 from txserf import Serf
@@ -160,14 +160,15 @@ async def test_an_embedded_cluster_listens_on_the_requested_ports(
     start_service: ServiceLauncher,
 ) -> None:
     handler = ("--handler", "query:where=printf %s $SERF_RPC_ADDR")
+    first, second = free_ports(2)
     service = start_service(
-        "--embedded", "2", "--embedded-quiet", "--embedded-port", "17373", *handler
+        "--embedded", "2", "--embedded-quiet", "--embedded-port", str(first), *handler
     )
     await service.wait_for_log("ready: handling events")
-    async with Serf("127.0.0.1:17374") as serf:
+    async with Serf(f"127.0.0.1:{second}") as serf:
         assert (await serf.stats())["agent"]["name"] == "db-01"
         result = await serf.query("where", expect=1, timeout=HANG_TIMEOUT)
-        assert result.responses == {"web-01": b"127.0.0.1:17373"}
+        assert result.responses == {"web-01": f"127.0.0.1:{first}".encode()}
 
 
 # -- reloading
@@ -260,7 +261,8 @@ router = txserf.Router()
 @router.user_event()
 def hang(event):
     pathlib.Path("pid").touch()
-    time.sleep(1000)
+    while True:
+        time.sleep(0.05)  # Python misses a signal that arrives just before a sleep until its end
 """
 
 
