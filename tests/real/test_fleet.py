@@ -15,11 +15,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import Agent, accepts, cluster, free_ports, holds_in_time, new_encrypt_key
+from tests.agents import HANG_TIMEOUT, Agent, cluster, free_ports, holds_in_time, new_encrypt_key
 from tests.real.cli_process import ROOT, environment
 
 PAGES = "".join((ROOT / "docs" / page).read_text() for page in ("production.rst", "recipes.rst"))
 RPC_KEY = "s3cret"
+
+# HAProxy ignores SIGUSR2 during a reload, so this script repeats it until a new reload has begun.
+RELOAD_HAPROXY = """
+before=$(grep -c 'Reloading HAProxy' log)
+until [ $(grep -c 'Reloading HAProxy' log) -gt $before ]; do
+    kill -USR2 $1
+    sleep 0.2
+done
+"""
 
 
 def documented(start: str) -> str:
@@ -154,14 +163,15 @@ def start_services(fleet: list[Machine]) -> str:
     balancer.write("haproxy.cfg.j2", re.sub(" *(user|group) haproxy\n", "", template))
     balancer.run("txserf template haproxy.cfg.j2 haproxy.cfg")
     haproxy = balancer.start("haproxy -W -f haproxy.cfg")
-    assert holds_in_time(lambda: accepts(address)), balancer.log.read_text()
+    balancer.wait_for_log("Loading success")
+    balancer.write("reload.sh", RELOAD_HAPROXY)
 
     deploy_lines = documented_file("/etc/txserf.toml, in place of handler")
     for machine in fleet:
         config = re.sub("handler = .*", deploy_lines, documented("auth-key-file ="))
         if machine is balancer:
             config += documented("[[template]]")
-        config = config.replace("systemctl reload haproxy", f"kill -USR2 {haproxy.pid}")
+        config = config.replace("systemctl reload haproxy", f"sh reload.sh {haproxy.pid}")
         machine.write("txserf.toml", machine.adapt(config))
 
         script = documented_file("/etc/txserf/deploy.sh").replace("sleep 5", "")
@@ -193,7 +203,7 @@ def a_killed_backend_leaves_the_load_balancer(
     fleet: list[Machine], backend: subprocess.Popen[bytes], address: str
 ) -> None:
     def fetch() -> str:  # a failed request raises an exception
-        with urllib.request.urlopen(f"http://{address}/health", timeout=10) as response:
+        with urllib.request.urlopen(f"http://{address}/health", timeout=HANG_TIMEOUT) as response:
             return str(response.read().decode())
 
     def has_left_the_file() -> bool:
@@ -201,7 +211,8 @@ def a_killed_backend_leaves_the_load_balancer(
         return "server n1" not in (fleet[0].folder / "haproxy.cfg").read_text()
 
     # The failed deploy has left n2 drained.
-    assert holds_in_time(lambda: {fetch() for _ in range(6)} == {"n1", "n3"})
+    is_balanced = holds_in_time(lambda: {fetch() for _ in range(6)} == {"n1", "n3"})
+    assert is_balanced, fleet[0].log.read_text()
     backend.kill()
     backend.wait()
     assert holds_in_time(has_left_the_file)
