@@ -64,7 +64,7 @@ def _with_auth(request: pytest.FixtureRequest) -> Iterator[Harness]:
 def shared(_shared: Harness) -> Iterator[Harness]:
     """Two agents with tags, which are shared by all tests that do not change members."""
     yield _shared
-    _shared.disconnect()
+    _shared.disconnect(keep_streams=True)  # Serf can crash if a stream ends during a delivery
 
 
 @pytest.fixture

@@ -39,7 +39,8 @@ async def test_a_user_event_reaches_the_streams_of_all_agents(shared: Harness) -
         assert record["Coalesce"] is False
         assert record["LTime"] > 0
     await send_event(remote, "deploy")
-    assert (await remote.next_record(seqs[1]))["LTime"] > record["LTime"]
+    for client, seq in zip((local, remote), seqs, strict=True):
+        assert (await client.next_record(seq))["LTime"] > record["LTime"]
 
 
 @on_agents
@@ -153,12 +154,14 @@ async def test_a_stream_is_filtered_by_its_type(
         query = client.request("query", {"Name": name, "Timeout": 50_000_000})
         await client.reply("query", query)
     await send_event(client, "end")
+
+    def is_ours(record: Any) -> bool:  # events with other names may come from earlier tests
+        return record.get("Name") in ("a", "b")
+
+    records = [await client.find_record(seq, is_ours) for _ in expected]
     await client.next_record(end)
     await client.check_call("stop", {"Stop": UNUSED_SEQ})
-    await client.check_call("stop", {"Stop": seq})
-
-    # Events with other names may come from earlier tests.
-    records = [record for record in client.records[seq] if record.get("Name") in ("a", "b")]
+    records += filter(is_ours, client.records[seq])
     assert [f"{record['Event']} {record['Name']}" for record in records] == expected
 
 
