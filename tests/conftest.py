@@ -7,7 +7,6 @@ automatically. Tests that use the browser, and all tests in ``tests/apps``, get 
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 from collections.abc import Callable, Iterator
@@ -64,8 +63,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    gc.freeze()  # otherwise, every full collection stalls a test to scan all modules and tests
-
     # Download serf now, so that it does not count for the time limit of the first test.
     if any(item.get_closest_marker("real") for item in session.items):
         find_serf()
