@@ -7,9 +7,7 @@ The first loop installs Twisted's global reactor, so these tests run in processe
 from __future__ import annotations
 
 import asyncio
-import functools
 import gc
-import json
 import signal
 import subprocess
 import sys
@@ -32,11 +30,11 @@ pytestmark = pytest.mark.subprocess
 ROOT = Path(__file__).parents[1]
 
 Scenario = Callable[[Serf, EmbeddedCluster], Coroutine[None, None, None]]
-SCENARIOS: dict[str, Scenario] = {}
+SCENARIOS: list[Scenario] = []
 
 
 def scenario(function: Scenario) -> Scenario:
-    SCENARIOS[function.__name__] = function
+    SCENARIOS.append(function)
     return function
 
 
@@ -344,17 +342,14 @@ async def run_scenario(function: Scenario) -> None:
 
 
 def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> None:
-    """Run each scenario on a loop of its own, and print the tracebacks as JSON, by name."""
-    failures = {}
-    for name, function in SCENARIOS.items():
+    """Run each scenario on a loop of its own, and print the name and traceback of each failure."""
+    for function in SCENARIOS:
         try:
             run_loop(run_scenario(function))
         except (Exception, asyncio.CancelledError):
-            failures[name] = traceback.format_exc()
-    print(json.dumps(failures))
+            print(function.__name__, traceback.format_exc())
 
 
-@functools.cache
 def run_program(program: str) -> tuple[str, str]:
     """Run a program in a new process, and return its standard output and standard error."""
     argv = [sys.executable, "-W", "error", "-c", f"import asyncio, txserf\n{program}"]
@@ -362,17 +357,15 @@ def run_program(program: str) -> tuple[str, str]:
     return process.stdout, process.stderr
 
 
-@pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_every_scenario_passes_on_every_event_loop(loop: str, name: str) -> None:
+def test_every_scenario_passes_on_every_event_loop(loop: str) -> None:
     if loop != "asyncio":
         pytest.importorskip(loop)
     failures, log = run_program(
         f"import {loop}, tests.test_aio as module; module.run_scenarios({loop}.run)"
     )
-    assert log == ""
-    failure = json.loads(failures).get(name)
-    assert failure is None, failure
+    assert not failures, failures
+    assert not log, log
 
 
 CALL = """
