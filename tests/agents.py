@@ -8,7 +8,7 @@ a cluster, with the agents' addresses in ``SERF_RPC_ADDR`` and ``serf`` on its P
     python -m tests.agents -n 2 -- twistd -n txserf
 
 Everything here blocks. Call it before and after the reactor runs. It ends only processes
-that it started, and they do not outlive the thread that started them.
+that it started, and on Linux they do not outlive the thread that started them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from __future__ import annotations
 import argparse
 import base64
 import contextlib
-import ctypes
 import fcntl
 import functools
 import json
@@ -50,8 +49,6 @@ GROWING_TIMEOUTS = (0.5, 1, 2, 4, 8, 16, 32)
 _PORTS = range(20000, 32000)
 # An agent prints this once both of its ports listen.
 _READY_MESSAGE = "==> Serf agent running!"
-# From <linux/prctl.h>.
-_PR_SET_PDEATHSIG = 1
 
 # The agents of every `cluster` that is open now.
 _open_clusters: list[list[Agent]] = []
@@ -238,14 +235,14 @@ class Agent:
         earlier_starts = self.log.count(_READY_MESSAGE)
         self._config_file.touch(mode=0o600)
         self._config_file.write_text(json.dumps(config))
+        command = [self._serf, "agent", f"-config-file={self._config_file}"]
         with self._log_file.open("ab") as log:
             self.process = subprocess.Popen(
-                [self._serf, "agent", f"-config-file={self._config_file}"],
+                _with_parent_death_signal(command, signal.SIGKILL),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,  # so that Ctrl-C ends the tests, not the agent
-                preexec_fn=_signal_on_parent_exit(signal.SIGKILL),
             )
         self._wait(
             lambda: not self.running or self.log.count(_READY_MESSAGE) > earlier_starts, "runs"
@@ -453,12 +450,23 @@ def holds_in_time(condition: Callable[[], bool]) -> bool:
     return True
 
 
-def _signal_on_parent_exit(number: signal.Signals) -> Callable[[], object] | None:
-    """Return a `preexec_fn` that makes Linux send the child a signal when its parent exits."""
-    if sys.platform != "linux":
+def _with_parent_death_signal(command: list[str], number: signal.Signals) -> list[str]:
+    """Return a command that gets this signal when its parent exits, if the system can do that."""
+    # Not a preexec_fn, which is unsafe with threads and makes each start copy all of pytest.
+    setpriv = _find_setpriv()
+    if setpriv is None:
+        return command
+    return [setpriv, "--pdeathsig", number.name, *command]
+
+
+@functools.cache
+def _find_setpriv() -> str | None:
+    """Return the path of util-linux's ``setpriv``. That of BusyBox lacks ``--pdeathsig``."""
+    setpriv = shutil.which("setpriv", path=os.defpath)
+    if setpriv is None:
         return None
-    prctl = ctypes.CDLL(None, use_errno=True).prctl
-    return lambda: prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0)
+    usage = subprocess.run([setpriv, "--help"], capture_output=True).stdout
+    return setpriv if b"--pdeathsig" in usage else None
 
 
 # -- as a program
@@ -479,9 +487,7 @@ def _run_with_agents(agents: list[Agent], command: list[str]) -> int:
     # because the command would inherit an ignored signal.
     signal.signal(signal.SIGINT, lambda *_: None)
     try:
-        process = subprocess.Popen(
-            command, env=environ, preexec_fn=_signal_on_parent_exit(signal.SIGTERM)
-        )
+        process = subprocess.Popen(_with_parent_death_signal(command, signal.SIGTERM), env=environ)
     except OSError as error:
         print(f"can't run {command[0]}: {error}", file=sys.stderr)
         return 127
