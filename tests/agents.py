@@ -35,12 +35,16 @@ from unittest import SkipTest
 
 #: Seconds after which a wait counts as a hang. Even a busy machine needs only a fraction of this.
 HANG_TIMEOUT = 120.0
-#: Code for the top of a program, which does what the fixture ``long_timeouts`` does for a test.
+#: Code for the top of a program, after which only a hang reaches txserf's timeouts.
 LONG_TIMEOUTS = f"""\
 import txserf
+from txserf._core.serf import advertise as _advertise, agent_scripts as _agent_scripts
 txserf.constant.DEFAULT_TIMEOUT = {HANG_TIMEOUT}
 txserf.constant.SERF_TIMEOUT = {HANG_TIMEOUT}
 txserf.constant.CONNECT_TIMEOUT = {HANG_TIMEOUT}
+_advertise.CLOSE_TIMEOUT = {HANG_TIMEOUT}
+_agent_scripts.CLOSE_TIMEOUT = {HANG_TIMEOUT}
+_agent_scripts._MAX_WAIT = {10 * HANG_TIMEOUT}  # a test fails unless something else ends this wait
 """
 #: Seconds for a query that must get some answers, and then run into its timeout. No single value
 #: is both short and safe, because gossip may be late or lost.

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import Agent, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, holds_in_time
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples" / "applications"
@@ -58,7 +58,7 @@ class Program:
     def terminate(self) -> int:
         """Send SIGTERM, and return the exit code. The output must not contain a traceback."""
         self.process.terminate()
-        code = self.process.wait(25)  # after 30 s, gunicorn would kill a worker that hangs
+        code = self.process.wait(HANG_TIMEOUT)
         assert "Traceback" not in self.output, self.output
         return code
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import urlopen
 
-from tests.agents import Agent, free_ports, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time
 from tests.apps.program import Program, run_program
 
 
@@ -22,8 +22,7 @@ def check_in_gunicorn(
     address = f"127.0.0.1:{free_ports(1)[0]}"
 
     def request(path: str, data: bytes | None = None) -> bytes:
-        opener = build_opener(ProxyHandler({}))
-        with opener.open(f"http://{address}/{path}", data, timeout=60) as response:
+        with urlopen(f"http://{address}/{path}", data, timeout=HANG_TIMEOUT) as response:
             return bytes(response.read())
 
     def check_members_and_deploy(version: str) -> None:
@@ -37,6 +36,7 @@ def check_in_gunicorn(
         assert holds_in_time(deploy), server.output
 
     argv = ["gunicorn", "--preload", "--workers=2", f"--bind={address}", *arguments]
+    argv.append("--graceful-timeout=1000")  # or gunicorn would hide that a worker hangs
     with run_program(*argv, folder=folder, agents=[agent]) as server:
         server.wait_for_output("Booting worker")
         check_members_and_deploy("v1")

@@ -22,8 +22,7 @@ PRELUDE = f"""
 import os, signal, sys, threading
 {LONG_TIMEOUTS}
 from txserf import blocking
-from txserf._core.serf import advertise, agent_scripts
-HANG_TIMEOUT = advertise.CLOSE_TIMEOUT = agent_scripts.CLOSE_TIMEOUT = {HANG_TIMEOUT}
+HANG_TIMEOUT = {HANG_TIMEOUT}
 address = sys.argv[1]
 serf = blocking.Serf(address)
 view = blocking.ClusterView(serf)

@@ -18,7 +18,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
-from tests.real.cli_process import ROOT, environment, has_output, in_terminal, piped, txserf
+from tests.real.cli_process import ROOT, TXSERF, environment, has_output, in_terminal, piped, txserf
 
 # -- the cluster
 
@@ -225,8 +225,7 @@ def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agen
 
 def test_a_command_that_has_left_out_lines_fails(agent: Agent) -> None:
     no_room = "import txserf._app.cli.runner as runner; runner._OUTPUT_LIMIT = -1"
-    program = f"{no_room}; import runpy; runpy.run_module('txserf', run_name='__main__')"
-    command = [sys.executable, "-c", program, "members", "-a", agent.rpc]
+    command = [sys.executable, "-c", f"{no_room}; {TXSERF}", "members", "-a", agent.rpc]
     result = subprocess.run(command, env=environment(), capture_output=True)
     assert (result.stdout, result.returncode) == (b"", 1)
 
@@ -277,7 +276,7 @@ def test_bash_completes_commands_names_of_members_and_statuses(
     shared_cluster: list[Agent], tmp_path: Path
 ) -> None:
     patient = f"import txserf._app.cli.completion as module; module._TIMEOUT = {HANG_TIMEOUT}"
-    program = f"{patient}; import runpy; runpy.run_module('txserf', run_name='__main__')"
+    program = f"{patient}; {TXSERF}"
     (tmp_path / "txserf").write_text(f'#!/bin/sh\nexec "{sys.executable}" -c "{program}" "$@"\n')
     (tmp_path / "txserf").chmod(0o700)
     script = """

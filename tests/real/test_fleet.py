@@ -62,7 +62,7 @@ class Machine:
         self.cleanup = cleanup
         (self.port,) = free_ports(1)  # of the application
         path = f"{folder}:{Path(sys.executable).parent}:{os.environ['PATH']}"
-        self._environment = environment({"SERF_RPC_ADDR": agent.rpc, "PATH": path, "no_proxy": "*"})
+        self._environment = environment({"SERF_RPC_ADDR": agent.rpc, "PATH": path})
         self.write("rpc.key", RPC_KEY)
 
     def adapt(self, text: str) -> str:

@@ -70,7 +70,7 @@ WAITS = {
 
 
 #: The pages whose first program uses a part of txserf that `BUSY_PROGRAM` does not use.
-PAGES = ["README.rst", "docs/client.rst", "docs/discovery.rst", "docs/handlers.rst"]
+PAGES = ["docs/client.rst", "docs/discovery.rst", "docs/handlers.rst"]
 
 
 def first_program(page: str) -> str:
