@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from tests.agents import Agent, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, holds_in_time
 from tests.apps.program import EXAMPLES, requires, run_program
 from txserf import blocking
 
@@ -26,7 +26,7 @@ def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> No
     def check_deploy(version: str) -> None:
         assert holds_in_time(lambda: "celery" in serf.me().tags), worker.output
         serf.set_tags({"role": "web"})
-        with serf.stream("user:deployed", timeout=60) as deployed:
+        with serf.stream("user:deployed", timeout=HANG_TIMEOUT) as deployed:
             serf.event("deploy", version)
             assert next(deployed).as_dict()["payload"] == version
         worker.wait_for_output(f"deploying '{version}' to ['n1']")

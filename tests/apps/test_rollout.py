@@ -15,7 +15,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 import txserf
-from tests.agents import Agent, holds_in_time, serf_binary
+from tests.agents import HANG_TIMEOUT, Agent, holds_in_time, serf_binary
 from tests.agents import cluster as real_cluster
 from tests.apps.program import Program, run_program
 from tests.apps.rollout import make_service
@@ -58,7 +58,7 @@ class RolloutTests(TestCase):
         self.addCleanup(services.stopService)
         yield services.getServiceNamed("handlers").when_active()
         yield serf.event("rollout", "n1")
-        yield view.wait_for(1, rollout="done", timeout=30)
+        yield view.wait_for(1, rollout="done", timeout=HANG_TIMEOUT)
 
 
 @pytest.mark.real

@@ -134,9 +134,7 @@ async def test_members_become_targets_and_the_dashboard_has_data(
 
         dashboard = json.loads((EXAMPLE / "dashboard.json").read_text())
         queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
-        for number in range(3):  # a rate needs a growing count
-            await serf.event(f"e{number}", coalesce=False)
-            await deferLater(reactor, 1.0)
+        await serf.event("deploy", coalesce=False)  # so that the handler has metrics
         for query in queries:
             query = query.replace("$instance", ".*").replace("$__rate_interval", "1m")
             assert "$" not in query

@@ -6,7 +6,7 @@ import os
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.agents import holds_in_time
+from tests.agents import HANG_TIMEOUT, holds_in_time
 from tests.fakes import Log
 from txserf._support.output import BackgroundWriter
 
@@ -49,7 +49,7 @@ class OutputTests(SynchronousTestCase):
     def test_a_closed_pipe_fails_the_next_write(self) -> None:
         os.close(self.reader)
         self.writer.write("a\n")
-        self.assertTrue(self.writer.wait_until_written(20.0))
+        self.assertTrue(self.writer.wait_until_written(HANG_TIMEOUT))
         self.assertRaises(BrokenPipeError, self.writer.write, "b\n")
 
     def test_writing_resumes_after_a_full_disk(self) -> None:
@@ -59,11 +59,11 @@ class OutputTests(SynchronousTestCase):
         self.addCleanup(os.close, full)
         os.dup2(full, self.stream.fileno())
         self.writer.write("a\n")
-        self.assertTrue(self.writer.wait_until_written(20.0))
+        self.assertTrue(self.writer.wait_until_written(HANG_TIMEOUT))
         self.assertRaises(OSError, self.writer.write, "b\n")
 
         os.dup2(pipe, self.stream.fileno())
         self.writer.write("c\n")
-        self.assertTrue(self.writer.wait_until_written(20.0))
+        self.assertTrue(self.writer.wait_until_written(HANG_TIMEOUT))
         self.assertTrue(self.read_chunk())
         self.assertEqual(self.received, b"c\n")

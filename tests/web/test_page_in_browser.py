@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
 
-from tests.in_reactor import in_reactor, reactor, wait_for
+from tests.in_reactor import in_reactor, wait_for
 from tests.web.browser import Browser, Page
 from tests.web.served_page import TOKEN, PageServer, row_of, wait_for_status
 from txserf._core.rpc.model import QueryEvent
+from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 
 _SCRIPT = "<script>alert(1)</script>"
@@ -128,8 +128,12 @@ async def test_the_page_recovers_from_a_stalled_stream(
 async def test_the_timeline_starts_when_txserf_started(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:
-    cluster.fail("n3")
-    await deferLater(reactor, 3.0)
+    async with Serf(cluster.agents["n1"].endpoint()) as serf:
+        failures = serf.stream("member-failed")
+        await failures.when_active()
+        cluster.fail("n3")
+        await anext(failures)
+
     server = serve()
     page = await server.open()
     await page.wait_for_text("#headline", "1 failed")
@@ -174,8 +178,7 @@ async def test_a_double_click_sends_an_event_once(serve: Serve) -> None:
     await submit_dialog(page, name="deploy", payload="v2", token=TOKEN.decode(), clicks=2)
     await page.wait_for_text("#feed", "deploy v2")
     await page.wait_until("!document.querySelector('#action-dialog').open")
-    await deferLater(reactor, 1.0)
-    assert "times" not in await page.evaluate("document.querySelector('#feed').textContent")
+    assert sum(url.endswith("/event") for url in page.requests) == 1
 
 
 @in_reactor
