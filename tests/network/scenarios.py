@@ -27,15 +27,15 @@ def rolling_upgrade(lab: Lab) -> None:
     for _ in range(3):  # It depends on chance which events Serf leaves out.
         lab.rolling_restart(others, signal.SIGINT, interval=0.7)
         time.sleep(5)
-        wait_until(lambda: observer.view() == observer.members(), timeout=30)
-        wait_until(lambda: observer.file() == observer.alive(), timeout=30)
+        wait_until(lambda: observer.view() == observer.members())
+        wait_until(lambda: observer.file() == observer.alive())
 
 
 def member_handlers(lab: Lab) -> None:
     """A script learns the members at the start, and the failures during a gap."""
     n1, n2, _ = lab.start_cluster(3)
     n1.start_service(fallbacks=[n2])
-    wait_until(lambda: n1.handled("member-join") == ["n1", "n2", "n3"], timeout=30)
+    wait_until(lambda: n1.handled("member-join") == ["n1", "n2", "n3"])
 
     lab.partition([n1], ALL_TRAFFIC)
     n1.stop_agent()
@@ -54,7 +54,7 @@ def isolated_agent(lab: Lab) -> None:
 
     lab.partition([n1])
     wait_until(lambda: "n1" not in n2.alive())
-    delay = wait_until(lambda: "n1" not in n2.file(), timeout=30)
+    delay = wait_until(lambda: "n1" not in n2.file())
     print(f"the failure was in the file {delay:.1f} s after it was in the member list")
     wait_until(lambda: len(n1.alive()) == 1, timeout=180)
     time.sleep(10)
@@ -73,7 +73,7 @@ def late_events(lab: Lab) -> None:
     time.sleep(10)  # The view has time to switch to n2.
     lab.heal()
     n1.join(n3)
-    wait_until(lambda: n1.handled() == DEPLOYS, timeout=30)
+    wait_until(lambda: n1.handled() == DEPLOYS)
 
 
 def lonely_agent(lab: Lab) -> None:
@@ -128,7 +128,7 @@ def full_restart(lab: Lab) -> None:
     n1.start_service()
     time.sleep(OVER_A_MINUTE)
     n1.send_event("v1")
-    wait_until(lambda: n1.handled() == ["v1", "v1"], timeout=30)
+    wait_until(lambda: n1.handled() == ["v1", "v1"])
 
 
 def silent_backend(lab: Lab) -> None:
@@ -145,7 +145,7 @@ def silent_backend(lab: Lab) -> None:
     lab.partition([n3], ALL_TRAFFIC)
     wait_until(lambda: "n3" not in n1.alive())
     before = responses()
-    wait_until(lambda: responses() >= before + 6, timeout=30)
+    wait_until(lambda: responses() >= before + 6)
 
 
 def blocked_udp(lab: Lab) -> None:
