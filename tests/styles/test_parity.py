@@ -6,6 +6,7 @@ This module lists every difference between the three.
 
 from __future__ import annotations
 
+import functools
 import inspect
 import pydoc
 import re
@@ -71,6 +72,7 @@ REFERENCE = Path(__file__).parents[2] / "docs" / "api"
 STATEMENTS = {"__enter__": "with", "__aenter__": "with", "__iter__": "for", "__aiter__": "for"}
 
 
+@functools.cache
 def instance_attributes(cls: type) -> list[str]:
     """Return what the methods of a class add to ``dir()`` of an instance, at any time."""
     return re.findall(r"\bself\.(\w+)(?:: .*)? = ", inspect.getsource(cls))
