@@ -35,13 +35,18 @@ from unittest import SkipTest
 
 #: Seconds after which a wait counts as a hang. Even a busy machine needs only a fraction of this.
 HANG_TIMEOUT = 120.0
-#: Code for the top of a program, after which only a hang reaches txserf's timeouts.
-LONG_TIMEOUTS = f"""\
-import txserf
+#: Code for the top of a program that a test starts. Its names cannot hide a missing import.
+PRELUDE = f"""\
+# Run as without the extra "tls". Twisted's import of pyOpenSSL takes a fifth of each start.
+import sys as _sys
+_sys.modules["OpenSSL"] = None
+
+# Only a hang reaches these timeouts.
+from txserf import constant as _constant
 from txserf._core.serf import advertise as _advertise, agent_scripts as _agent_scripts
-txserf.constant.DEFAULT_TIMEOUT = {HANG_TIMEOUT}
-txserf.constant.SERF_TIMEOUT = {HANG_TIMEOUT}
-txserf.constant.CONNECT_TIMEOUT = {HANG_TIMEOUT}
+_constant.DEFAULT_TIMEOUT = {HANG_TIMEOUT}
+_constant.SERF_TIMEOUT = {HANG_TIMEOUT}
+_constant.CONNECT_TIMEOUT = {HANG_TIMEOUT}
 _advertise.CLOSE_TIMEOUT = {HANG_TIMEOUT}
 _agent_scripts.CLOSE_TIMEOUT = {HANG_TIMEOUT}
 _agent_scripts._MAX_WAIT = {10 * HANG_TIMEOUT}  # a test fails unless something else ends this wait

@@ -19,7 +19,7 @@ import click
 import pytest
 
 import txserf
-from tests.agents import LONG_TIMEOUTS, Agent, cluster, holds_in_time
+from tests.agents import PRELUDE, Agent, cluster, holds_in_time
 from tests.apps.program import run_program
 from txserf import constant, embedded
 from txserf._app.cli.main import PROGRAM
@@ -142,7 +142,7 @@ def run_command(argv: list[str], folder: Path, environ: dict[str, str], until: s
 
 def run_python(code: str, folder: Path, environ: dict[str, str]) -> str:
     script = folder / "example.py"
-    script.write_text(LONG_TIMEOUTS + code)
+    script.write_text(PRELUDE + code)
     # Not -X dev, with which asyncio would complain about a slow machine.
     argv = [sys.executable, "-W", "default", "-W", "error::ResourceWarning", str(script)]
     return run_command(argv, folder, environ)

@@ -11,16 +11,17 @@ from typing import Any
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT, LONG_TIMEOUTS
+from tests.agents import HANG_TIMEOUT, PRELUDE
 from txserf import blocking
 
 pytestmark = pytest.mark.subprocess
 
 ProgramRunner = Callable[[str], str]
 
-PRELUDE = f"""
+SETUP = f"""
 import os, signal, sys, threading
-{LONG_TIMEOUTS}
+{PRELUDE}
+import txserf
 from txserf import blocking
 HANG_TIMEOUT = {HANG_TIMEOUT}
 address = sys.argv[1]
@@ -35,7 +36,7 @@ def run_program(blocking_cluster: blocking.EmbeddedCluster) -> ProgramRunner:
     address: Any = blocking_cluster.listen()[0].getHost()
 
     def run_program(program: str) -> str:
-        argv = [sys.executable, "-u", "-W", "ignore:This process", "-c", PRELUDE + dedent(program)]
+        argv = [sys.executable, "-u", "-W", "ignore:This process", "-c", SETUP + dedent(program)]
         process = subprocess.run(
             [*argv, f"127.0.0.1:{address.port}"], capture_output=True, text=True
         )

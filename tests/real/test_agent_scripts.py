@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT, LONG_TIMEOUTS, Agent, cluster, holds_in_time, new_encrypt_key
+from tests.agents import HANG_TIMEOUT, PRELUDE, Agent, cluster, holds_in_time, new_encrypt_key
 from tests.apps.program import EXAMPLES, requires
 from tests.real.cli_process import TXSERF, environment
 
@@ -192,7 +192,7 @@ class Node:
     def end_during_script(self, name: str) -> subprocess.Popen[bytes]:
         """Start one of `OVERLAPPING`, tell it to end, and check that it waits."""
         (code, *arguments), signal_number = OVERLAPPING[name]
-        program = self.start(["-c", LONG_TIMEOUTS + code, *arguments])
+        program = self.start(["-c", PRELUDE + code, *arguments])
         self.assert_handles_events()
         self.hold_script()
 
@@ -262,7 +262,7 @@ def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) 
 def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
     environ = environment({"SERF_RPC_ADDR": node.agent.rpc, "SERF_RPC_AUTH": "s3cret"})
     pipe = subprocess.PIPE
-    command = [sys.executable, "-c", LONG_TIMEOUTS + TXSERF, "events", "user"]
+    command = [sys.executable, "-c", PRELUDE + TXSERF, "events", "user"]
     with subprocess.Popen(command, env=environ, stdout=pipe, stderr=pipe) as program:
         assert program.stdout is not None
         assert program.stderr is not None
@@ -286,7 +286,7 @@ def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
 
 def test_a_switch_to_a_better_agent_waits_for_the_script(node: Node) -> None:
     with cluster(2, rpc_auth="s3cret") as (better, _):
-        program = node.start(["-c", LONG_TIMEOUTS + SWITCH, better.rpc])
+        program = node.start(["-c", PRELUDE + SWITCH, better.rpc])
         node.hold_script()
         with pytest.raises(subprocess.TimeoutExpired):
             program.communicate(timeout=1.5)

@@ -240,9 +240,12 @@ def test_a_closed_pipe_ends_a_command_quietly(shared_cluster: list[Agent]) -> No
         stderr=subprocess.PIPE,
         text=True,
     ) as process:
-        while process.poll() is None:
-            # This makes the agent log another line, which txserf cannot write.
-            shared_cluster[0].serf("members")
+
+        def ends_after_another_line() -> bool:
+            shared_cluster[0].serf("members")  # the agent logs this, and txserf cannot write it
+            return process.poll() is not None
+
+        assert holds_in_time(ends_after_another_line)
         printed, errors = process.communicate()
     assert printed.count("\n") == 1
     assert errors == ""

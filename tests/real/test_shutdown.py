@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import LONG_TIMEOUTS, Agent
+from tests.agents import PRELUDE, Agent
 from tests.test_docs import blocks, environment, with_addresses
 
 #: Runs a program, and sends this signal to itself as soon as the program has written a line.
@@ -82,7 +82,7 @@ def first_program(page: str) -> str:
 def assert_exits_quietly(path: Path, agents: list[Agent], number: signal.Signals) -> None:
     """Check that a program exits successfully and silently on a signal."""
     environ = environment() | {"SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents)}
-    runner = LONG_TIMEOUTS + SIGNAL_AFTER_FIRST_LINE
+    runner = PRELUDE + SIGNAL_AFTER_FIRST_LINE
     argv = [sys.executable, "-c", runner, str(int(number)), str(path)]
     result = subprocess.run(
         argv, env=environ, stdin=subprocess.DEVNULL, capture_output=True, text=True
