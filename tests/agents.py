@@ -8,7 +8,7 @@ a cluster, with the agents' addresses in ``SERF_RPC_ADDR`` and ``serf`` on its P
     python -m tests.agents -n 2 -- twistd -n txserf
 
 Everything here blocks. Call it before and after the reactor runs. It ends only processes
-that it started, and on Linux they do not outlive the thread that started them.
+that it started, and with ``setpriv`` they do not outlive the thread that started them.
 """
 
 from __future__ import annotations
@@ -35,9 +35,10 @@ from unittest import SkipTest
 
 #: Seconds after which a wait counts as a hang. Even a busy machine needs only a fraction of this.
 HANG_TIMEOUT = 120.0
-#: Code for the top of a program that a test starts. Its names cannot hide a missing import.
+#: Code for the top of a program that a test starts. Its names begin with an underscore, so that
+#: a program that forgets an import still fails.
 PRELUDE = f"""\
-# Run as without the extra "tls". Twisted's import of pyOpenSSL takes a fifth of each start.
+# Run as if the extra "tls" were not installed, because its import takes a fifth of each start.
 import sys as _sys
 _sys.modules["OpenSSL"] = None
 
@@ -49,7 +50,7 @@ _constant.SERF_TIMEOUT = {HANG_TIMEOUT}
 _constant.CONNECT_TIMEOUT = {HANG_TIMEOUT}
 _advertise.CLOSE_TIMEOUT = {HANG_TIMEOUT}
 _agent_scripts.CLOSE_TIMEOUT = {HANG_TIMEOUT}
-_agent_scripts._MAX_WAIT = {10 * HANG_TIMEOUT}  # a test fails unless something else ends this wait
+_agent_scripts._MAX_WAIT = {10 * HANG_TIMEOUT}  # longer than pytest's limit for a test
 """
 #: Seconds for a query that must get some answers, and then run into its timeout. No single value
 #: is both short and safe, because gossip may be late or lost.
@@ -462,14 +463,14 @@ def holds_in_time(condition: Callable[[], bool]) -> bool:
 def _with_parent_death_signal(command: list[str], number: signal.Signals) -> list[str]:
     """Return a command that gets this signal when its parent exits, if the system can do that."""
     # Not a preexec_fn, which is unsafe with threads and makes each start copy all of pytest.
-    setpriv = _find_setpriv()
+    setpriv = find_setpriv()
     if setpriv is None:
         return command
-    return [setpriv, "--pdeathsig", number.name, *command]
+    return [setpriv, "--pdeathsig", number.name, "--", *command]
 
 
 @functools.cache
-def _find_setpriv() -> str | None:
+def find_setpriv() -> str | None:
     """Return the path of util-linux's ``setpriv``. That of BusyBox lacks ``--pdeathsig``."""
     setpriv = shutil.which("setpriv", path=os.defpath)
     if setpriv is None:

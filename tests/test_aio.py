@@ -348,6 +348,7 @@ def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> No
             run_loop(run_scenario(function))
         except (Exception, asyncio.CancelledError):
             print(function.__name__, traceback.format_exc())
+    print("done")
 
 
 def run_program(program: str) -> tuple[str, str]:
@@ -361,10 +362,10 @@ def run_program(program: str) -> tuple[str, str]:
 def test_every_scenario_passes_on_every_event_loop(loop: str) -> None:
     if loop != "asyncio":
         pytest.importorskip(loop)
-    failures, log = run_program(
+    output, log = run_program(
         f"import {loop}, tests.test_aio as module; module.run_scenarios({loop}.run)"
     )
-    assert not failures, failures
+    assert output == "done\n", output + log
     assert not log, log
 
 

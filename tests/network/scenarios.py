@@ -54,7 +54,8 @@ def isolated_agent(lab: Lab) -> None:
 
     lab.partition([n1])
     wait_until(lambda: "n1" not in n2.alive())
-    delay = wait_until(lambda: "n1" not in n2.file())
+    # This takes a second or two. If n2 wrongly held the failure back, it would take a minute.
+    delay = wait_until(lambda: "n1" not in n2.file(), timeout=50)
     print(f"the failure was in the file {delay:.1f} s after it was in the member list")
     wait_until(lambda: len(n1.alive()) == 1, timeout=180)
     time.sleep(10)

@@ -19,7 +19,7 @@ from tests.agents import HANG_TIMEOUT
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = [sys.executable, "-m", "txserf"]
-#: The same for ``python -c``, so that other code can run first.
+#: Like `PROGRAM`, but for ``python -c``, so that other code can run first.
 TXSERF = "from txserf.__main__ import main; raise SystemExit(main())"
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import accepts, holds_in_time, serf_binary
+from tests.agents import accepts, find_setpriv, holds_in_time, serf_binary
 
 ROOT = Path(__file__).parents[2]
 
@@ -78,6 +78,7 @@ def test_a_dead_agent_shows_its_log_and_later_tests_get_a_new_one(tmp_path: Path
     assert re.search("PASSED .*::test_later", output)
 
 
+@pytest.mark.skipif(find_setpriv() is None, reason="there is no setpriv of util-linux")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
 def test_the_command_and_the_agents_exit_with_the_program(
     number: signal.Signals, tmp_path: Path
