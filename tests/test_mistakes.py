@@ -79,6 +79,7 @@ class KeyTests(MistakeCase):
 
 class ProgramTests(MistakeCase):
     def test_a_forgotten_request_causes_a_warning(self) -> None:
+        gc.collect()  # the garbage of earlier tests may cause warnings, too
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
             self.make_client().members(Status="alive")
