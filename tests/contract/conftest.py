@@ -62,7 +62,11 @@ def _with_auth(request: pytest.FixtureRequest) -> Iterator[Harness]:
 
 @pytest.fixture
 def shared(_shared: Harness) -> Iterator[Harness]:
-    """Two agents with tags, which are shared by all tests that do not change members."""
+    """
+    Two agents with tags, which are shared by all tests that do not change members.
+
+    A query of an earlier test may still arrive, so wait only for a name that no other test uses.
+    """
     yield _shared
     _shared.disconnect(keep_streams=True)  # Serf can crash if a stream ends during a delivery
 

@@ -49,9 +49,9 @@ async def next_query(client: RawClient, stream: int, name: str) -> Any:
 async def test_a_query_yields_acks_and_responses(shared: Harness) -> None:
     client = await shared.connect(0)
     remote = await shared.connect(1)
-    stream = await remote.subscribe("stream", {"Type": "query:load"})
-    seq = await start_query(client, Payload=b"1m", RequestAck=True)
-    event = await next_query(remote, stream, "load")
+    stream = await remote.subscribe("stream", {"Type": "query:uptime"})
+    seq = await start_query(client, "uptime", Payload=b"1m", RequestAck=True)
+    event = await next_query(remote, stream, "uptime")
     assert list(event) == ["Event", "ID", "LTime", "Name", "Payload"]
     assert event["ID"] == 1
     assert event["Payload"] == b"1m"
