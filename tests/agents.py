@@ -424,8 +424,25 @@ def free_ports(count: int) -> list[int]:
     while True:
         first = random.choice(_PORTS)
         ports = list(range(first, first + count))
-        if all(map(_is_free, ports)):
+        if all(_is_free(port) and _reserve(port) for port in ports):
             return ports
+
+
+def _reserve(port: int) -> bool:
+    """Keep other test processes from choosing a port, which is free while its agent restarts."""
+    lock_file = _port_lock_file()
+    try:
+        fcntl.lockf(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+    except (BlockingIOError, PermissionError):
+        return False
+    return True
+
+
+@functools.cache
+def _port_lock_file() -> int:
+    """Open the file with one lock for each port. The locks last until this process exits."""
+    path = Path(tempfile.gettempdir()) / f"txserf-test-ports-{os.getuid()}"
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
 
 
 def _is_free(port: int) -> bool:
