@@ -424,7 +424,7 @@ def free_ports(count: int) -> list[int]:
     while True:
         first = random.choice(_PORTS)
         ports = list(range(first, first + count))
-        if all(_is_free(port) and _reserve(port) for port in ports):
+        if all(_reserve(port) and _is_free(port) for port in ports):
             return ports
 
 
