@@ -223,7 +223,7 @@ class EventsTests(EventCase):
         spies = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
         for name, method in spies.items():
             self.patch(self.serf, name, method)
-        clients = [self.subscribe() for _ in range(30)]
+        clients = [self.subscribe() for _ in range(100)]
         for _ in range(12):
             for path in ("/members", "/sd?port=1", "/state", "/health"):
                 self.assertEqual(self.get(path).status, 200)
