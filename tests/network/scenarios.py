@@ -1,8 +1,8 @@
 """
 Faults that once broke a promise of txserf on a real network.
 
-The timeouts are generous, because these scenarios run side by side on busy machines. The tests
-with a Clock and the random run check the exact limits.
+These scenarios run side by side on busy machines, so they do not check how long anything takes.
+The tests with a Clock and the random run do that.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 
+from tests.agents import HANG_TIMEOUT
 from tests.network.lab import ALL_TRAFFIC, Lab, wait_until
 
 DEPLOYS = ["v1", "v2", "v3"]
@@ -19,14 +20,22 @@ DEPLOYS = ["v1", "v2", "v3"]
 # txserf waits for a minute before it believes that all agents were restarted.
 OVER_A_MINUTE = 75
 
+# txserf logs this when it keeps a file although members have failed.
+FILE_IS_KEPT = "the old file stays"
+
 
 def rolling_upgrade(lab: Lab) -> None:
     """View and file show new tags, although Serf sends no event for a quick return."""
     observer, *others = lab.start_cluster(8)
     observer.start_service()
+
+    def agent_has_new_tags() -> bool:
+        members = observer.members()
+        return all(members[node.name].version == str(node.version) for node in others)
+
     for _ in range(3):  # It depends on chance which events Serf leaves out.
         lab.rolling_restart(others, signal.SIGINT, interval=0.7)
-        time.sleep(5)
+        wait_until(agent_has_new_tags)
         wait_until(lambda: observer.view() == observer.members())
         wait_until(lambda: observer.file() == observer.alive())
 
@@ -40,7 +49,7 @@ def member_handlers(lab: Lab) -> None:
     lab.partition([n1], ALL_TRAFFIC)
     n1.stop_agent()
     wait_until(lambda: "n1" not in n2.alive())
-    time.sleep(5)  # The event follows within three seconds, and txserf misses it.
+    wait_until(lambda: "Received event: member-failed" in n2.log("agent.log"))  # txserf misses it
     lab.heal()
     wait_until(lambda: "n1" in n1.handled("member-failed"))
 
@@ -53,12 +62,12 @@ def isolated_agent(lab: Lab) -> None:
     complete = n1.file()
 
     lab.partition([n1])
-    wait_until(lambda: "n1" not in n2.alive())
-    # This takes a second or two. If n2 wrongly held the failure back, it would take a minute.
-    delay = wait_until(lambda: "n1" not in n2.file(), timeout=50)
-    print(f"the failure was in the file {delay:.1f} s after it was in the member list")
-    wait_until(lambda: len(n1.alive()) == 1, timeout=180)
-    time.sleep(10)
+    wait_until(lambda: "n1" not in n2.file())
+    assert FILE_IS_KEPT not in n2.log("txserf.log")
+
+    wait_until(lambda: n1.get("/state")["members"].get("alive") == 1)
+    wait_until(lambda: FILE_IS_KEPT in n1.log("txserf.log"))
+    time.sleep(5)  # The last failure must not change the file either.
     assert n1.file() == complete, n1.file()
 
 
@@ -70,8 +79,9 @@ def late_events(lab: Lab) -> None:
     lab.partition([n1])
     for payload in DEPLOYS:
         n3.send_event(payload)
-    wait_until(lambda: len(n1.alive()) == 1)
-    time.sleep(10)  # The view has time to switch to n2.
+    # The view switches to n2, but the handlers stay with their own agent.
+    wait_until(lambda: n1.get("/state")["node"] == "n2")
+    wait_until(lambda: {"n2", "n3"} <= set(n1.handled("member-failed")))
     lab.heal()
     n1.join(n3)
     wait_until(lambda: n1.handled() == DEPLOYS)
@@ -86,7 +96,7 @@ def lonely_agent(lab: Lab) -> None:
     n2.stop_agent()
     n2.start_agent()
     n1.stop_agent()
-    wait_until(lambda: set(n1.file()) == {"n3", "n4", "n5"}, timeout=150)
+    wait_until(lambda: set(n1.file()) == {"n3", "n4", "n5"})
 
 
 def partial_restart(lab: Lab) -> None:
@@ -97,13 +107,17 @@ def partial_restart(lab: Lab) -> None:
         n3.send_event(payload)
     wait_until(lambda: n1.handled() == DEPLOYS)
 
+    n1.service.send_signal(signal.SIGSTOP)  # so that it does not reconnect before n1 has joined n2
     lab.partition([n1, n2])
     n1.stop_agent()
     n2.stop_agent()
     n2.start_agent()
-    time.sleep(10)  # txserf backs off, and so does not reconnect before n1 has joined n2.
     n1.start_agent(join=[n2])
-    time.sleep(OVER_A_MINUTE)
+    wait_until(lambda: "n2" in n1.alive())
+    n1.service.send_signal(signal.SIGCONT)
+    wait_until(lambda: "the stream was interrupted" in n1.log("txserf.log"))  # it has reconnected
+
+    time.sleep(OVER_A_MINUTE)  # txserf must not forget the events in this time.
     lab.heal()
     n1.join(n3)
     wait_until(lambda: n1.handled(program="agent") == sorted(DEPLOYS * 2))
@@ -120,14 +134,14 @@ def full_restart(lab: Lab) -> None:
     wait_until(n1.handled)
 
     n1.service.terminate()
-    n1.service.wait(60)
+    n1.service.wait(HANG_TIMEOUT)
     n1.stop_agent()
     n2.stop_agent()
     n1.start_agent()
     n2.start_agent(join=[n1])
     wait_until(lab.converged)
     n1.start_service()
-    time.sleep(OVER_A_MINUTE)
+    wait_until(lambda: "all agents were restarted" in n1.log("txserf.log"))  # takes a minute
     n1.send_event("v1")
     wait_until(lambda: n1.handled() == ["v1", "v1"])
 
