@@ -16,7 +16,7 @@ import txserf
 
 T = TypeVar("T")
 
-#: Seconds that a Deferred may fire late, because deadlines are rounded up and machines are busy.
+#: Seconds that a Deferred may fire late, because deadlines are rounded up.
 SLACK = 1.0
 
 
@@ -47,16 +47,18 @@ class Checker:
     Watches Deferreds and the log until it is stopped.
 
     :param secrets: the texts that no error and no log event may contain.
+    :param grace: seconds that are added to every timeout, for a run in real time.
     :ivar violations: a description of everything that went wrong.
     :ivar agent_failure: how the agent itself failed. The run then proves nothing.
     """
 
-    def __init__(self, clock: IReactorTime, secrets: tuple[str, ...] = ()) -> None:
+    def __init__(self, clock: IReactorTime, secrets: tuple[str, ...] = (), *, grace: float = 0.0) -> None:
         self.violations: list[str] = []
         self.operations: list[Operation] = []
         self.agent_failure = ""
         self._clock = clock
         self._secrets = secrets
+        self._grace = grace
         globalLogPublisher.addObserver(self)
 
     def stop(self) -> None:
@@ -96,7 +98,7 @@ class Checker:
         """
         deadline = None
         if timeout is not None:
-            deadline = self._clock.seconds() + timeout + SLACK
+            deadline = self._clock.seconds() + timeout + SLACK + self._grace
         operation = Operation(name, deadline)
         self.operations.append(operation)
 

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock, deferLater
 from twisted.python.failure import Failure
 
 import txserf
-from tests.agents import Agent
+from tests.agents import HANG_TIMEOUT, Agent
 from tests.faults.proxy import FaultInjector, FaultPlan, FaultProxy
 from tests.faults.recorders import TrafficLog
 from tests.in_reactor import reactor
@@ -43,10 +43,12 @@ class Environment:
     :ivar auth_key: the key of the agent's RPC, or None.
     :ivar hosts: two hosts for the same agent, so that a failover does not change the events.
     :ivar unused_address: a gossip address at which no agent listens.
+    :ivar grace: seconds by which anything may be late, because the machine is busy.
     """
 
     hosts: list[txserf.Host]
     unused_address = "127.0.0.1:1"
+    grace = 0.0
 
     def __init__(
         self,
@@ -66,7 +68,8 @@ class Environment:
         return deferLater(self.clock, seconds)
 
     async def wait_until(self, condition: Callable[[], bool], timeout: float) -> bool:
-        return await wait_until(self.clock, condition, timeout)
+        """Wait for a condition that txserf or the agent should meet within *timeout* seconds."""
+        return await wait_until(self.clock, condition, timeout + self.grace)
 
 
 class MemoryEnvironment(Environment):
@@ -98,6 +101,8 @@ class MemoryEnvironment(Environment):
 
 class RealEnvironment(Environment):
     """A real agent, behind a proxy with two TCP ports."""
+
+    grace = HANG_TIMEOUT  # only the runs under a Clock check how long things take
 
     def __init__(self, plan: FaultPlan, agent: Agent) -> None:
         super().__init__(reactor, plan, rpc_endpoint(agent), agent.rpc_auth)

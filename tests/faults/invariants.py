@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from collections.abc import Sequence
 
-from tests.faults.environments import ANSWERED_QUERY
+from tests.faults.environments import ANSWERED_QUERY, wait_until
 from tests.faults.recorders import EventRecorder
 from tests.faults.workloads import CONNECT_TIMEOUT, GAP, RECONNECT_TIMEOUT, Workload
 
@@ -55,7 +56,9 @@ async def _echo(workload: Workload, recorder: EventRecorder, event: str) -> bool
     """
     if not recorder.lost:
         recorder.send_event(event)
-    await workload.env.wait_until(lambda: event in recorder.names or recorder.lost, ECHO_TIMEOUT)
+    # Without the grace, because a late echo only discards the run.
+    clock = workload.env.clock
+    await wait_until(clock, lambda: event in recorder.names or recorder.lost, ECHO_TIMEOUT)
 
     if recorder.lost:
         workload.checker.agent_failure = "it closed a connection that had no faults"
@@ -65,11 +68,15 @@ async def _echo(workload: Workload, recorder: EventRecorder, event: str) -> bool
 
 
 async def _check_recovery(workload: Workload, recorder: EventRecorder, marker: str) -> None:
+    clock = workload.env.clock
+    end_of_grace = clock.seconds() + workload.env.grace
     # Open connections can still have faults ahead of them, so try more than once.
-    for attempt in range(3):
+    for attempt in itertools.count(1):
         delivered = await _stream_delivers(workload, recorder, f"{marker}-last-{attempt}")
-        if delivered or workload.checker.agent_failure:
+        if delivered or recorder.lost or workload.checker.agent_failure:
             return
+        if attempt >= 3 and clock.seconds() >= end_of_grace:
+            break
     workload.checker.add_violation("the stream did not recover, or delivers nothing")
 
 
@@ -85,7 +92,8 @@ async def _stream_delivers(workload: Workload, recorder: EventRecorder, event: s
         return event in workload.delivered or workload.delivered.count(GAP) > gaps_before
 
     if await _echo(workload, recorder, event):
-        await workload.env.wait_until(got_event_or_gap, RECONNECT_TIMEOUT)
+        # Without the grace, because a `Client` notices a gap only at the next attempt's event.
+        await wait_until(workload.env.clock, got_event_or_gap, RECONNECT_TIMEOUT)
     return event in workload.delivered
 
 

@@ -168,7 +168,7 @@ async def run_random_on_real_agent(
     steps = random_steps(rng, api, rng.randrange(5, 20))
 
     env = RealEnvironment(plan, agent)
-    checker = Checker(env.clock, SECRETS)
+    checker = Checker(env.clock, SECRETS, grace=env.grace)
     workload_rng = random.Random(rng.randrange(2**31))
     prefix = f"r{rng.randrange(16**8):08x}"  # Several runs share the agent.
     workload = WORKLOADS[api](env, checker, workload_rng, prefix, force_timeouts=kind in SLOW_KINDS)
