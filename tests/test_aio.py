@@ -21,6 +21,7 @@ from twisted.internet.defer import Deferred
 
 import txserf
 from tests.agents import HANG_TIMEOUT
+from tests.fakes import case
 from tests.mistakes import MESSAGES
 from txserf.aio import ClusterView, QueryEvent, Serf, from_twisted
 from txserf.embedded import EmbeddedCluster
@@ -243,10 +244,11 @@ async def a_timeout_of_asyncio_cancels_a_query(serf: Serf, cluster: EmbeddedClus
         await query
 
     for start in (wait, asyncio.create_task):
-        query = serf.query("nobody answers", timeout=100)
-        with pytest.raises(asyncio.TimeoutError):
-            await asyncio.wait_for(start(query), 0.01)
-        assert query.error is not None
+        with case(start.__name__):
+            query = serf.query("nobody answers", timeout=100)
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(start(query), 0.01)
+            assert query.error is not None
 
 
 @scenario

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import directlyProvides
 
 import txserf
-from tests.fakes import Endpoint, Log, Reactor
+from tests.fakes import Endpoint, Log, Reactor, case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import parse_hosts
 from txserf._core.rpc.commands import BY_NAME
@@ -88,8 +88,9 @@ class HostListTests(SynchronousTestCase):
         self, function: Callable[..., object], *args: Any, **kwargs: Any
     ) -> None:
         error = raised_by(function, *args, **kwargs)
-        self.assertIsInstance(error, (txserf.InvalidHostURL, txserf.InvalidRequest, ValueError))
-        self.assertNotIn(KEY, error_report(error), (function, args, kwargs))
+        with case(function, args, kwargs):
+            self.assertIsInstance(error, (txserf.InvalidHostURL, txserf.InvalidRequest, ValueError))
+            self.assertNotIn(KEY, error_report(error))
 
     def test_an_invalid_host_list_hides_the_key(self) -> None:
         for function in (txserf.Client, txserf.Serf, SerfClientFactory, parse_hosts):
@@ -108,12 +109,13 @@ class HostListTests(SynchronousTestCase):
             ("SERF_RPC_ADDR", f"serf://h:x?AuthKey={KEY}"),
             ("SERF_RPC_AUTH", f"{KEY}\ud800"),
         ):
-            environ = {"SERF_RPC_AUTH": KEY, name: value}
-            self.assertRaisesWithoutKey(parse_hosts, None, environ)
+            with case(name):
+                environ = {"SERF_RPC_AUTH": KEY, name: value}
+                self.assertRaisesWithoutKey(parse_hosts, None, environ)
 
-            self.patch(os, "environ", environ)
-            for function in (txserf.Client, txserf.Serf, SerfClientFactory):
-                self.assertRaisesWithoutKey(function)
+                self.patch(os, "environ", environ)
+                for function in (txserf.Client, txserf.Serf, SerfClientFactory):
+                    self.assertRaisesWithoutKey(function)
 
     def test_an_invalid_host_hides_the_key(self) -> None:
         for args in (
@@ -140,8 +142,9 @@ class KeyTests(SynchronousTestCase):
         self, function: Callable[..., object], *args: Any, **kwargs: Any
     ) -> None:
         error = raised_by(function, *args, **kwargs)
-        self.assertIsInstance(error, txserf.InvalidRequest)
-        self.assertNotIn(KEY, error_report(error), (function, args, kwargs))
+        with case(function, args, kwargs):
+            self.assertIsInstance(error, txserf.InvalidRequest)
+            self.assertNotIn(KEY, error_report(error))
 
     def test_an_invalid_call_of_client_hides_the_key(self) -> None:
         client = txserf.Client("h")
@@ -200,7 +203,7 @@ class EchoedKeyTests(SynchronousTestCase):
 
     def test_a_keyring_error_hides_the_key(self) -> None:
         for name in ("install_key", "use_key", "remove_key"):
-            with self.subTest(name):
+            with case(name):
                 endpoint = Endpoint()
                 serf = txserf.Serf(endpoint, reactor=self.reactor)
                 serf.startService()

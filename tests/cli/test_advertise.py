@@ -7,6 +7,7 @@ import json
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.cli.cli_case import CliCase, StartedCommand
+from tests.fakes import case
 from txserf._app.cli.main import main
 from txserf._support import processes
 
@@ -117,8 +118,10 @@ class AdvertiseTests(CliCase):
 
     def test_mistakes_are_usage_errors(self) -> None:
         for interval in ("0", "-1", "nan", "inf", "2s"):
-            self.assertEqual(main(["advertise", "a=b", "--interval", interval]), 2)
+            with case(interval):
+                self.assertEqual(main(["advertise", "a=b", "--interval", interval]), 2)
         for words in (["http"], ["=80"], ["a=1", "a=2"], ["a=b", "--check", " "]):
-            self.assertEqual(self.start("advertise", *words).exit_code(within=0.2), 2)
+            with case(words):
+                self.assertEqual(self.start("advertise", *words).exit_code(within=0.2), 2)
         self.hosts = self.cluster.endpoints()
         self.assertEqual(self.start("advertise", "a=b").exit_code(within=0.2), 2)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.cli.cli_case import CliCase
+from tests.fakes import case
 
 
 class AgentTests(CliCase):
@@ -34,9 +35,10 @@ class AgentTests(CliCase):
     def test_changing_a_node_needs_a_single_agent(self) -> None:
         self.hosts = self.cluster.endpoints()
         for argv in (["leave"], ["join", "n9"], ["tags", "set", "a=b"], ["tags", "delete", "a"]):
-            command = self.start(*argv)
-            self.assertEqual(command.exit_code(within=5), 2)
-            self.assertIn("name one agent with --agent", command.errors)
+            with case(argv):
+                command = self.start(*argv)
+                self.assertEqual(command.exit_code(within=5), 2)
+                self.assertIn("name one agent with --agent", command.errors)
         self.assertEqual(len(self.run_command("members", "alive").lines), 3)
 
     def test_force_leave_marks_or_prunes_a_failed_member(self) -> None:
@@ -59,9 +61,10 @@ class AgentTests(CliCase):
             ("web1", "there is no member 'web1' (did you mean web-1?)"),
             ("n2", "n2 is alive; add --yes to force it to leave anyway"),
         ):
-            command = self.start("force-leave", node)
-            self.assertEqual(command.exit_code(within=0.2), 1)
-            self.assertEqual(command.errors, f"txserf: {message}\n")
+            with case(node):
+                command = self.start("force-leave", node)
+                self.assertEqual(command.exit_code(within=0.2), 1)
+                self.assertEqual(command.errors, f"txserf: {message}\n")
         self.assertEqual(len(self.run_command("members", "alive").lines), 4)
         command = self.run_command("force-leave", "n2", "--yes")
         self.assertEqual(command.lines, ["asked to leave: n2"])
@@ -82,9 +85,10 @@ class TagsTests(CliCase):
 
     def test_a_missing_or_malformed_tag_is_a_usage_error(self) -> None:
         for argv in (["set", "role"], ["set", "=x"], ["set"], ["delete"]):
-            command = self.start("tags", *argv)
-            self.assertEqual(command.exit_code(within=0.2), 2, argv)
-            self.assertEqual(command.errors.count("\n"), 1)
+            with case(argv):
+                command = self.start("tags", *argv)
+                self.assertEqual(command.exit_code(within=0.2), 2)
+                self.assertEqual(command.errors.count("\n"), 1)
 
 
 class MonitorTests(CliCase):

@@ -7,6 +7,7 @@ import json
 from twisted.internet.defer import CancelledError
 
 from tests.cli.cli_case import CliCase, Terminal
+from tests.fakes import case
 
 
 class SendEventTests(CliCase):
@@ -20,9 +21,10 @@ class SendEventTests(CliCase):
 
     def test_coalescing_is_optional(self) -> None:
         for options, expected in (([], "false"), (["--coalesce"], "true")):
-            (line,) = self.send_and_receive("event", "deploy", "v2", *options)
-            self.assertIn('"payload": "v2"', line)
-            self.assertIn(f'"coalesce": {expected}', line)
+            with case(options):
+                (line,) = self.send_and_receive("event", "deploy", "v2", *options)
+                self.assertIn('"payload": "v2"', line)
+                self.assertIn(f'"coalesce": {expected}', line)
 
     def test_the_agent_decides_how_large_an_event_can_be(self) -> None:
         command = self.start("event", "deploy", "x" * 2000)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 
 from tests.cli.cli_case import CliCase, StartedCommand
+from tests.fakes import case
 from txserf.embedded import EmbeddedCluster
 
 
@@ -72,9 +73,10 @@ class KeysTests(CliCase):
     def test_use_and_remove_change_nothing_while_a_member_is_failed(self) -> None:
         self.install_while_n2_is_failed()
         for action in ("remove", "use"):
-            command = self.start("keys", action, self.new_key)
-            self.assertEqual(command.exit_code(within=5), 1)
-            self.assertIn("could lock out failed members: n2;", command.errors)
+            with case(action):
+                command = self.start("keys", action, self.new_key)
+                self.assertEqual(command.exit_code(within=5), 1)
+                self.assertIn("could lock out failed members: n2;", command.errors)
 
         self.assertIn(self.new_key, self.run_command("keys", within=5).output)
         # The agent would refuse this if the new key were in use.
@@ -83,9 +85,10 @@ class KeysTests(CliCase):
     def test_yes_rotates_without_the_failed_member(self) -> None:
         self.install_while_n2_is_failed()
         for action, key in (("use", self.new_key), ("remove", self.old_key)):
-            command = self.start("keys", action, key, "--yes")
-            self.assertEqual(command.exit_code(within=5), 0)
-            self.assertIn("missed this change: n2", command.errors)
+            with case(action):
+                command = self.start("keys", action, key, "--yes")
+                self.assertEqual(command.exit_code(within=5), 0)
+                self.assertIn("missed this change: n2", command.errors)
         self.assertEqual(self.run_command("keys", within=5).lines, [f"{self.new_key}  1/1"])
 
     def test_use_is_refused_until_a_member_that_came_back_has_the_gossip_key(self) -> None:

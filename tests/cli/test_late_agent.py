@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError
 
 from tests.cli.cli_case import CliCase
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 from txserf.embedded import EmbeddedCluster
 
 
@@ -35,8 +35,9 @@ class LateAgentTests(CliCase):
         self.assertIn("deploy", monitor.output)
         self.assertIn("deploy", events.output)
         self.assertEqual(wait.exit_code(), 0)
-        for command in (template, members, monitor, events):
-            self.failureResultOf(command.cancel(), CancelledError)
+        for index, command in enumerate((template, members, monitor, events)):
+            with case(index):
+                self.failureResultOf(command.cancel(), CancelledError)
 
     def test_a_late_agent_has_a_minute_to_join_before_a_file_loses_its_members(self) -> None:
         cluster = EmbeddedCluster(self.clock)

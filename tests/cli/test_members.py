@@ -10,7 +10,7 @@ from twisted.internet.error import ConnectionRefusedError
 from twisted.logger import LogLevel
 
 from tests.cli.cli_case import CliCase, Terminal
-from tests.fakes import Endpoint
+from tests.fakes import Endpoint, case
 from txserf._app.cli.output import StderrLog
 from txserf._app.formatting.console import display_width
 from txserf._core.rpc.model import Coordinate
@@ -61,8 +61,9 @@ class MembersTests(CliCase):
             (["failed"], ["n3"]),
             (["failed", "alive", "n."], ["n1", "n2", "n3"]),
         ):
-            names = self.run_command("members", "-o", "names", *words).lines
-            self.assertEqual(names, expected, words)
+            with case(words):
+                names = self.run_command("members", "-o", "names", *words).lines
+                self.assertEqual(names, expected)
 
     def test_an_empty_selection_lists_the_existing_values(self) -> None:
         for words, reason in (
@@ -71,10 +72,11 @@ class MembersTests(CliCase):
             (["failed"], "failed (status is: alive)"),
             (["web"], "web (names are: n1, n2, n3, web1)"),
         ):
-            command = self.start("members", *words)
-            self.assertEqual(command.exit_code(within=0.2), 0)
-            self.assertEqual(command.output, "")
-            self.assertEqual(command.errors, f"txserf: no member matches {reason}\n")
+            with case(words):
+                command = self.start("members", *words)
+                self.assertEqual(command.exit_code(within=0.2), 0)
+                self.assertEqual(command.output, "")
+                self.assertEqual(command.errors, f"txserf: no member matches {reason}\n")
 
     def test_long_tags_are_truncated_on_a_terminal(self) -> None:
         self.cluster.add("web2", {"role": "web", "text": "ö字" * 50})
@@ -88,13 +90,14 @@ class MembersTests(CliCase):
 
     def test_an_invalid_pattern_is_a_usage_error(self) -> None:
         for word, expected in (("(", "'('"), ("role=[", "tag 'role': '['")):
-            command = self.start("members", word)
-            self.assertEqual(command.exit_code(within=1), 2)
-            self.assertEqual(command.errors.count("\n"), 1)
-            self.assertRegex(
-                command.errors,
-                rf"^txserf: (SELECT: )?{re.escape(expected)} is not a regular expression",
-            )
+            with case(word):
+                command = self.start("members", word)
+                self.assertEqual(command.exit_code(within=1), 2)
+                self.assertEqual(command.errors.count("\n"), 1)
+                self.assertRegex(
+                    command.errors,
+                    rf"^txserf: (SELECT: )?{re.escape(expected)} is not a regular expression",
+                )
 
 
 class ShowTests(CliCase):
@@ -153,11 +156,12 @@ class WaitTests(CliCase):
         self.cluster.agents["n1"].pause()
         self.hosts = self.hosts[:1]
         for argv in (["wait", "1"], ["events"]):
-            command = self.start(*argv, "--timeout", "2")
-            self.assertEqual(command.exit_code(within=2.2), 1)
-            self.assertEqual(
-                command.errors, "txserf: no agent answered within 2 s: not connected\n"
-            )
+            with case(argv):
+                command = self.start(*argv, "--timeout", "2")
+                self.assertEqual(command.exit_code(within=2.2), 1)
+                self.assertEqual(
+                    command.errors, "txserf: no agent answered within 2 s: not connected\n"
+                )
 
 
 class RoundTripTests(CliCase):

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
 from tests.cli.cli_case import CliCase, Terminal
+from tests.fakes import case
 from txserf._app.cli.output import StderrLog
 
 
@@ -75,14 +76,15 @@ class WatchTests(CliCase):
     def test_warnings_do_not_disturb_the_table(self) -> None:
         self.patch(os, "environ", {"TERM": "xterm", "NO_COLOR": "1"})
         for argv, message in ((["-o", "text"], "txserf: lost n1\n"), ([], "")):
-            stream = io.StringIO()
-            log = StderrLog(self.clock, stream.write)
-            command = self.start("members", "--watch", *argv, out=Terminal(), log=log)
-            self.advance(0.5)
-            Logger(namespace="txserf.test", observer=log).warn("lost n1")
-            self.advance(0.5)
-            self.assertEqual(stream.getvalue(), message)
-            self.failureResultOf(command.cancel(), CancelledError)
+            with case(argv):
+                stream = io.StringIO()
+                log = StderrLog(self.clock, stream.write)
+                command = self.start("members", "--watch", *argv, out=Terminal(), log=log)
+                self.advance(0.5)
+                Logger(namespace="txserf.test", observer=log).warn("lost n1")
+                self.advance(0.5)
+                self.assertEqual(stream.getvalue(), message)
+                self.failureResultOf(command.cancel(), CancelledError)
 
     def test_a_dumb_terminal_gets_lines(self) -> None:
         self.patch(os, "environ", {"TERM": "dumb"})

@@ -17,7 +17,7 @@ from twisted.internet import asyncioreactor
 from twisted.scripts import twistd
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 from twisted import plugin
 from txserf._app.cli import runner
 from txserf._app.cli.main import PROGRAM, main
@@ -70,9 +70,10 @@ class ParsingTests(CommandLineCase):
             ["-a", "h", "-o", "json", "members"],
             ["-a", "x", "members", "-a", "h", "-o", "json"],
         ):
-            values = self.parse(*argv)
-            self.assertEqual(values["agent"], "h")
-            self.assertEqual(values["output"], "json")
+            with case(argv):
+                values = self.parse(*argv)
+                self.assertEqual(values["agent"], "h")
+                self.assertEqual(values["output"], "json")
 
     def test_two_dashes_end_the_options(self) -> None:
         values = self.parse("join", "a", "--timeout", "3", "--", "--replay", "-b")
@@ -94,7 +95,9 @@ class ParsingTests(CommandLineCase):
     def test_the_shell_completes_the_names_of_files(self) -> None:
         shell = ShellComplete(PROGRAM, {}, "txserf", "")
         for words in (["template", "a.j2"], ["run", "--config"], ["members", "--auth-key-file"]):
-            self.assertEqual([item.type for item in shell.get_completions(words, "x")], ["file"])
+            with case(words):
+                completions = shell.get_completions(words, "x")
+                self.assertEqual([item.type for item in completions], ["file"])
 
     def test_the_shell_completes_statuses_and_members(self) -> None:
         asked: list[str | None] = []
@@ -111,9 +114,10 @@ class ParsingTests(CommandLineCase):
             (["members", "-a", "h"], "n", ["n1", "n2"]),
             (["members"], "le", ["leaving", "left", "left-1"]),
         ):
-            self.assertEqual(
-                [item.value for item in shell.get_completions(words, prefix)], expected
-            )
+            with case(words):
+                self.assertEqual(
+                    [item.value for item in shell.get_completions(words, prefix)], expected
+                )
         self.assertEqual(asked, ["h", "h", None])
 
 
@@ -138,8 +142,9 @@ class HelpTests(CommandLineCase):
             examples = re.findall("^    txserf (.*)$", text.partition("Examples:")[2], re.MULTILINE)
             self.assertEqual([example.split()[0] for example in examples], [name, name])
             for example in examples:
-                without_redirection = re.sub(" [<>].*", "", example)
-                PROGRAM.main(shlex.split(without_redirection), standalone_mode=False)
+                with case(example):
+                    without_redirection = re.sub(" [<>].*", "", example)
+                    PROGRAM.main(shlex.split(without_redirection), standalone_mode=False)
 
 
 class UsageErrorTests(CommandLineCase):
@@ -170,7 +175,8 @@ class UsageErrorTests(CommandLineCase):
             ("nearest --within -1", "-1"),
             ("members --port 65536", "65536"),
         ):
-            self.assertIn(expected, self.usage_error(*line.split()))
+            with case(line):
+                self.assertIn(expected, self.usage_error(*line.split()))
 
     def test_an_invalid_host_is_reported_without_its_key(self) -> None:
         errors = self.usage_error("members", "-a", "serf://h:99999?AuthKey=s3cret")
@@ -206,11 +212,12 @@ class ClusterProfileTests(CommandLineCase):
             "[prod]\nagent = 3\n",
             '[prod]\nagent = "h"\nauth-key = "s3cret"\n',
         ):
-            if text is not None:
-                self.file.write_text(text)
-            errors = self.usage_error("--cluster", "prod", "members")
-            self.assertIn(str(self.file), errors)
-            self.assertNotIn("s3cret", errors)
+            with case(text):
+                if text is not None:
+                    self.file.write_text(text)
+                errors = self.usage_error("--cluster", "prod", "members")
+                self.assertIn(str(self.file), errors)
+                self.assertNotIn("s3cret", errors)
 
     def test_cluster_and_agent_exclude_each_other(self) -> None:
         self.assertIn("not both", self.usage_error("members", "--cluster", "prod", "-a", "h"))

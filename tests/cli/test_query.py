@@ -9,6 +9,7 @@ from unittest import mock
 from twisted.internet.defer import CancelledError
 
 from tests.cli.cli_case import CliCase, StartedCommand
+from tests.fakes import case
 from txserf import Serf
 from txserf._app.cli.main import main
 from txserf._core.rpc.model import QueryEvent
@@ -31,9 +32,10 @@ class QueryTests(CliCase):
             (["--expect", "all"], 3),
             (["--expect", "3"], 3),
         ):
-            command = self.start("query", "load", *argv)
-            self.assertEqual(command.exit_code(within=10), exit_code)
-            self.assertIn("2 of 3 answered; no answer from n2 (acknowledged);", command.errors)
+            with case(argv):
+                command = self.start("query", "load", *argv)
+                self.assertEqual(command.exit_code(within=10), exit_code)
+                self.assertIn("2 of 3 answered; no answer from n2 (acknowledged);", command.errors)
 
     def test_too_few_answers_give_exit_code_3(self) -> None:
         self.add_handlers("n1", "n2", "n3")
@@ -75,8 +77,9 @@ class QueryTests(CliCase):
             (["n1", "n2"], ["n1", "n2"]),
             (["n[23]"], ["n2", "n3"]),
         ):
-            command = self.run_command("query", "load", *words, "-o", "names", within=0.5)
-            self.assertEqual(sorted(command.lines), names)
+            with case(words):
+                command = self.run_command("query", "load", *words, "-o", "names", within=0.5)
+                self.assertEqual(sorted(command.lines), names)
 
     def test_a_pattern_does_not_reach_nodes_without_the_tag(self) -> None:
         self.cluster.add("web1", {"role": "web"}).handle_query("load", answer_load)
@@ -100,9 +103,12 @@ class QueryTests(CliCase):
             ("role=db", "alive role=db (status is: alive; no tag 'role')"),
             ("failed", "failed (status is: alive)"),
         ):
-            command = self.start("query", "load", word)
-            self.assertEqual(command.exit_code(within=0.2), 3)
-            self.assertEqual(command.errors, f"txserf: query load: no member matches {reason}\n")
+            with case(word):
+                command = self.start("query", "load", word)
+                self.assertEqual(command.exit_code(within=0.2), 3)
+                self.assertEqual(
+                    command.errors, f"txserf: query load: no member matches {reason}\n"
+                )
 
     def test_a_misspelled_name_is_not_skipped_silently(self) -> None:
         self.add_handlers("n1")
@@ -135,10 +141,11 @@ class QueryTests(CliCase):
         self.cluster.agents["n1"].handle_query("load", lambda query: b"txserf-error: \x1b[2J")
         self.add_handlers("n2", "n3")
         for expect, exit_code in (("all", 3), ("3", 3), ("2", 0)):
-            command = self.start("query", "load", "--expect", expect)
-            self.assertEqual(command.exit_code(within=0.5), exit_code)
-            self.assertIn(r"error n1 \x1b[2J", command.lines)
-            self.assertEqual(command.errors, "txserf: 2 of 3 succeeded; n1 failed\n")
+            with case(expect):
+                command = self.start("query", "load", "--expect", expect)
+                self.assertEqual(command.exit_code(within=0.5), exit_code)
+                self.assertIn(r"error n1 \x1b[2J", command.lines)
+                self.assertEqual(command.errors, "txserf: 2 of 3 succeeded; n1 failed\n")
 
 
 class BatchTests(CliCase):
@@ -240,7 +247,9 @@ class BatchTests(CliCase):
 
     def test_mistakes_are_usage_errors(self) -> None:
         for size in ("0", "-1", "1.5", "all"):
-            self.assertEqual(main(["query", "deploy", "--batch", size]), 2)
+            with case(size):
+                self.assertEqual(main(["query", "deploy", "--batch", size]), 2)
         for option in ("--expect=1", "--timeout=0"):
-            command = self.start("query", "deploy", "--batch", "2", option)
-            self.assertEqual(command.exit_code(within=0.2), 2)
+            with case(option):
+                command = self.start("query", "deploy", "--batch", "2", option)
+                self.assertEqual(command.exit_code(within=0.2), 2)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.cli.cli_case import CliCase
+from tests.fakes import case
 
 
 class SelectorTests(CliCase):
@@ -57,8 +58,9 @@ class SelectorTests(CliCase):
             (["drain=y.*", "drain!=yes"], ["serving"]),
             (["d.*", "drain!=yes"], ["db"]),
         ):
-            self.assertEqual(self.run_command("members", "-o", "names", *words).lines, expected)
-            self.assertEqual(self.restart(*words), expected)
+            with case(words):
+                self.assertEqual(self.run_command("members", "-o", "names", *words).lines, expected)
+                self.assertEqual(self.restart(*words), expected)
 
     def test_not_equal_reaches_more_members_than_a_query_can_name(self) -> None:
         for number in range(12):

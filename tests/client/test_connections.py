@@ -27,8 +27,9 @@ class LossWithoutReconnectTests(ClientCase):
         agent.reply(1)
         lost = [stream, client.members().request(), client.event(Name="e").request()]
         agent.lose()
-        for waiting in lost:
-            self.assertTrue(self.error_of(waiting, ConnectionLost).host)
+        for index, waiting in enumerate(lost):
+            with case(index):
+                self.assertTrue(self.error_of(waiting, ConnectionLost).host)
         self.assertEqual(self.hosts[1].attempts, 0)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
@@ -419,14 +420,15 @@ class FilterTests(ClientCase):
 
     def test_disconnect_fails_a_filter_that_is_still_connecting(self) -> None:
         for accepted in (False, True):
-            self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
-            client, shared = self.connect_client()
-            waiting = client.members(Name="(").request(timeout=60)
-            agents = [shared]
-            if accepted:
-                agents.append(self.hosts[0].accept())
-            self.disconnect(client, *agents)
-            self.error_of(waiting, Disconnected)
+            with case(accepted):
+                self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
+                client, shared = self.connect_client()
+                waiting = client.members(Name="(").request(timeout=60)
+                agents = [shared]
+                if accepted:
+                    agents.append(self.hosts[0].accept())
+                self.disconnect(client, *agents)
+                self.error_of(waiting, Disconnected)
 
 
 class SecrecyTests(ClientCase):

@@ -9,7 +9,7 @@ from unittest import mock
 from twisted.internet.endpoints import TCP4ClientEndpoint, UNIXClientEndpoint
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Log, new_folder
+from tests.fakes import Log, case, new_folder
 from tests.service.options_case import OptionsCase
 from txserf._app.config import agents
 from txserf._app.config.agents import MAX_KEY_SIZE, read_agents, read_key
@@ -43,10 +43,11 @@ class EndpointTests(SynchronousTestCase):
             ("unix:/run/serf.sock", UNIXClientEndpoint, "unix:/run/serf.sock"),
         )
         for text, kind, label in cases:
-            (host,) = parse_agents(text)
-            self.assertIsInstance(host.endpoint, kind)
-            self.assertEqual(host.label, label)
-            self.assertEqual(host.auth_key, "env")
+            with case(text):
+                (host,) = parse_agents(text)
+                self.assertIsInstance(host.endpoint, kind)
+                self.assertEqual(host.label, label)
+                self.assertEqual(host.auth_key, "env")
 
     def test_the_label_of_a_tls_endpoint_omits_its_options(self) -> None:
         folder = new_folder(self)
@@ -82,9 +83,10 @@ class EndpointTests(SynchronousTestCase):
             ("unix:/run/serf.sock:AuthKey=s3cret", "'unix:***'"),
         )
         for text, redacted in cases:
-            message = self.error_message(f"a,{text}")
-            self.assertIn(f"--agent: {redacted} is not a client endpoint: ", message)
-            self.assertNotIn("s3cret", message)
+            with case(text):
+                message = self.error_message(f"a,{text}")
+                self.assertIn(f"--agent: {redacted} is not a client endpoint: ", message)
+                self.assertNotIn("s3cret", message)
 
     def test_a_missing_certificate_is_named(self) -> None:
         message = self.error_message("tls:db1:7373:certificate=/no/such.pem")
@@ -128,7 +130,8 @@ class KeyFileTests(SynchronousTestCase):
         )
         for data, key in cases:
             for mode in (0o600, 0o400):
-                self.assertEqual(read_key(self.write_file(data, mode)), key)
+                with case(data, oct(mode)):
+                    self.assertEqual(read_key(self.write_file(data, mode)), key)
 
     def test_a_world_readable_file_logs_a_warning(self) -> None:
         log = Log(self)
@@ -155,12 +158,13 @@ class KeyFileTests(SynchronousTestCase):
             (1000, 0o440, True),
         )
         for owner, mode, warns in cases:
-            path = self.write_file(b"s3cret", mode)
-            status = mock.Mock(st_uid=owner, st_mode=path.stat().st_mode)
-            with mock.patch.object(Path, "stat", return_value=status):
-                self.assertEqual(read_key(path), "s3cret")
-            self.assertEqual(len(log.texts), warns, (owner, mode))
-            log.events.clear()
+            with case(owner, oct(mode)):
+                path = self.write_file(b"s3cret", mode)
+                status = mock.Mock(st_uid=owner, st_mode=path.stat().st_mode)
+                with mock.patch.object(Path, "stat", return_value=status):
+                    self.assertEqual(read_key(path), "s3cret")
+                self.assertEqual(len(log.texts), warns)
+                log.events.clear()
 
     def test_invalid_content_is_rejected(self) -> None:
         self.assertIn("is empty", self.error_message(self.write_file(b"")))

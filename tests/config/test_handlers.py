@@ -6,7 +6,7 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import ConfigError
 from txserf._core.rpc.model import UserEvent
@@ -89,17 +89,21 @@ class ApplicationTests(AppCase):
             "def __getattr__(name):\n    raise SystemExit(3)": "cannot read router: SystemExit: 3",
         }
         for text, message in cases.items():
-            self.write_module("txserf_test_app", f"{text}  # {len(text)}")
-            error = self.error_message(app="txserf_test_app:router")
-            self.assertIn(message, error)
-            self.assertNotIn("\n", error)
+            with case(text):
+                self.write_module("txserf_test_app", f"{text}  # {len(text)}")
+                error = self.error_message(app="txserf_test_app:router")
+                self.assertIn(message, error)
+                self.assertNotIn("\n", error)
 
     def test_an_invalid_application_name_is_rejected(self) -> None:
         for app in ("txserf_test_app", "txserf_test_app:", ":router", ""):
-            self.assertIn("--app must be MODULE:NAME", self.error_message(app=app))
+            with case(app):
+                self.assertIn("--app must be MODULE:NAME", self.error_message(app=app))
         for name in ("txserf_nowhere", "txserf_nowhere.ops"):
-            self.assertIn(
-                ": there is no module txserf_nowhere", self.error_message(app=f"{name}:router")
-            )
+            with case(name):
+                self.assertIn(
+                    ": there is no module txserf_nowhere", self.error_message(app=f"{name}:router")
+                )
         for name in (".ops", "a b", "..", "a/b"):
-            self.assertIn(f"--app {name}:router: ", self.error_message(app=f"{name}:router"))
+            with case(name):
+                self.assertIn(f"--app {name}:router: ", self.error_message(app=f"{name}:router"))

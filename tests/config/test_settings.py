@@ -10,7 +10,7 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 from txserf._app.config import settings
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError
@@ -44,14 +44,15 @@ class LoadTests(FileCase):
 
     def test_the_file_accepts_every_option_except_config(self) -> None:
         for setting in SETTINGS:
-            value = setting.default or {str: "x", bool: True}.get(setting.kind.type, 1)
-            if setting.kind.multiple:
-                value = []
-            text = f"{setting.name} = {json.dumps(value)}"
-            if setting.name == "config":
-                self.assertIn("there is no option 'config'", self.error_message(text))
-            else:
-                self.assertEqual(list(settings.load(self.write_file(text))), [setting.name])
+            with case(setting.name):
+                value = setting.default or {str: "x", bool: True}.get(setting.kind.type, 1)
+                if setting.kind.multiple:
+                    value = []
+                text = f"{setting.name} = {json.dumps(value)}"
+                if setting.name == "config":
+                    self.assertIn("there is no option 'config'", self.error_message(text))
+                else:
+                    self.assertEqual(list(settings.load(self.write_file(text))), [setting.name])
 
     def test_a_misspelled_key_gets_a_suggestion(self) -> None:
         cases = {
@@ -61,8 +62,9 @@ class LoadTests(FileCase):
             "log_format": "log-format",
         }
         for key, known in cases.items():
-            message = self.error_message(f'{key} = "x"')
-            self.assertIn(f"FILE: there is no option {key!r} (did you mean {known}?)", message)
+            with case(key):
+                message = self.error_message(f'{key} = "x"')
+                self.assertIn(f"FILE: there is no option {key!r} (did you mean {known}?)", message)
 
     def test_the_error_for_a_toml_table_says_where_options_belong(self) -> None:
         message = (
@@ -74,7 +76,8 @@ class LoadTests(FileCase):
         self.assertEqual(settings.load(self.write_file("http = 9100")), {"http": "9100"})
         self.assertEqual(settings.load(self.write_file('http = "tcp:9100"')), {"http": "tcp:9100"})
         for wrong in ("0", "65536", "true"):
-            self.assertIn("http must be text or a port", self.error_message(f"http = {wrong}"))
+            with case(wrong):
+                self.assertIn("http must be text or a port", self.error_message(f"http = {wrong}"))
 
     def test_an_invalid_value_reports_the_expected_type(self) -> None:
         cases = {
@@ -95,7 +98,8 @@ class LoadTests(FileCase):
             "template = [1]": "template must be an array of tables",
         }
         for text, message in cases.items():
-            self.assertEqual(self.error_message(text), f"FILE: {message}")
+            with case(text):
+                self.assertEqual(self.error_message(text), f"FILE: {message}")
 
     def test_errors_do_not_show_values(self) -> None:
         cases = (
@@ -104,7 +108,8 @@ class LoadTests(FileCase):
             "s3cret = 1\x00",
         )
         for text in cases:
-            self.assertNotIn("s3cret", self.error_message(text).replace("'s3cret'", "NAME"))
+            with case(text):
+                self.assertNotIn("s3cret", self.error_message(text).replace("'s3cret'", "NAME"))
 
     def test_a_syntax_error_names_its_line(self) -> None:
         """This needs msgspec 0.21."""
@@ -113,9 +118,11 @@ class LoadTests(FileCase):
 
     def test_deep_nesting_is_rejected(self) -> None:
         for text in ("[" * 5000, "[" * 5000 + "]" * 5000, "{a = " * 5000):
-            self.assertEqual(
-                self.error_message(f"handler = {text}"), "FILE is not TOML: it is nested too deeply"
-            )
+            with case(text[-10:]):
+                self.assertEqual(
+                    self.error_message(f"handler = {text}"),
+                    "FILE is not TOML: it is nested too deeply",
+                )
 
     def test_a_special_file_is_rejected_without_blocking(self) -> None:
         path = new_folder(self) / "fifo"
@@ -126,8 +133,9 @@ class LoadTests(FileCase):
             (Path("/dev/zero"), "a device"),
         )
         for name, kind in cases:
-            message = str(self.assertRaises(ConfigError, settings.load, name))
-            self.assertEqual(message, f"cannot read {name}: it is {kind}")
+            with case(name):
+                message = str(self.assertRaises(ConfigError, settings.load, name))
+                self.assertEqual(message, f"cannot read {name}: it is {kind}")
 
     def test_invalid_utf8_is_rejected(self) -> None:
         self.assertIn("FILE is not TOML: ", self.error_message(b'agent = "\xff"'))
@@ -149,7 +157,8 @@ class ValidationTests(SynchronousTestCase):
 
     def test_embedded_options_require_an_embedded_cluster(self) -> None:
         for name in ("embedded_port", "embedded_quiet"):
-            self.assertIn("need --embedded", self.error_message(**{name: 1}))
+            with case(name):
+                self.assertIn("need --embedded", self.error_message(**{name: 1}))
 
     def test_the_port_of_the_last_embedded_agent_has_to_exist(self) -> None:
         self.assertIn(
@@ -183,10 +192,11 @@ class ValidationTests(SynchronousTestCase):
             str(folder / "link"): "a FIFO",
         }
         for path, kind in cases.items():
-            self.assertEqual(
-                self.error_message(state=path, handler=["true"]),
-                f"--state {path} is {kind}, not a file",
-            )
+            with case(path):
+                self.assertEqual(
+                    self.error_message(state=path, handler=["true"]),
+                    f"--state {path} is {kind}, not a file",
+                )
 
     def test_an_invalid_state_path_reports_the_os_error(self) -> None:
         folder = new_folder(self)
@@ -199,7 +209,8 @@ class ValidationTests(SynchronousTestCase):
             "/tmp/a\0b": "null",
         }
         for path, message in cases.items():
-            self.assertIn(message, self.error_message(state=path, handler=["true"]))
+            with case(path):
+                self.assertIn(message, self.error_message(state=path, handler=["true"]))
 
     def test_the_state_file_may_be_new_or_a_link(self) -> None:
         folder = new_folder(self)

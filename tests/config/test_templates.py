@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
+from tests.fakes import case
 from tests.service.options_case import OptionsCase
 from txserf._app.config.templates import TemplateConfig
 
@@ -74,7 +75,8 @@ class OptionTests(OptionsCase):
             "wrong.j2:out": "wrong.j2, line 2: ",
         }
         for spec, message in cases.items():
-            self.assertIn(message, self.error_message("--template", spec))
+            with case(spec):
+                self.assertIn(message, self.error_message("--template", spec))
 
         required = 'source = "t.j2"\ndestination = "out"\n'
         cases = {
@@ -88,11 +90,11 @@ class OptionTests(OptionsCase):
             required + "[[template]]\n" + required: "two templates have the destination",
         }
         for table, message in cases.items():
-            self.assertIn(
-                message,
-                self.error_message("--config", self.write_file(f"[[template]]\n{table}")),
-                table,
-            )
+            with case(table):
+                self.assertIn(
+                    message,
+                    self.error_message("--config", self.write_file(f"[[template]]\n{table}")),
+                )
         self.assertIn(
             "template must be an array of tables",
             self.error_message("--config", self.write_file("template = 1")),

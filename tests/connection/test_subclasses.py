@@ -131,15 +131,15 @@ class HookTests(SynchronousTestCase):
         self.patch(os, "environ", {"SERF_RPC_AUTH": "k", "SERF_RPC_ADDR": hosts})
         cases = itertools.product(REACTIONS, (True, False), (None, 0, 2), (OUTCOMES, OUTCOMES[2:]))
         for values in cases:
-            reaction, calls_super, retries, outcomes = values
-            react = REACTIONS[reaction]
-            ours = make_factory((SerfClientFactory, SerfProtocol), react, calls_super)
-            theirs = make_factory((ReconnectingClientFactory, Protocol), react, calls_super)
-            self.assertEqual(
-                self.record(ours, way, retries, outcomes),
-                self.record(theirs, "connectTCP", retries, outcomes),
-                values,
-            )
+            with case(*values):
+                reaction, calls_super, retries, outcomes = values
+                react = REACTIONS[reaction]
+                ours = make_factory((SerfClientFactory, SerfProtocol), react, calls_super)
+                theirs = make_factory((ReconnectingClientFactory, Protocol), react, calls_super)
+                self.assertEqual(
+                    self.record(ours, way, retries, outcomes),
+                    self.record(theirs, "connectTCP", retries, outcomes),
+                )
 
     def test_with_start_a_subclass_sees_the_calls_of_twisted(self) -> None:
         self.assertSeesTheCallsOfTwisted("start", hosts="127.0.0.1:7400")

@@ -105,8 +105,8 @@ async def test_both_agents_report_a_join(single: Harness) -> None:
     assert (await member_event(other, other_stream, "join", "n1"))["n1"] == "alive"
 
     for name in ("n1", "n9"):
-        assert await single.status(client, name) == "alive"
-        assert await single.status(other, name) == "alive"
+        assert await single.status(client, name) == "alive", name
+        assert await single.status(other, name) == "alive", name
 
 
 @pytest.mark.parametrize("replay", [True, False])

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.contract.harness import UNUSED_SEQ, Harness, RawClient, on_agents
+from tests.fakes import case
 
 
 async def send_event(
@@ -30,17 +31,19 @@ async def test_a_user_event_reaches_the_streams_of_all_agents(shared: Harness) -
     remote = await shared.connect(1)
     seqs = [await client.subscribe("stream", {"Type": "user:deploy"}) for client in (local, remote)]
     await send_event(local, "deploy", b"v2\x00\xff")
-    for client, seq in zip((local, remote), seqs, strict=True):
-        record = await client.next_record(seq)
-        assert list(record) == ["Coalesce", "Event", "LTime", "Name", "Payload"]
-        assert record["Event"] == "user"
-        assert record["Name"] == "deploy"
-        assert record["Payload"] == b"v2\x00\xff"
-        assert record["Coalesce"] is False
-        assert record["LTime"] > 0
+    for side, client, seq in zip(("local", "remote"), (local, remote), seqs, strict=True):
+        with case(side):
+            record = await client.next_record(seq)
+            assert list(record) == ["Coalesce", "Event", "LTime", "Name", "Payload"]
+            assert record["Event"] == "user"
+            assert record["Name"] == "deploy"
+            assert record["Payload"] == b"v2\x00\xff"
+            assert record["Coalesce"] is False
+            assert record["LTime"] > 0
     await send_event(remote, "deploy")
-    for client, seq in zip((local, remote), seqs, strict=True):
-        assert (await client.next_record(seq))["LTime"] > record["LTime"]
+    for side, client, seq in zip(("local", "remote"), (local, remote), seqs, strict=True):
+        with case(side):
+            assert (await client.next_record(seq))["LTime"] > record["LTime"]
 
 
 @on_agents
@@ -191,8 +194,9 @@ async def test_each_stream_that_matches_gets_the_event_once(shared: Harness) -> 
     kinds = ("user:each", "user,user:each", "*")
     seqs = [await client.subscribe("stream", {"Type": kind}) for kind in kinds]
     await send_event(client, "each")
-    for seq in seqs:
-        assert (await next_event(client, seq, "each"))["Event"] == "user"
+    for kind, seq in zip(kinds, seqs, strict=True):
+        with case(kind):
+            assert (await next_event(client, seq, "each"))["Event"] == "user"
     await send_event(client, "last")
     assert (await client.next_record(seqs[1]))["Name"] == "last"
 

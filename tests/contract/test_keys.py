@@ -81,7 +81,7 @@ async def test_keys_are_installed_used_and_removed_on_all_nodes(encrypted: Harne
     assert await list_keys(remote) == {primary: 2, KEY: 2, SHORT_KEY: 2}
     assert await remote.call("use-key", {"Key": KEY}) == ("", key_reply())
     for key in (primary, primary, SHORT_KEY):
-        assert await client.call("remove-key", {"Key": key}) == ("", key_reply())
+        assert await client.call("remove-key", {"Key": key}) == ("", key_reply()), key
     assert await list_keys(client) == {KEY: 2}
 
 

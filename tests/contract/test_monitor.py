@@ -19,7 +19,8 @@ async def test_a_monitor_sends_old_and_new_lines_until_stopped(single: Harness) 
     await client.check_call("event", {"Name": "deploy", "Payload": b"v2"})
     while "Received event: user-event: deploy" not in lines[-1]:
         lines.append((await client.next_record(seq))["Log"])
-    assert all(LINE.fullmatch(line) for line in lines)
+    for line in lines:
+        assert LINE.fullmatch(line), line
     assert lines[0].endswith("Serf agent starting")
     assert any("EventMemberJoin: n1 127.0.0.1" in line for line in lines)
     assert any("send: deploy" in line and '"v2"' in line for line in lines)
@@ -30,7 +31,8 @@ async def test_a_monitor_sends_old_and_new_lines_until_stopped(single: Harness) 
     await client.check_call("event", {"Name": "late"})
     await other.find_record(other_seq, lambda record: "user-event: late" in record["Log"])
     await client.check_call("stop", {"Stop": UNUSED_SEQ})
-    assert not any("late" in record["Log"] for record in client.records[seq])
+    for record in client.records[seq]:
+        assert "late" not in record["Log"]
 
 
 @pytest.mark.parametrize(
@@ -82,5 +84,5 @@ async def test_stop_ends_a_monitor_and_a_stream_with_the_same_seq(single: Harnes
     for _ in range(2):
         for command, body in (("stream", {"Type": "user:none"}), ("monitor", {"LogLevel": "ERR"})):
             client.send({"Command": command, "Seq": 9}, body)
-            assert await client.read() == {"Error": "", "Seq": 9}
+            assert await client.read() == {"Error": "", "Seq": 9}, command
         await client.check_call("stop", {"Stop": 9})

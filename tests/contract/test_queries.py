@@ -58,7 +58,8 @@ async def test_a_query_yields_acks_and_responses(shared: Harness) -> None:
     assert event["LTime"] > 0
     assert await remote.call("respond", {"ID": event["ID"], "Payload": b"0.31"}) == ("", None)
     records = [await client.next_record(seq) for _ in range(3)]
-    assert all(list(record) == ["From", "Payload", "Type"] for record in records)
+    for record in records:
+        assert list(record) == ["From", "Payload", "Type"], record
     replies = sorted((record["Type"], record["From"], record["Payload"]) for record in records)
     assert replies == [("ack", "n1", None), ("ack", "n2", None), ("response", "n2", b"0.31")]
 
@@ -200,7 +201,7 @@ async def test_an_unknown_query_cannot_be_answered(shared: Harness) -> None:
     client = await shared.connect()
     for number in (0, 1, 2**64 - 1):
         reply = await client.call("respond", {"ID": number})
-        assert reply == ("No pending queries matching ID", None)
+        assert reply == ("No pending queries matching ID", None), number
 
 
 @on_agents

@@ -8,6 +8,7 @@ import pytest
 
 from tests.contract.conftest import AUTH_KEY
 from tests.contract.harness import CLOSED, UNUSED_SEQ, Harness, on_agents
+from tests.fakes import case
 
 STOP = {"Stop": UNUSED_SEQ}
 
@@ -103,7 +104,9 @@ async def test_a_body_before_auth_is_read_as_another_header(with_auth: Harness) 
 async def test_auth_can_be_retried_after_wrong_keys(with_auth: Harness) -> None:
     client = await with_auth.connect()
     for key in ("wrong", "", AUTH_KEY + " "):
-        assert await client.call("auth", {"AuthKey": key}) == ("Invalid authentication token", None)
+        with case(key):
+            reply = await client.call("auth", {"AuthKey": key})
+            assert reply == ("Invalid authentication token", None)
     assert await client.call("members") == ("Authentication required", None)
     await client.check_call("auth", {"AuthKey": AUTH_KEY})
     await client.check_call("members")

@@ -9,6 +9,7 @@ from twisted.internet.endpoints import clientFromString
 from twisted.internet.testing import MemoryReactorClock
 
 from tests.discovery.endpoint_case import FACTORY, EndpointCase
+from tests.fakes import case
 from txserf._cluster.discovery import client_string
 from txserf._cluster.discovery.client_string import close_shared_views, endpoint_from_string
 from txserf._cluster.discovery.endpoint import ServiceEndpoint
@@ -118,8 +119,9 @@ class ClientStringTests(EndpointCase):
             ("serf:port=99999", "from 1 to 65535, not '99999'"),
             ("serf:port=80:policy=fastest", "policy"),
         ]:
-            error = self.assertRaises(InvalidRequest, self.from_string, description)
-            self.assertIn(expected, str(error))
+            with case(description):
+                error = self.assertRaises(InvalidRequest, self.from_string, description)
+                self.assertIn(expected, str(error))
         error = self.assertRaises(
             InvalidHostURL, self.from_string, r"serf:port=80:agent=s3cret@10.0.0.1\:x"
         )

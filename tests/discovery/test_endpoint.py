@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory
 from zope.interface.verify import verifyObject
 
 from tests.discovery.endpoint_case import FACTORY, EndpointCase
-from tests.fakes import Log
+from tests.fakes import Log, case
 from tests.membership.view_case import EVENT_DELAY
 from txserf import constant
 from txserf._cluster.discovery.endpoint import ServiceEndpoint
@@ -150,20 +150,21 @@ class ConnectTests(ConnectCase):
     def test_an_invalid_port_tag_is_logged_and_skipped(self) -> None:
         log = Log(self)
         for value in ("", "http", "0", "65536", "+80", "80\n", "٨٠"):
-            self.set_tags("w1", role="web", http=value)
-            self.run_for(EVENT_DELAY)
-            endpoint = self.round_robin()
-            log.events.clear()
-            connecting = self.start_connecting(endpoint)
-            reason = f"its tag 'http' is not a port number: {value!r}"
-            self.assertEqual(log.texts, [f"cannot connect to member w1: {reason}"])
-            self.assertEqual(self.addresses[-1], ("127.0.0.1", 8002))
-            self.refuse()
-            self.refuse()
-            error = self.failureResultOf(connecting, ConnectError).value
-            names = [label.split()[0] for label, _ in error.failures]
-            self.assertEqual(names, ["w1", "w2", "w3"])
-            self.assertEqual(str(error.failures[0][1]), reason)
+            with case(value):
+                self.set_tags("w1", role="web", http=value)
+                self.run_for(EVENT_DELAY)
+                endpoint = self.round_robin()
+                log.events.clear()
+                connecting = self.start_connecting(endpoint)
+                reason = f"its tag 'http' is not a port number: {value!r}"
+                self.assertEqual(log.texts, [f"cannot connect to member w1: {reason}"])
+                self.assertEqual(self.addresses[-1], ("127.0.0.1", 8002))
+                self.refuse()
+                self.refuse()
+                error = self.failureResultOf(connecting, ConnectError).value
+                names = [label.split()[0] for label, _ in error.failures]
+                self.assertEqual(names, ["w1", "w2", "w3"])
+                self.assertEqual(str(error.failures[0][1]), reason)
 
     def test_ipv6_works_and_a_missing_address_is_skipped(self) -> None:
         view = self.ready_view()
@@ -287,6 +288,7 @@ class ArgumentTests(EndpointCase):
             ("ServiceEndpoint: tag 'role'", view, {"port": 80, "role": 1}),
         ]
         for expected, view_argument, options in cases:
-            error = self.assertRaises(InvalidRequest, ServiceEndpoint, view_argument, **options)
-            self.assertIn("ServiceEndpoint: ", str(error))
-            self.assertIn(expected, str(error))
+            with case(expected, options):
+                error = self.assertRaises(InvalidRequest, ServiceEndpoint, view_argument, **options)
+                self.assertIn("ServiceEndpoint: ", str(error))
+                self.assertIn(expected, str(error))

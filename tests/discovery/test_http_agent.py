@@ -18,6 +18,7 @@ from zope.interface import alsoProvides
 from zope.interface.verify import verifyObject
 
 from tests.discovery.endpoint_case import EndpointCase
+from tests.fakes import case
 from txserf._cluster.discovery.http_agent import ServiceAgent
 from txserf.errors import InvalidRequest, NoMember
 
@@ -137,7 +138,8 @@ class RequestTests(EndpointCase):
 
     def test_without_a_member_the_request_fails(self) -> None:
         for host in (b"db", b"w.b"):
-            self.failureResultOf(self.get(self.agent(), b"http://" + host), NoMember)
+            with case(host):
+                self.failureResultOf(self.get(self.agent(), b"http://" + host), NoMember)
 
     def test_https_is_refused_and_not_sent_in_the_clear(self) -> None:
         self.failureResultOf(self.get(self.agent(), b"https://web/"), SchemeNotSupported)

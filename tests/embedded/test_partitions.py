@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.embedded.helpers import RawClient, RPCTestCase
+from tests.fakes import case
 from txserf.embedded import EmbeddedCluster
 
 
@@ -26,8 +27,9 @@ class PartitionTests(RPCTestCase):
         cluster.heal()
         self.run_for(1.5)
         self.assertEqual(self.member_events(clients["n1"]), [("member-join", ["n3"])])
-        for client in clients.values():
-            self.assertEqual(self.statuses(client), dict.fromkeys(cluster.agents, "alive"))
+        for name, client in clients.items():
+            with case(name):
+                self.assertEqual(self.statuses(client), dict.fromkeys(cluster.agents, "alive"))
 
     def test_a_minority_fails_its_peers_late_and_one_by_one(self) -> None:
         cluster = self.cluster(5)

@@ -9,6 +9,7 @@ from twisted.internet.defer import maybeDeferred
 
 import txserf
 from tests.embedded.helpers import sleep
+from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from txserf.embedded import EmbeddedCluster
 
@@ -39,10 +40,11 @@ async def test_a_port_is_open_while_its_agent_runs() -> None:
     assert "127.0.0.1" in str(port.getHost())
     assert len(await members(port)) == 2
 
-    for closed_port in (port, other):
-        cluster.fail("n1")
-        with pytest.raises(txserf.ConnectError):
-            await members(closed_port)
+    for name, closed_port in (("n1", port), ("n2", other)):
+        with case(name):
+            cluster.fail("n1")
+            with pytest.raises(txserf.ConnectError):
+                await members(closed_port)
 
     cluster.recover("n2")
     # The second recovery happens while the port is still closing.

@@ -9,6 +9,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.cli_case import Terminal
+from tests.fakes import case
 from txserf._app.formatting.console import STYLES, Console
 from txserf._support.text import printable
 
@@ -26,7 +27,7 @@ class ColorTests(SynchronousTestCase):
         closed = io.StringIO()
         closed.close()
         xterm = {"TERM": "xterm"}
-        for stream, environ, is_terminal, expected in (
+        cases: list[tuple[io.StringIO | None, dict[str, str], bool, str]] = [
             (Terminal(), xterm, True, f"{GREEN}n1{RESET}"),
             (Terminal(), {**xterm, "NO_COLOR": ""}, True, f"{GREEN}n1{RESET}"),
             (Terminal(), {**xterm, "NO_COLOR": "1"}, True, "n1"),
@@ -35,10 +36,12 @@ class ColorTests(SynchronousTestCase):
             (io.StringIO(), xterm, False, "n1"),
             (closed, xterm, False, "n1"),
             (None, xterm, False, "n1"),
-        ):
-            console = Console(stream, environ)
-            self.assertEqual(console.is_terminal, is_terminal, environ)
-            self.assertEqual(console.styled("n1", "alive"), expected, environ)
+        ]
+        for index, (stream, environ, is_terminal, expected) in enumerate(cases):
+            with case(index, environ):
+                console = Console(stream, environ)
+                self.assertEqual(console.is_terminal, is_terminal)
+                self.assertEqual(console.styled("n1", "alive"), expected)
 
 
 class ConsoleTests(SynchronousTestCase):

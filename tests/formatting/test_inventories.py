@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 from tests.cli.cli_case import CliCase, StartedCommand
+from tests.fakes import case
 
 
 def bracket_unsafe(value: dict[str, Any]) -> Any:
@@ -96,6 +97,7 @@ class InventoryTests(CliCase):
 
     def test_an_option_for_another_format_is_a_usage_error(self) -> None:
         for words, output in (("--port 9100", "prometheus"), ("--host n1 -o json", "ansible")):
-            command = self.start("members", *words.split())
-            self.assertEqual(command.exit_code(), 2)
-            self.assertEqual(command.errors, f"txserf: {words.split()[0]} needs -o {output}\n")
+            with case(words):
+                command = self.start("members", *words.split())
+                self.assertEqual(command.exit_code(), 2)
+                self.assertEqual(command.errors, f"txserf: {words.split()[0]} needs -o {output}\n")

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.cli_case import Terminal
+from tests.fakes import case
 from txserf._app.formatting.console import Console
 from txserf._app.formatting.records import as_json, as_text, line_format
 from txserf._core.rpc.model import Answer, Gap, LogLine, Member, MemberEvent, QueryEvent, UserEvent
@@ -128,9 +129,10 @@ class TimeTests(SynchronousTestCase):
         )
 
     def test_json_has_the_time_in_utc(self) -> None:
-        for console in (self.pipe, Console(Terminal(), {})):
-            record = json.loads(line_format("json", console, lambda: 1.5)(Answer("n1", b"")))
-            self.assertEqual(record["time"], "1970-01-01T00:00:01.500000+00:00")
+        for name, console in (("pipe", self.pipe), ("terminal", Console(Terminal(), {}))):
+            with case(name):
+                record = json.loads(line_format("json", console, lambda: 1.5)(Answer("n1", b"")))
+                self.assertEqual(record["time"], "1970-01-01T00:00:01.500000+00:00")
 
     def test_a_log_line_keeps_the_time_of_its_agent(self) -> None:
         format = line_format("json", self.pipe, lambda: 1.5)

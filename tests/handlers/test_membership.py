@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.fakes import Endpoint
+from tests.fakes import Endpoint, case
 from tests.handlers.router_case import RouterCase
 from txserf import Host, InvalidRequest, MemberEvent, Serf
 from txserf.embedded import EmbeddedCluster
@@ -36,16 +36,17 @@ class MembershipTests(RouterCase):
         existing = self.record(existing=True)
         changes = self.record()
         for turns in range(6):
-            name = f"new{turns}"
-            serf = Serf(self.cluster.agents["n1"].endpoint(), reactor=self.clock)
-            service = self.router.bind(serf)
-            service.startService()
-            self.clock.pump([0.0] + [0.2] * turns)
-            self.cluster.add(name)
-            self.cluster.settle(self.clock)
-            service.stopService()
-            self.assertEqual(" ".join(existing).count(name), 1)
-            self.assertEqual(changes[turns:], [f"join {name}"])
+            with case(turns):
+                name = f"new{turns}"
+                serf = Serf(self.cluster.agents["n1"].endpoint(), reactor=self.clock)
+                service = self.router.bind(serf)
+                service.startService()
+                self.clock.pump([0.0] + [0.2] * turns)
+                self.cluster.add(name)
+                self.cluster.settle(self.clock)
+                service.stopService()
+                self.assertEqual(" ".join(existing).count(name), 1)
+                self.assertEqual(changes[turns:], [f"join {name}"])
 
     def test_changes_right_after_the_start_arrive_with_one_settle(self) -> None:
         changes = self.record()

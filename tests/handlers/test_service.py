@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.fakes import Log, new_folder, user_event
+from tests.fakes import Log, case, new_folder, user_event
 from tests.handlers.router_case import RouterCase
 from tests.serf.serf_case import SerfCase
 from txserf import (
@@ -209,20 +209,21 @@ class LifecycleTests(RouterCase):
             return (await self.router.serf.me()).name
 
         for order in permutations(range(3)):
-            serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
-            services = [serf, self.router.bind(serf), Router().bind(serf)]
-            parent = MultiService()
-            for index in order:
-                services[index].setServiceParent(parent)
-            parent.startService()
-            self.advance(0.5)
-            answer = Deferred.fromCoroutine(self.result_of(self.peer.query("q", timeout=3.0)))
-            self.advance(0.5)
-            stopped = parent.stopService()
-            self.advance(3.0)
-            self.successResultOf(stopped)
-            self.assertEqual(self.successResultOf(answer).responses, {"n1": b"n1"}, order)
-            self.assertIsNone(serf.factory.open_connection)
+            with case(order):
+                serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
+                services = [serf, self.router.bind(serf), Router().bind(serf)]
+                parent = MultiService()
+                for index in order:
+                    services[index].setServiceParent(parent)
+                parent.startService()
+                self.advance(0.5)
+                answer = Deferred.fromCoroutine(self.result_of(self.peer.query("q", timeout=3.0)))
+                self.advance(0.5)
+                stopped = parent.stopService()
+                self.advance(3.0)
+                self.successResultOf(stopped)
+                self.assertEqual(self.successResultOf(answer).responses, {"n1": b"n1"})
+                self.assertIsNone(serf.factory.open_connection)
 
     def test_handling_continues_after_a_lost_connection(self) -> None:
         self.router.user_event()(self.received.append)

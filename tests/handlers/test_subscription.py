@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.fakes import case
 from tests.handlers.router_case import RouterCase
 from txserf import EventStream, Router, Serf
 from txserf._cluster.handlers.routes import Routes
@@ -39,8 +40,9 @@ class SubscriptionTests(RouterCase):
         self.assertEqual(self.open_filters(), ["user:a,user:b,query:load"])
 
         for name in ("deploy-*", "a,member-join", ""):  # agents cannot select these
-            service.replace(self.routes_for("a", name))
-            self.assertEqual(self.open_filters(), ["user,query:load"])
+            with case(name):
+                service.replace(self.routes_for("a", name))
+                self.assertEqual(self.open_filters(), ["user,query:load"])
 
         self.router.any(self.received.append)
         service.replace(self.router.routes())
@@ -64,8 +66,9 @@ class SubscriptionTests(RouterCase):
                 self.assertIsNone(service.why_not_ready)
             self.advance(0.1)
         for name in ("deploy", "load"):
-            numbers = [int(event.payload) for event in self.received if event.name == name]
-            self.assertEqual(numbers, list(range(40)))
+            with case(name):
+                numbers = [int(event.payload) for event in self.received if event.name == name]
+                self.assertEqual(numbers, list(range(40)))
 
     def test_equal_queries_of_two_nodes_both_arrive_during_a_reload(self) -> None:
         self.router.query("load")(self.received.append)

@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher, textFileLogObserver
 from twisted.python.failure import Failure
 
+from tests.fakes import case
 from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
 from txserf._cluster.handlers.handler import FunctionHandler
@@ -191,7 +192,8 @@ class UserErrorTests(RouterCase):
         self.assertEqual(self.received_names(), ["a"])
         self.assertEqual(service.in_progress, 0)
         for error in (SystemExit, asyncio.CancelledError):
-            self.assertEqual(len(self.flushLoggedErrors(error)), 3)
+            with case(error):
+                self.assertEqual(len(self.flushLoggedErrors(error)), 3)
 
     def test_a_failing_observer_does_not_affect_handlers(self) -> None:
         self.router.user_event()(self.received.append)
@@ -312,7 +314,8 @@ class NameTests(RouterCase):
 
     def test_a_label_is_the_qualified_name(self) -> None:
         for function in (describe, partial(partial(describe), 1)):
-            self.assertEqual(
-                FunctionHandler(function).label, "txserf._cluster.handlers.task.describe"
-            )
+            with case(function):
+                self.assertEqual(
+                    FunctionHandler(function).label, "txserf._cluster.handlers.task.describe"
+                )
         self.assertEqual(FunctionHandler(self.received.append).label, "?.list.append")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.fakes import case
 from tests.properties import given
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
 from txserf._cluster.membership.members import _CACHE_SIZE, Members
@@ -58,10 +59,11 @@ class MembersTests(SynchronousTestCase):
         mapping = Members(model)
         self.assertEqual(list(mapping.items()), sorted(model.items()))
         for matcher in matchers * 2:
-            expected = list(filter(matcher.matches, mapping.values()))
-            found = mapping.select(matcher)
-            self.assertEqual(found, expected)
-            found.clear()  # must not change the cache
+            with case(matcher):
+                expected = list(filter(matcher.matches, mapping.values()))
+                found = mapping.select(matcher)
+                self.assertEqual(found, expected)
+                found.clear()  # must not change the cache
 
     def test_a_pattern_must_match_the_whole_value_of_an_existing_tag(self) -> None:
         members = members_of(

@@ -6,6 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
+from tests.fakes import case
 from tests.membership.view_case import ViewCase
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Coordinate, Member
@@ -40,9 +41,10 @@ class NearestTests(ViewCase):
         nearest = self.nearest(view, "n1", role="web")
         self.assertEqual([member.name for member, _ in nearest], ["near", "middle", "far"])
         for member, seconds in nearest:
-            rtt = self.serf.rtt("n1", member.name)
-            self.run_for(0.1)
-            self.assertEqual(self.successResultOf(rtt), seconds)
+            with case(member.name):
+                rtt = self.serf.rtt("n1", member.name)
+                self.run_for(0.1)
+                self.assertEqual(self.successResultOf(rtt), seconds)
 
     def test_the_default_origin_is_the_current_agent(self) -> None:
         view = self.ready_view()
@@ -121,4 +123,5 @@ class NearestTests(ViewCase):
             {"role": 3},
         ]
         for arguments in cases:
-            self.assertRaises(InvalidRequest, view.nearest, **arguments)
+            with case(arguments):
+                self.assertRaises(InvalidRequest, view.nearest, **arguments)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
 
+from tests.fakes import case
 from tests.membership.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from txserf import constant
 from txserf._cluster.membership.changes import Change, Changes
@@ -55,8 +56,9 @@ class ListenerTests(ViewCase):
         collecting = Deferred.fromCoroutine(collect(changes))
         self.run_for(0.5)
         stopped.stop()
-        for ended in (stopped, raising):
-            self.assertEqual(self.successResultOf(Deferred.fromCoroutine(collect(ended))), [])
+        for name, ended in (("stopped", stopped), ("raising", raising)):
+            with case(name):
+                self.assertEqual(self.successResultOf(Deferred.fromCoroutine(collect(ended))), [])
         self.assertEqual(len(view._notifier.listeners), 1)
 
         view.stopService()

@@ -8,6 +8,7 @@ from collections import Counter
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.fakes import case
 from tests.properties import given
 from txserf._cluster.membership.ring import Ring
 from txserf._core.rpc.model import Member
@@ -33,7 +34,8 @@ class AgreementTests(SynchronousTestCase):
         shuffled = random.Random(7).sample(NAMES, 7)
         self.assertNotEqual(shuffled, NAMES)
         for key in KEYS[:200]:
-            self.assertEqual(Ring(shuffled).owners(key, 3), Ring(NAMES).owners(key, 3))
+            with case(key):
+                self.assertEqual(Ring(shuffled).owners(key, 3), Ring(NAMES).owners(key, 3))
         self.assertEqual(list(Ring(shuffled)), NAMES)
 
 
@@ -42,8 +44,9 @@ class DistributionTests(SynchronousTestCase):
         ring = Ring([f"n{number}" for number in range(10)])
         shares = Counter(ring.owner(key) for key in KEYS)
         self.assertEqual(len(shares), 10)
-        for owned in shares.values():
-            self.assertLess(abs(owned / len(KEYS) - 1 / 10), 0.01)
+        for name, owned in shares.items():
+            with case(name):
+                self.assertLess(abs(owned / len(KEYS) - 1 / 10), 0.01)
 
     @given(st.lists(st.text(), min_size=2, unique=True), st.one_of(st.text(), st.binary()))
     def test_without_its_owner_a_key_goes_to_the_next_one(
@@ -78,18 +81,23 @@ class InterfaceTests(SynchronousTestCase):
             (["n1", "n1"], "two members have the name 'n1'"),
             (["\ud800"], "'\\ud800' cannot be the name of a member"),
         ):
-            error = self.assertRaises(InvalidRequest, Ring, members)
-            self.assertEqual(str(error), f"ring: {message}")
+            with case(members):
+                error = self.assertRaises(InvalidRequest, Ring, members)
+                self.assertEqual(str(error), f"ring: {message}")
 
     def test_an_invalid_key_is_rejected(self) -> None:
         for key, message in (
             (7, "a key must be str or bytes, not int"),
             ("\ud800", "the key contains a character that cannot be encoded as UTF-8"),
         ):
-            error = self.assertRaises(InvalidRequest, Ring(NAMES).owner, key)
-            self.assertEqual(str(error), f"ring: {message}")
+            with case(key):
+                error = self.assertRaises(InvalidRequest, Ring(NAMES).owner, key)
+                self.assertEqual(str(error), f"ring: {message}")
 
     def test_an_invalid_count_is_rejected(self) -> None:
         for count in (0, True):
-            error = self.assertRaises(InvalidRequest, Ring(NAMES).owners, "job", count)
-            self.assertEqual(str(error), f"ring: count must be an int of at least 1, not {count}")
+            with case(count):
+                error = self.assertRaises(InvalidRequest, Ring(NAMES).owners, "job", count)
+                self.assertEqual(
+                    str(error), f"ring: count must be an int of at least 1, not {count}"
+                )

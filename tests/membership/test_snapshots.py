@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.fakes import MEMBER
+from tests.fakes import MEMBER, case
 from tests.membership.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from tests.serf.serf_case import SerfCase
 from txserf._cluster.membership.view import ClusterView
@@ -280,15 +280,17 @@ class FakeAgentTests(SerfCase):
         self.send_members(self.member("n1"))
         self.view.stopService()
         self.clock.advance(0)
-        for call in (
+        calls = (
             lambda: self.view.members,
             self.view.select,
             self.view.ring,
             lambda: self.view.on_change(print),
             self.view.changes,
-        ):
-            error = self.assertRaises(Disconnected, call)
-            self.assertIn("ClusterView", str(error))
+        )
+        for index, call in enumerate(calls):
+            with case(index):
+                error = self.assertRaises(Disconnected, call)
+                self.assertIn("ClusterView", str(error))
         self.failureResultOf(self.view.when_ready(), Disconnected)
         self.failureResultOf(self.view.wait_for(1), Disconnected)
         self.assertTrue(self.view.stale)

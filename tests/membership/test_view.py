@@ -6,6 +6,7 @@ from twisted.application.service import MultiService
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
+from tests.fakes import case
 from tests.membership.view_case import EVENT_DELAY, ViewCase, names_of
 from txserf import Router
 from txserf._cluster.membership.view import ClusterView
@@ -40,9 +41,10 @@ class SnapshotTests(ViewCase):
 
     def test_an_unstarted_view_explains_how_to_start_it(self) -> None:
         view = self.new_view()
-        for call in (view.select, view.ring, lambda: view.members):
-            error = self.assertRaises(Disconnected, call)
-            self.assertIn("when_ready()", str(error))
+        for index, call in enumerate((view.select, view.ring, lambda: view.members)):
+            with case(index):
+                error = self.assertRaises(Disconnected, call)
+                self.assertIn("when_ready()", str(error))
 
     def test_a_resync_silently_finds_a_restart_without_an_event(self) -> None:
         events: list[object] = []
@@ -155,7 +157,7 @@ class SnapshotTests(ViewCase):
             return False
 
         view = self.ready_view()
-        for call in (
+        calls = (
             lambda: ClusterView("127.0.0.1"),  # type: ignore[arg-type]
             lambda: ClusterView(self.serf, resync=0),
             lambda: ClusterView(self.serf, grace=-1),
@@ -168,8 +170,10 @@ class SnapshotTests(ViewCase):
             lambda: view.wait_for(1, timeout=-1),
             lambda: view.wait_for(1, role=5),  # type: ignore[arg-type]
             lambda: view.select(role=5),  # type: ignore[arg-type]
-        ):
-            self.assertRaises(InvalidRequest, call)
+        )
+        for index, call in enumerate(calls):
+            with case(index):
+                self.assertRaises(InvalidRequest, call)
 
 
 class ServiceTests(ViewCase):
@@ -211,19 +215,20 @@ class ServiceTests(ViewCase):
 
     def test_view_and_serf_can_be_child_services_in_either_order(self) -> None:
         for serf_first in (True, False):
-            serf = self.new_serf("n1")
-            view = ClusterView(serf)
-            self.views.append(view)
-            parent = MultiService()
-            children = [view, serf]
-            if serf_first:
-                children.reverse()
-            for child in children:
-                child.setServiceParent(parent)
-            for _ in range(2):
-                parent.startService()
-                self.wait_until_ready(view)
-                self.assertEqual(len(view.members), 3)
-                stopped = parent.stopService()
-                self.run_for(0.5)
-                self.successResultOf(stopped)
+            with case(serf_first):
+                serf = self.new_serf("n1")
+                view = ClusterView(serf)
+                self.views.append(view)
+                parent = MultiService()
+                children = [view, serf]
+                if serf_first:
+                    children.reverse()
+                for child in children:
+                    child.setServiceParent(parent)
+                for _ in range(2):
+                    parent.startService()
+                    self.wait_until_ready(view)
+                    self.assertEqual(len(view.members), 3)
+                    stopped = parent.stopService()
+                    self.run_for(0.5)
+                    self.successResultOf(stopped)

@@ -139,7 +139,7 @@ class ViewMachine(RuleBasedStateMachine):
         alive = [member for member in members if member.status == "alive"]
         for role in ("web", "db"):
             expected = [member for member in alive if member.tags.get("role") == role]
-            assert self.view.select(role=role) == expected
+            assert self.view.select(role=role) == expected, role
 
     def teardown(self) -> None:
         self.end_all_faults()

@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, DeferredList
 import txserf
 from tests.agents import Agent
 from tests.apps.program import run_program
+from tests.fakes import case
 from tests.in_reactor import in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import ResponseRecorder, fails, round_trip
@@ -120,8 +121,9 @@ async def test_disconnecting_without_an_agent_leaves_nothing_behind(
     connected = client.connect().when_connected()
 
     client.disconnect()
-    for result in (waiting, connected, watch):
-        await fails(result, txserf.Closed)
+    for name, result in (("request", waiting), ("connect", connected), ("watch", watch)):
+        with case(name):
+            await fails(result, txserf.Closed)
     # The fixture `clean_reactor` checks the reactor.
 
 

@@ -175,7 +175,8 @@ async def test_a_script_gets_the_same_environment_and_input_byte_by_byte(
 
     after = environment(ours, f"user-{len(EVENTS) + 1}")
     assert {b"SERF_TAG_NEW=1", b"SERF_TAG_MY_TAG_X=v=1,2 'q'", "SERF_TAG__=ü$(x)".encode()} <= after
-    assert not any(line.startswith(b"SERF_TAG_STRA_E=") for line in after)
+    for line in after:
+        assert not line.startswith(b"SERF_TAG_STRA_E="), line
     assert (ours / "member-join-.in").read_bytes() == b"n2\t127.0.0.1\tdb\trole=db\n"
     assert not Path("pwned").exists()
 

@@ -23,6 +23,7 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from tests.agents import HANG_TIMEOUT, Agent
+from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from tests.real.service_process import ROOT, ServiceLauncher
 from tests.real.test_service import ANY_PORT, wait_for_base_url
@@ -137,8 +138,9 @@ async def test_members_become_targets_and_the_dashboard_has_data(
         await serf.event("deploy", coalesce=False)  # so that the handler has metrics
         for query in queries:
             query = query.replace("$instance", ".*").replace("$__rate_interval", "1m")
-            assert "$" not in query
-            await server.poll_until("query", has_result, query=query)
+            with case(query):
+                assert "$" not in query
+                await server.poll_until("query", has_result, query=query)
 
         # Without the tag, the member is no longer a target.
         await serf.set_tags(delete=["metrics"])

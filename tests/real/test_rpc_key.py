@@ -6,6 +6,7 @@ import pytest
 
 from tests.agents import Agent
 from tests.connection.test_retries import ARGUMENTS, MORE_ARGUMENTS
+from tests.fakes import case
 from tests.in_reactor import TEST_TIMEOUT, in_reactor
 from tests.real.helpers import fails
 from txserf._core.connection.hosts import parse_hosts
@@ -23,11 +24,12 @@ async def test_every_command_fails_after_at_most_two_connections(
     for command in commands.TABLE:
         if command.is_handshake:
             continue
-        before = auth_agent.log.count("Accepted client")
-        session = Session(parse_hosts(auth_agent.rpc, auth_key=key), reconnect=True)
-        values = command.typed_arguments(ARGUMENTS | MORE_ARGUMENTS)
-        call = Call(session, command, values, TEST_TIMEOUT)
-        session.submit([call])
-        await fails(call.result, AuthenticationError)
-        await session.disconnect()
-        assert 1 <= auth_agent.log.count("Accepted client") - before <= 2, command.name
+        with case(command.name):
+            before = auth_agent.log.count("Accepted client")
+            session = Session(parse_hosts(auth_agent.rpc, auth_key=key), reconnect=True)
+            values = command.typed_arguments(ARGUMENTS | MORE_ARGUMENTS)
+            call = Call(session, command, values, TEST_TIMEOUT)
+            session.submit([call])
+            await fails(call.result, AuthenticationError)
+            await session.disconnect()
+            assert 1 <= auth_agent.log.count("Accepted client") - before <= 2

@@ -15,6 +15,7 @@ from twisted.internet.task import deferLater
 
 import txserf
 from tests.agents import GROWING_TIMEOUTS, Agent, cluster
+from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen
 from tests.real.helpers import fails
@@ -140,8 +141,9 @@ async def test_an_invalid_filter_harms_no_other_call(agent: Agent) -> None:
         bad = [serf.members(name="("), serf.members(status="a)"), serf.members(tags={"a": "[" * 9})]
         good = serf.members(name="n[0-9]+")
 
-        for call in bad:
-            assert (await fails(call, txserf.RpcError)).command == "members-filtered"
+        for index, call in enumerate(bad):
+            with case(index):
+                assert (await fails(call, txserf.RpcError)).command == "members-filtered"
         assert [member.name for member in await good] == ["n1"]
         assert (await query).complete
         assert serf.factory.connections == 1

@@ -203,7 +203,7 @@ async def test_the_documented_nginx_configuration_works(
         server.port = port
         for path in ("/serf/", "/serf/members"):
             status, _ = await server.get(path)
-            assert status == 200
+            assert status == 200, path
         reader = await server.subscribe("/serf/events")
         agent.serf("event", "deploy")
         await reader.wait_for_text('"name": "deploy"')

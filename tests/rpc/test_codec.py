@@ -66,8 +66,8 @@ class FramerTests(SynchronousTestCase):
         closed = codec.Framer(constant.MESSAGE_SIZE_LIMIT)
         closed.close()
 
-        for framer in (failed, closed):
-            with case(framer):
+        for name, framer in (("failed", failed), ("closed", closed)):
+            with case(name):
                 self.assertIsInstance(framer.failure, ProtocolError)
                 self.assertEqual(framer.feed(codec.pack(3)), [])
                 self.assertEqual(framer.buffered, 0)

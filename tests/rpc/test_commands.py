@@ -194,8 +194,9 @@ class ArgumentTests(SynchronousTestCase):
             with case(command.name):
                 required = REQUIRED.get(command.name, {})
                 self.assertEqual({arg.name for arg in command.args if arg.required}, set(required))
-                for name in required:
-                    given = {other: value for other, value in required.items() if other != name}
+            for name in required:
+                given = {other: value for other, value in required.items() if other != name}
+                with case(command.name, name):
                     self.assertEqual(
                         self.error_message(command, given), f"{command.name}: {name} is missing"
                     )
@@ -251,9 +252,10 @@ class ArgumentTests(SynchronousTestCase):
 
     def test_any_iterable_of_str_is_accepted_as_a_list_and_read_once(self) -> None:
         for existing in (["a", "b"], ("a", "b"), iter(["a", "b"]), {"a": 1, "b": 2}.keys()):
-            self.assertEqual(
-                check_arguments(commands.JOIN, Existing=existing)["Existing"], ("a", "b")
-            )
+            with case(existing):
+                self.assertEqual(
+                    check_arguments(commands.JOIN, Existing=existing)["Existing"], ("a", "b")
+                )
 
     def test_mutable_arguments_are_copied(self) -> None:
         tags = {"role": "web"}
@@ -289,13 +291,15 @@ class BodyTests(SynchronousTestCase):
                 (memoryview(b"y"), b"y"),
                 ("\udcff", b"\xff"),
             ):
-                self.assertEqual(sent_body(command, Payload=payload)["Payload"], data, command.name)
+                with case(command.name, payload):
+                    self.assertEqual(sent_body(command, Payload=payload)["Payload"], data)
 
     def test_the_timeout_of_respond_is_not_sent(self) -> None:
         for timeout in (0, 5, 2.5, timedelta(seconds=1)):
-            self.assertEqual(
-                sent_body(commands.RESPOND, ID=3, Timeout=timeout), {"ID": 3, "Payload": None}
-            )
+            with case(timeout):
+                self.assertEqual(
+                    sent_body(commands.RESPOND, ID=3, Timeout=timeout), {"ID": 3, "Payload": None}
+                )
 
 
 class MayCloseTests(SynchronousTestCase):

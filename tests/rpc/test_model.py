@@ -110,7 +110,8 @@ class MemberTests(ModelCase):
             (None, None),
             (bytes(5), None),
         ):
-            self.assertEqual(member_from_wire({**MEMBER, "Addr": packed}).address, address)
+            with case(packed):
+                self.assertEqual(member_from_wire({**MEMBER, "Addr": packed}).address, address)
 
     def test_a_status_equals_its_text_even_if_it_is_unknown(self) -> None:
         for text in ("alive", "left", "suspect"):
@@ -180,13 +181,14 @@ class EventTests(ModelCase):
             [("n0", {}), ("n1", {"role": "web"})],
         )
         for empty_reply in (NO_MEMBERS, {"Members": None}, {}):
-            self.assertEqual(members_from_wire(empty_reply), [])
+            with case(empty_reply):
+                self.assertEqual(members_from_wire(empty_reply), [])
 
     def test_a_nil_or_missing_payload_is_empty(self) -> None:
         for record in (user_event(), QUERY):
-            with case(record):
-                rest = {name: value for name, value in record.items() if name != "Payload"}
-                for payload in ({"Payload": None}, {"Payload": b""}, {}):
+            rest = {name: value for name, value in record.items() if name != "Payload"}
+            for payload in ({"Payload": None}, {"Payload": b""}, {}):
+                with case(record, payload):
                     self.assertEqual(event_from_wire({**rest, **payload}).payload, b"")
 
     def test_the_responder_of_a_query_does_not_affect_equality(self) -> None:
@@ -284,7 +286,8 @@ class ShapeTests(ModelCase):
         """A newer agent may send fields that txserf does not know."""
         for read, record in READERS:
             if read is not stats_from_wire:
-                self.assertEqual(read({**record, "New": {"a": [1]}}), read(record))
+                with case(read):
+                    self.assertEqual(read({**record, "New": {"a": [1]}}), read(record))
 
     def test_values_are_immutable(self) -> None:
         for value in VALUES:

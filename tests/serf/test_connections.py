@@ -50,12 +50,14 @@ class LossTests(SerfCase):
         self.assertEqual(self.agent.read_commands(), ["members", "stats", "get-coordinate", "stop"])
 
         self.clock.advance(4.9)
-        for call in reads:
-            self.assertNoResult(call)
+        for index, call in enumerate(reads):
+            with case(index):
+                self.assertNoResult(call)
 
         self.clock.advance(0.1)
-        for call in reads:
-            self.failureResultOf(call, RequestTimeout)
+        for index, call in enumerate(reads):
+            with case(index):
+                self.failureResultOf(call, RequestTimeout)
 
     def test_a_timeout_covers_the_wait_for_a_connection_and_says_why(self) -> None:
         self.agent.lose()
@@ -159,10 +161,11 @@ class DedicatedConnectionTests(SerfCase):
 
         agents = [self.endpoint.accept_and_handshake() for _ in calls]
         for call, command, body in reversed(calls):
-            agent = agents.pop()
-            agent.reply(agent.expect_request(command).seq, body)
-            self.successResultOf(call)
-            self.assertTrue(agent.closed_by_client)
+            with case(command):
+                agent = agents.pop()
+                agent.reply(agent.expect_request(command).seq, body)
+                self.successResultOf(call)
+                self.assertTrue(agent.closed_by_client)
 
     def test_the_connection_is_closed_after_a_timeout(self) -> None:
         call = self.serf.force_leave("n4")
@@ -214,9 +217,10 @@ class DedicatedConnectionTests(SerfCase):
         # This is too late, because the unsent command has moved to the next agent.
         opening.answer_handshake()
         self.assertEqual(opening.read_requests(), [])
-        for call in calls[1:]:
-            self.assertNoResult(call)
-            call.addErrback(lambda _: None)
+        for index, call in enumerate(calls[1:], 1):
+            with case(index):
+                self.assertNoResult(call)
+                call.addErrback(lambda _: None)
 
     def test_a_keyring_error_contains_the_reply(self) -> None:
         for change in (self.serf.install_key, self.serf.use_key, self.serf.remove_key):
@@ -299,10 +303,13 @@ class OverloadTests(SerfCase):
     def assert_overloaded(self) -> None:
         """Check that each kind of call is refused, and leaves no timer."""
         serf = self.serf
-        for call in (serf.members(), serf.query("q"), serf.join(["a"]), serf.rtt("a", "b")):
-            self.assertIn("3 calls", self.failureResultOf(call, Overloaded).getErrorMessage())
+        calls = (serf.members(), serf.query("q"), serf.join(["a"]), serf.rtt("a", "b"))
+        for index, call in enumerate(calls):
+            with case(index):
+                self.assertIn("3 calls", self.failureResultOf(call, Overloaded).getErrorMessage())
         for open_stream in (serf.stream, serf.monitor):
-            self.assertRaises(Overloaded, open_stream)
+            with case(open_stream.__name__):
+                self.assertRaises(Overloaded, open_stream)
 
     def test_timed_out_calls_count_until_the_agent_answers(self) -> None:
         self.fill_to_limit()

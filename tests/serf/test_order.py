@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import CancelledError
 
-from tests.fakes import Agent
+from tests.fakes import Agent, case
 from tests.serf.serf_case import SerfCase
 from tests.serf.test_connections import KEYS
 from txserf import Serf
@@ -39,8 +39,9 @@ class OrderTests(SerfCase):
         self.assertEqual(merged, {"Tags": {"n": "last"}, "DeleteTags": ["a"]})
         self.failureResultOf(refused, RpcError)
         self.failureResultOf(cancelled, CancelledError)
-        for call in calls:
-            self.successResultOf(call)
+        for index, call in enumerate(calls):
+            with case(index):
+                self.successResultOf(call)
 
     def test_a_change_waits_five_seconds_for_a_cancelled_one_that_was_sent(self) -> None:
         cancelled = self.serf.set_tags({"state": "busy"})

@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.fakes import MEMBER, Endpoint, user_event
+from tests.fakes import MEMBER, Endpoint, case, user_event
 from tests.serf.serf_case import SerfCase
 from txserf._cluster.handlers.router import Router
 from txserf._cluster.membership.view import ClusterView
@@ -50,16 +50,19 @@ class WaitTests(SerfCase):
         endless = {name: wait(timeout=math.inf) for name, wait in wait_functions.items()}
         for waiting, seconds in ((defaults, 10.0), (longer, 20.0)):
             self.refuse_for(9.8)
-            for wait in waiting.values():
-                self.assertNoResult(wait)
+            for name, wait in waiting.items():
+                with case(name, seconds):
+                    self.assertNoResult(wait)
             self.refuse_for(0.3)
             for name, wait in waiting.items():
-                error = str(self.failureResultOf(wait, RequestTimeout).value)
-                self.assertIn(f" within {seconds} s (cannot connect to ", error, name)
-                self.assertIn("connection refused", error)
-        for wait in endless.values():
-            self.assertNoResult(wait)
-            wait.addErrback(lambda _: None)
+                with case(name, seconds):
+                    error = str(self.failureResultOf(wait, RequestTimeout).value)
+                    self.assertIn(f" within {seconds} s (cannot connect to ", error)
+                    self.assertIn("connection refused", error)
+        for name, wait in endless.items():
+            with case(name):
+                self.assertNoResult(wait)
+                wait.addErrback(lambda _: None)
 
     def test_reading_times_out_only_if_the_stream_was_never_open(self) -> None:
         stream = self.serf.stream("user")

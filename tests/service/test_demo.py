@@ -7,6 +7,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.fakes import case
 from txserf._app.formatting.records import as_text
 from txserf._app.service.demo import Demo, make_cluster
 from txserf._app.service.event_printer import EventPrinter
@@ -72,9 +73,10 @@ class DemoTests(SynchronousTestCase):
 
     def test_the_demo_works_with_few_nodes(self) -> None:
         for nodes, failing in ((1, 0), (3, 1)):
-            self.lines.clear()
-            self.run_demo(nodes)
-            self.assertEqual(sum("member-failed" in line for _, line in self.lines), failing)
+            with case(nodes):
+                self.lines.clear()
+                self.run_demo(nodes)
+                self.assertEqual(sum("member-failed" in line for _, line in self.lines), failing)
 
     def test_the_greeting_names_the_port(self) -> None:
         self.run_demo(1, port=7373)

@@ -15,6 +15,7 @@ from twisted.application.app import ServerOptions
 from twisted.python.usage import UsageError
 
 import txserf
+from tests.fakes import case
 from tests.service.options_case import OptionsCase
 from txserf import constant
 from txserf._app.config import settings
@@ -60,12 +61,13 @@ class OptionsTests(OptionsCase):
             "members": "Got unexpected extra argument",
         }
         for argument, message in cases.items():
-            error = str(
-                self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [argument])
-            )
-            self.assertTrue(error.startswith(f"txserf: {message}"), error)
-            self.assertTrue(error.endswith("; see 'twistd txserf --help'"), error)
-            self.assertEqual(error.count("\n"), 0)
+            with case(argument):
+                error = str(
+                    self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [argument])
+                )
+                self.assertTrue(error.startswith(f"txserf: {message}"), error)
+                self.assertTrue(error.endswith("; see 'twistd txserf --help'"), error)
+                self.assertEqual(error.count("\n"), 0)
 
     def test_each_option_of_the_command_line_wins_over_the_file(self) -> None:
         name = self.write_file(
@@ -138,7 +140,8 @@ class OptionsTests(OptionsCase):
             "--log-format xml": "--log-format must be text or json",
         }
         for arguments, message in cases.items():
-            self.assertIn(message, self.error_message(*arguments.split()))
+            with case(arguments):
+                self.assertIn(message, self.error_message(*arguments.split()))
 
     def test_the_token_of_the_site_is_read_from_a_file(self) -> None:
         path = self.folder / "token"
@@ -149,10 +152,11 @@ class OptionsTests(OptionsCase):
         self.assertNotIn("t0ken", repr(options) + repr(options.config))
         self.assertIsNone(self.load_options("--http", "9100").config.http_token)
         for unsendable in ("t0ken \n", "\tt0ken\n", " \n"):
-            path.write_text(unsendable)
-            message = self.error_message("--http", "9100", "--http-token-file", "token")
-            self.assertIn("begins or ends with a blank", message)
-            self.assertNotIn("t0ken", message)
+            with case(unsendable):
+                path.write_text(unsendable)
+                message = self.error_message("--http", "9100", "--http-token-file", "token")
+                self.assertIn("begins or ends with a blank", message)
+                self.assertNotIn("t0ken", message)
 
     def test_reprs_and_tracebacks_hide_the_key(self) -> None:
         options = self.load_options("--agent", "serf://h?AuthKey=s3cret")
@@ -166,14 +170,18 @@ class OptionsTests(OptionsCase):
 
     def test_a_json_log_conflicts_with_syslog_and_logger(self) -> None:
         for name in ("syslog", "logger"):
-            self.assertIn(
-                f"--{name}, not both", self.error_message("--log-format", "json", **{name: "x"})
-            )
+            with case(name):
+                self.assertIn(
+                    f"--{name}, not both", self.error_message("--log-format", "json", **{name: "x"})
+                )
         self.load_options("--log-format", "text", syslog=True)
 
     def test_options_of_twistd_that_cannot_work_are_refused(self) -> None:
         for name in ("chroot", "euid", "python", "source", "file", "encrypted"):
-            self.assertIn(f"twistd's --{name} is not supported", self.error_message(**{name: "x"}))
+            with case(name):
+                self.assertIn(
+                    f"twistd's --{name} is not supported", self.error_message(**{name: "x"})
+                )
 
     def test_in_an_application_a_mistake_raises_and_the_log_cannot_be_changed(self) -> None:
         error = self.assertRaises(UsageError, Options().parseOptions, ["--log-format", "json"])

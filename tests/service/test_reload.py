@@ -15,7 +15,7 @@ import pytest
 from twisted.internet.interfaces import IReactorFromThreads
 from zope.interface import implementer
 
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 from tests.handlers.router_case import RouterCase
 from txserf._app.service.options import Options
 from txserf._app.service.reload import Reloader
@@ -114,13 +114,14 @@ class SignalTests(ReloadCase):
         def custom_handler(*_: object) -> None: ...
 
         for previous in (custom_handler, signal.SIG_IGN, signal.SIG_DFL):
-            self.set_signal_handler(signal.SIGHUP, previous)
-            service = self.router.bind(self.serf)
-            reloader = Reloader(self.options, service, self.templates, reactor=FakeReactor())
-            reloader.startService()
-            self.assertNotEqual(signal.getsignal(signal.SIGHUP), previous)
-            reloader.stopService()
-            self.assertEqual(signal.getsignal(signal.SIGHUP), previous)
+            with case(previous):
+                self.set_signal_handler(signal.SIGHUP, previous)
+                service = self.router.bind(self.serf)
+                reloader = Reloader(self.options, service, self.templates, reactor=FakeReactor())
+                reloader.startService()
+                self.assertNotEqual(signal.getsignal(signal.SIGHUP), previous)
+                reloader.stopService()
+                self.assertEqual(signal.getsignal(signal.SIGHUP), previous)
 
 
 class ReloadTests(ReloadCase):

@@ -15,7 +15,7 @@ from typing import Any
 from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 from txserf import constant
 from txserf._app.service.options import Options
 
@@ -89,7 +89,8 @@ class DocumentationTests(SynchronousTestCase):
         lines = commands()
         self.assertGreater(len(lines), 1)
         for arguments in lines:
-            self.parse(arguments)
+            with case(arguments):
+                self.parse(arguments)
 
     def test_the_systemd_unit_starts_and_reloads_the_service(self) -> None:
         unit = configparser.ConfigParser(interpolation=None)

@@ -11,6 +11,7 @@ from typing import Any
 from twisted.application.service import Application
 from twisted.logger import ILogObserver, Logger
 
+from tests.fakes import case
 from tests.service.options_case import OptionsCase
 from txserf._app.service import tap
 from txserf._app.service.event_printer import EventPrinter
@@ -54,9 +55,11 @@ class MakeServiceTests(OptionsCase):
         arguments = "--agent 127.0.0.1:1,127.0.0.1:2 --http 9100 --resync 2".split()
         service = self.make_service(*arguments)
         children = {type(child).__name__: child for child in service}
-        for view in (children["ClusterMonitor"].view, children["TemplateService"]._view):
-            self.assertIsNot(view.serf, children["RouterService"]._serf)
-            self.assertEqual(view._subscriber.resync(), 2)
+        views = (children["ClusterMonitor"].view, children["TemplateService"]._view)
+        for index, view in enumerate(views):
+            with case(index):
+                self.assertIsNot(view.serf, children["RouterService"]._serf)
+                self.assertEqual(view._subscriber.resync(), 2)
         self.assertEqual(children["RouterService"]._resync, 2)
 
     def test_limits_and_state_reach_the_service(self) -> None:
@@ -71,9 +74,10 @@ class MakeServiceTests(OptionsCase):
     def test_simulated_agents_do_not_get_the_key_of_the_real_ones(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "real"})
         for port in ([], ["--embedded-port", "7373"]):
-            service = self.make_service("--embedded", "1", *port)
-            (serf,) = (child for child in service if isinstance(child, Serf))
-            self.assertEqual([host.auth_key for host in serf.factory.hosts], [""])
+            with case(port):
+                service = self.make_service("--embedded", "1", *port)
+                (serf,) = (child for child in service if isinstance(child, Serf))
+                self.assertEqual([host.auth_key for host in serf.factory.hosts], [""])
 
     def print_event(self, encoding: str) -> bytes:
         """Show an event with a Japanese name on a standard output of that encoding."""
@@ -150,4 +154,5 @@ class TerminalTests(OptionsCase):
         Logger(observer=observer, namespace="x").info("all is well")
         self.assertIn("all is well", self.read_stderr())
         for name in ("logfile", "syslog", "logger"):
-            self.assertIsNone(self.observer("--embedded", "1", nodaemon=1, **{name: "x"}))
+            with case(name):
+                self.assertIsNone(self.observer("--embedded", "1", nodaemon=1, **{name: "x"}))

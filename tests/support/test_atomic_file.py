@@ -15,7 +15,7 @@ from unittest import SkipTest, mock
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 from txserf._support.atomic_file import AtomicWriter
 
 
@@ -98,15 +98,16 @@ class ReplaceTests(SynchronousTestCase):
         self.write(b"1")
         disk_full = OSError(errno.ENOSPC, "No space left on device")
         for function in ("fsync", "replace"):
-            with mock.patch(f"os.{function}", side_effect=disk_full):
-                with self.assertRaisesRegex(OSError, "No space"):
-                    writer = AtomicWriter(self.path, b"2", None)
-                    self.addCleanup(writer.discard)
-                    writer.replace()
-            if function == "replace":
-                writer.discard()
-            self.assertEqual(self.path.read_bytes(), b"1")
-            self.assertEqual(os.listdir(self.path.parent), ["file"])
+            with case(function):
+                with mock.patch(f"os.{function}", side_effect=disk_full):
+                    with self.assertRaisesRegex(OSError, "No space"):
+                        writer = AtomicWriter(self.path, b"2", None)
+                        self.addCleanup(writer.discard)
+                        writer.replace()
+                if function == "replace":
+                    writer.discard()
+                self.assertEqual(self.path.read_bytes(), b"1")
+                self.assertEqual(os.listdir(self.path.parent), ["file"])
 
     def test_a_fifo_is_not_replaced(self) -> None:
         os.mkfifo(self.path)

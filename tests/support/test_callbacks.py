@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.fakes import case
 from tests.properties import given
 from txserf._support.callbacks import Callback, CallbackChain, as_deferred, check_callables
 from txserf.errors import InvalidRequest
@@ -101,15 +102,15 @@ class OrderTests(ChainCase):
 class FailureTests(ChainCase):
     def test_system_exit_and_cancellation_are_ordinary_failures(self) -> None:
         for error in (SystemExit("no"), asyncio.CancelledError()):
-            later: Deferred[None] = Deferred()
-            failing = self.make_callback("a", {1: error, 2: fail(error), 3: later})
-            chain = self.make_chain(failing, self.make_callback("b"))
-            for item in (1, 2, 3, 4):
-                chain.put(item)
-            later.errback(error)
-            self.assertEvents(
-                "a1", "failed", "idle", "a2", "failed", "idle", "a3", "failed", "a4", "b4", "idle"
-            )
+            with case(error):
+                later: Deferred[None] = Deferred()
+                failing = self.make_callback("a", {1: error, 2: fail(error), 3: later})
+                chain = self.make_chain(failing, self.make_callback("b"))
+                for item in (1, 2, 3, 4):
+                    chain.put(item)
+                later.errback(error)
+                expected = "a1 failed idle a2 failed idle a3 failed a4 b4 idle"
+                self.assertEvents(*expected.split())
         self.assertEqual(len(self.failures), 6)
 
 
@@ -160,8 +161,9 @@ class CloseTests(ChainCase):
 class CallableTests(SynchronousTestCase):
     def test_the_error_for_a_non_callable_names_its_type(self) -> None:
         for value in ("print", None, 7):
-            error = self.assertRaises(InvalidRequest, check_callables, (print, value))
-            self.assertIn(type(value).__name__, str(error))
+            with case(value):
+                error = self.assertRaises(InvalidRequest, check_callables, (print, value))
+                self.assertIn(type(value).__name__, str(error))
 
     def test_only_awaitables_become_deferreds(self) -> None:
         async def coroutine() -> str:
@@ -172,11 +174,13 @@ class CallableTests(SynchronousTestCase):
                 return coroutine().__await__()
 
         for awaitable in (succeed("done"), coroutine(), Awaitable()):
-            deferred = as_deferred(awaitable)
-            assert deferred is not None
-            self.assertEqual(self.successResultOf(deferred), "done")
+            with case(awaitable):
+                deferred = as_deferred(awaitable)
+                assert deferred is not None
+                self.assertEqual(self.successResultOf(deferred), "done")
         for other in (None, "text", coroutine, Awaitable, iter([1])):
-            self.assertIsNone(as_deferred(other))
+            with case(other):
+                self.assertIsNone(as_deferred(other))
 
     def test_an_asyncio_future_becomes_a_deferred(self) -> None:
         """Libraries return futures if the reactor runs on asyncio."""

@@ -9,6 +9,7 @@ from unittest import SkipTest
 
 import pytest
 
+from tests.fakes import case
 from tests.membership.view_case import EVENT_DELAY
 from tests.templates.template_case import TemplateCase
 
@@ -72,15 +73,16 @@ class RenderTests(TemplateCase):
             "{{ select.__self__ }}",
             "{{ members.n1.tags.update(a='b') }}",
         ):
-            self.source.write_text(
-                f"one\n{{% if members.n3.status == 'alive' %}}\n{expression}\n{{% endif %}}\n"
-            )
-            template = self.start_template()
-            self.run_for(61.0)
-            template.stopService()
-            self.assertEqual(self.count_logged("t.j2, line 3: "), 1, expression)
-            self.assertFalse(self.file.exists())
-            self.log.events.clear()
+            with case(expression):
+                self.source.write_text(
+                    f"one\n{{% if members.n3.status == 'alive' %}}\n{expression}\n{{% endif %}}\n"
+                )
+                template = self.start_template()
+                self.run_for(61.0)
+                template.stopService()
+                self.assertEqual(self.count_logged("t.j2, line 3: "), 1)
+                self.assertFalse(self.file.exists())
+                self.log.events.clear()
         self.start_template()
         self.nodes.fail("n3")
         self.run_for(EVENT_DELAY + 1.0)
@@ -135,11 +137,14 @@ class UnsafeMemberTests(TemplateCase):
             ("hosts.j2", ["n1.serf", "n2.serf", "n3.serf", "w1.serf", "w7.serf", "w8.serf"]),
             ("haproxy.cfg.j2", ["w1"]),
         ):
-            self.source.write_text((EXAMPLES / name).read_text())
-            self.start_template().stopService()
-            lines = [line.split() for line in self.file.read_text().splitlines()]
-            found = [words[1] for words in lines if words and words[0] in ("server", "127.0.0.1")]
-            self.assertEqual([name for name in found if name != "localhost"], expected)
+            with case(name):
+                self.source.write_text((EXAMPLES / name).read_text())
+                self.start_template().stopService()
+                lines = [line.split() for line in self.file.read_text().splitlines()]
+                found = [
+                    words[1] for words in lines if words and words[0] in ("server", "127.0.0.1")
+                ]
+                self.assertEqual([name for name in found if name != "localhost"], expected)
         if shutil.which("haproxy") is None:
             raise SkipTest("there is no haproxy")
         subprocess.run(["haproxy", "-c", "-f", self.file], check=True, capture_output=True)

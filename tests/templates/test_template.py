@@ -16,6 +16,7 @@ from twisted.internet.threads import deferToThread
 
 from tests.agents import holds_in_time
 from tests.conftest import ControlTime
+from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from tests.membership.view_case import EVENT_DELAY
 from tests.templates.template_case import LIST_NAMES, TemplateCase
@@ -117,11 +118,12 @@ class ArgumentTests(TemplateCase):
             ("a\n\n{% endif %}", 3),
             ("{{ x | nosuch }}", 1),
         ):
-            self.source.write_text(text)
-            error = self.assertRaises(
-                InvalidRequest, Template, self.new_view(), self.source, self.file
-            )
-            self.assertIn(f"{self.source}, line {line}: ", str(error))
+            with case(text):
+                self.source.write_text(text)
+                error = self.assertRaises(
+                    InvalidRequest, Template, self.new_view(), self.source, self.file
+                )
+                self.assertIn(f"{self.source}, line {line}: ", str(error))
 
     def test_an_unreadable_template_is_rejected(self) -> None:
         fifo = self.folder / "fifo"
@@ -134,9 +136,12 @@ class ArgumentTests(TemplateCase):
             (fifo, "it is a FIFO"),
             (binary, "codec can't decode"),
         ):
-            error = self.assertRaises(InvalidRequest, Template, self.new_view(), source, self.file)
-            self.assertIn(f"cannot read {source}: ", str(error))
-            self.assertIn(reason, str(error))
+            with case(source):
+                error = self.assertRaises(
+                    InvalidRequest, Template, self.new_view(), source, self.file
+                )
+                self.assertIn(f"cannot read {source}: ", str(error))
+                self.assertIn(reason, str(error))
 
     def test_the_error_names_the_invalid_argument(self) -> None:
         for options, expected in (
@@ -155,14 +160,15 @@ class ArgumentTests(TemplateCase):
             ({"source": 3}, "source"),
             ({"view": None}, "view"),
         ):
-            arguments = {
-                "view": self.new_view(),
-                "source": self.source,
-                "destination": self.file,
-                **options,
-            }
-            error = self.assertRaises(InvalidRequest, Template, **arguments)
-            self.assertIn(expected, str(error))
+            with case(options):
+                arguments = {
+                    "view": self.new_view(),
+                    "source": self.source,
+                    "destination": self.file,
+                    **options,
+                }
+                error = self.assertRaises(InvalidRequest, Template, **arguments)
+                self.assertIn(expected, str(error))
 
     def test_the_error_says_how_to_install_jinja2(self) -> None:
         with mock.patch.dict(sys.modules, {"jinja2": None}):

@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError
 from twisted.logger import LogLevel, formatEvent
 
-from tests.fakes import Log
+from tests.fakes import Log, case
 from tests.web.web_case import TOKEN, ActionCase, WebCase
 from txserf import constant
 from txserf._app.web import messages
@@ -256,8 +256,9 @@ class AuditTests(ActionCase):
 
     def test_a_failed_action_is_logged(self) -> None:
         for action, repeats in (("event", 100), ("event", 1000), ("query", 1000)):
-            line = self.audit_line(f"/{action}", {"name": "x", "payload": "p4yload" * repeats})
-            self.assertIn(f"{action} 'x': ", line)
+            with case(action, repeats):
+                line = self.audit_line(f"/{action}", {"name": "x", "payload": "p4yload" * repeats})
+                self.assertIn(f"{action} 'x': ", line)
 
     def test_a_name_cannot_forge_a_log_line(self) -> None:
         line = self.audit_line("/event", {"name": "x\n127.0.0.1 requested \x1b[2J\udcff"})
@@ -266,21 +267,23 @@ class AuditTests(ActionCase):
     def test_an_interrupted_action_is_logged(self) -> None:
         self.nodes.agents["n1"].pause()
         for path in ("/event", "/query"):
-            client = self.post(path, {"name": "deploy"})
-            client.disconnect()
-            (line,) = [text for text in self.log.texts if "requested" in text]
-            self.assertEqual(line, f"127.0.0.1 requested {path[1:]} 'deploy': interrupted")
-            self.log.events.clear()
+            with case(path):
+                client = self.post(path, {"name": "deploy"})
+                client.disconnect()
+                (line,) = [text for text in self.log.texts if "requested" in text]
+                self.assertEqual(line, f"127.0.0.1 requested {path[1:]} 'deploy': interrupted")
+                self.log.events.clear()
 
 
 class AuthorizationTests(ActionCase):
     def assert_refused(self, status: int, **headers: str) -> None:
         for path, fields in ACTION_BODIES.items():
-            response = self.post_and_wait(path, fields, **headers)
-            self.assertEqual(response.status, status, (path, headers))
-            self.assertNotIn(TOKEN, response.body)
-            if status == 401:
-                self.assertEqual(response.headers["www-authenticate"], "Bearer")
+            with case(path, headers):
+                response = self.post_and_wait(path, fields, **headers)
+                self.assertEqual(response.status, status)
+                self.assertNotIn(TOKEN, response.body)
+                if status == 401:
+                    self.assertEqual(response.headers["www-authenticate"], "Bearer")
 
     def test_actions_require_the_token(self) -> None:
         authorizations = (
@@ -310,8 +313,11 @@ class AuthorizationTests(ActionCase):
             ("x" * messages.BODY_LIMIT * 2, form),
         )
         for body, kind in cases:
-            response = self.post_and_wait("/event?x=1", body, Content_Type=kind, Authorization="")
-            self.assertEqual(response.status, 401, kind)
+            with case(body, kind):
+                response = self.post_and_wait(
+                    "/event?x=1", body, Content_Type=kind, Authorization=""
+                )
+                self.assertEqual(response.status, 401)
 
     def test_an_oversized_chunked_body_is_refused(self) -> None:
         client = self.new_client()
@@ -339,9 +345,10 @@ class AuthorizationTests(ActionCase):
 class DisabledActionTests(WebCase):
     def test_actions_are_off_without_a_token_file(self) -> None:
         for path in ACTION_BODIES:
-            response = self.get(
-                path, "POST", "{}", Content_Type="application/json", Authorization="Bearer "
-            )
-            self.assertEqual(response.status, 403)
-            self.assertIn("--http-token-file", response.json["error"])
+            with case(path):
+                response = self.get(
+                    path, "POST", "{}", Content_Type="application/json", Authorization="Bearer "
+                )
+                self.assertEqual(response.status, 403)
+                self.assertIn("--http-token-file", response.json["error"])
         self.assertFalse(self.get("/state").json["actions"])

@@ -8,6 +8,7 @@ from unittest import mock
 
 from twisted.internet.defer import succeed
 
+from tests.fakes import case
 from tests.web.web_case import WebCase
 from txserf._app.web.app import WebApp
 from txserf._core.rpc.model import Coordinate, Member
@@ -58,8 +59,9 @@ class MembersTests(WebCase):
     def test_a_pattern_that_could_block_the_process_is_refused(self) -> None:
         for pattern in ("(a%2B)%2Bb", ".*.*.*x", "a{9}", "[", "|".join(["a.*b"] * 33)):
             for name in ("tag.role", "name", "status"):
-                response = self.get(f"/members?{name}={pattern}")
-                self.assertEqual(response.status, 400, pattern)
+                with case(name, pattern):
+                    response = self.get(f"/members?{name}={pattern}")
+                    self.assertEqual(response.status, 400)
         error = self.get("/members?status=live").json["error"]
         self.assertIn("use alive", error.replace("none, ", ""))
 

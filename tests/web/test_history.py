@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from tests.fakes import Log
+from tests.fakes import Log, case
 from tests.web.web_case import TOKEN, ActionCase, MemoryClient
 from txserf._app.web import sse
 from txserf._app.web.history import History
@@ -155,13 +155,16 @@ class PrivateAnswerTests(EventCase):
 
     def test_every_path_that_shows_answers_needs_the_token(self) -> None:
         for authorization in ("", "Bearer wrong", f"Bearer {TOKEN}"):
-            stream = self.subscribe(Authorization=authorization)
-            self.ask_for_secret()
-            replay = self.subscribe(Authorization=authorization, Last_Event_ID="0")
-            history = self.get("/history", Authorization=authorization)
-            for text in (stream.text, replay.text, history.body):
-                self.assertIn('"done": true', text)
-                self.assertEqual("hunter2" in text, TOKEN in authorization)
+            with case(authorization):
+                stream = self.subscribe(Authorization=authorization)
+                self.ask_for_secret()
+                replay = self.subscribe(Authorization=authorization, Last_Event_ID="0")
+                history = self.get("/history", Authorization=authorization)
+            texts = {"stream": stream.text, "replay": replay.text, "history": history.body}
+            for name, text in texts.items():
+                with case(authorization, name):
+                    self.assertIn('"done": true', text)
+                    self.assertEqual("hunter2" in text, TOKEN in authorization)
 
     def test_an_open_stream_receives_no_answers_after_its_token_is_replaced(self) -> None:
         self.token = b"old"
@@ -214,10 +217,11 @@ class EventsTests(EventCase):
         clients = [self.subscribe(), self.start_request("/events?type=user:never")]
         self.nodes.agents["n1"].drop_connections()
         self.run_for(2.0)
-        for client in clients:
-            ((kind, data),) = client.events
-            self.assertEqual(kind, "gap")
-            self.assertEqual(data["type"], "gap")
+        for index, client in enumerate(clients):
+            with case(index):
+                ((kind, data),) = client.events
+                self.assertEqual(kind, "gap")
+                self.assertEqual(data["type"], "gap")
 
     def test_subscribers_cause_no_requests_to_the_agent(self) -> None:
         spies = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
@@ -226,7 +230,8 @@ class EventsTests(EventCase):
         clients = [self.subscribe() for _ in range(100)]
         for _ in range(12):
             for path in ("/members", "/sd?port=1", "/state", "/health"):
-                self.assertEqual(self.get(path).status, 200)
+                with case(path):
+                    self.assertEqual(self.get(path).status, 200)
             self.run_for(50.0)
         self.send("deploy")
         self.assertEqual({len(client.events) for client in clients}, {1})
@@ -272,7 +277,8 @@ class EventsTests(EventCase):
         self.assertEqual(self.post_and_wait("/query", {"name": "load", "timeout": 0.1}).status, 200)
 
         for path in ("/health", "/sd?port=1"):
-            self.assertEqual(self.get(path).status, 200)
+            with case(path):
+                self.assertEqual(self.get(path).status, 200)
         clients[0].disconnect()
         self.assertEqual(self.subscribe().response.status, 200)
 

@@ -124,7 +124,7 @@ class OpenAPITests(ActionCase):
 
     def test_paths_without_parameters_match_the_specification(self) -> None:
         for path in ("/health", "/state", "/history", "/metrics"):
-            self.assertEqual(self.fuzz(path, "GET"), {200})
+            self.assertEqual(self.fuzz(path, "GET"), {200}, path)
 
     def test_actions_match_the_specification(self) -> None:
         for path, status in {"/event": 200, "/query": 200, "/force-leave": 404}.items():

@@ -442,7 +442,7 @@ async def test_nothing_is_wider_than_a_phone(serve: Serve, cluster: EmbeddedClus
     assert await page.evaluate("document.querySelector('#overview').clientHeight") < 400
     for part in ("events", "members"):
         await page.click(f"[data-part={part}]")
-        assert await page.evaluate("document.documentElement.scrollWidth") == 390
+        assert await page.evaluate("document.documentElement.scrollWidth") == 390, part
 
 
 async def open_details(page: Page, name: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import resource
 
+from tests.fakes import case
 from tests.web.web_case import ActionCase, MemoryClient
 from txserf._app.web import api, server
 
@@ -45,12 +46,13 @@ class ConnectionLimitTests(ActionCase):
 class InputTests(ActionCase):
     def test_a_slow_request_times_out(self) -> None:
         for start in ("GET / HTTP/1.1\r\nX: ", "POST / HTTP/1.1\r\nContent-Length: 999\r\n\r\n"):
-            client = self.new_client()
-            client.send(start)
-            for _ in range(int(server.IDLE_TIMEOUT) + 3):
-                client.send("x")
-                self.run_for(1.0)
-            self.assertTrue(client.transport.aborted)
+            with case(start):
+                client = self.new_client()
+                client.send(start)
+                for _ in range(int(server.IDLE_TIMEOUT) + 3):
+                    client.send("x")
+                    self.run_for(1.0)
+                self.assertTrue(client.transport.aborted)
 
     def test_a_body_without_the_token_takes_no_file_and_no_memory(self) -> None:
         client = self.new_client()
@@ -75,9 +77,10 @@ class InputTests(ActionCase):
 
     def test_a_request_cannot_have_many_lines(self) -> None:
         for line in ("a: b\r\n", " \r\n"):
-            client = self.new_client()
-            client.send("GET / HTTP/1.1\r\na: b\r\n" + line * 100)
-            self.assertTrue(client.transport.disconnecting)
+            with case(line):
+                client = self.new_client()
+                client.send("GET / HTTP/1.1\r\na: b\r\n" + line * 100)
+                self.assertTrue(client.transport.disconnecting)
 
     def test_a_long_pipeline_is_cut_short(self) -> None:
         client = self.new_client()

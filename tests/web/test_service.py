@@ -12,7 +12,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from tests.fakes import Log
+from tests.fakes import Log, case
 from tests.web.web_case import WebCase
 from txserf._app.config.settings import ConfigError
 from txserf._app.web import server
@@ -47,11 +47,12 @@ class EndpointTests(SynchronousTestCase):
             "tcp:80:interfaze=x",
         )
         for text in texts:
-            message = str(
-                self.assertRaises(ConfigError, parse_endpoint, MemoryReactorClock(), text)
-            )
-            self.assertIn("--http", message)
-            self.assertIn(text, message)
+            with case(text):
+                message = str(
+                    self.assertRaises(ConfigError, parse_endpoint, MemoryReactorClock(), text)
+                )
+                self.assertIn("--http", message)
+                self.assertIn(text, message)
 
 
 @implementer(IStreamServerEndpoint)
@@ -89,11 +90,13 @@ class RequestValidationTests(WebCase):
         self.allowed_hosts = ("Ops.example",)
         for address in ("127.0.0.1", "10.0.0.1"):
             for host in ("LOCALHOST:9100", "10.0.0.2", "[::1]:9100", "ops.example.:443"):
-                self.assertEqual(self.get("/health", Host=host, address=address).status, 200, host)
+                with case(address, host):
+                    self.assertEqual(self.get("/health", Host=host, address=address).status, 200)
             for host in ("evil.ops.example", "localhost.evil.example", "", "\xff", "a@127.0.0.1"):
-                response = self.get("/members", Host=host, address=address)
-                self.assertEqual(response.status, 403, host)
-                self.assertIn("--http-allowed-host", response.json["error"])
+                with case(address, host):
+                    response = self.get("/members", Host=host, address=address)
+                    self.assertEqual(response.status, 403)
+                    self.assertIn("--http-allowed-host", response.json["error"])
 
     def test_a_page_of_another_site_may_only_link_to_the_page(self) -> None:
         def status(path: str, site: str, mode: str) -> int:
@@ -119,10 +122,11 @@ class RequestValidationTests(WebCase):
             "/index.html%00",
         )
         for path in paths:
-            response = self.get(path)
-            self.assertEqual(response.status, 404, path)
-            self.assertEqual(response.headers["content-type"], "application/json", path)
-            self.assertIn("/health", response.json["error"])
+            with case(path):
+                response = self.get(path)
+                self.assertEqual(response.status, 404)
+                self.assertEqual(response.headers["content-type"], "application/json")
+                self.assertIn("/health", response.json["error"])
 
     def test_only_the_methods_of_a_path_are_allowed(self) -> None:
         cases = (
@@ -173,14 +177,15 @@ class ResponseTests(WebCase):
 
     def test_every_response_has_the_security_headers(self) -> None:
         for path in ("/", "/health", "/nowhere", "/events", "/members"):
-            headers = self.get(path).headers
-            self.assertIn(
-                "default-src 'none'; script-src 'self';", headers["content-security-policy"]
-            )
-            self.assertIn("frame-ancestors 'none'", headers["content-security-policy"])
-            self.assertEqual(headers["x-content-type-options"], "nosniff")
-            self.assertEqual(headers["cross-origin-resource-policy"], "same-origin")
-            self.assertNotIn("access-control-allow-origin", headers)
+            with case(path):
+                headers = self.get(path).headers
+                self.assertIn(
+                    "default-src 'none'; script-src 'self';", headers["content-security-policy"]
+                )
+                self.assertIn("frame-ancestors 'none'", headers["content-security-policy"])
+                self.assertEqual(headers["x-content-type-options"], "nosniff")
+                self.assertEqual(headers["cross-origin-resource-policy"], "same-origin")
+                self.assertNotIn("access-control-allow-origin", headers)
 
     def test_an_internal_error_is_logged_but_not_revealed(self) -> None:
         self.patch(self.monitor, "count_by_status", mock.Mock(side_effect=KeyError("s3cret")))
@@ -199,10 +204,11 @@ class ConnectionTests(WebCase):
             "GET / HTTP/1.1\r\nContent-Length: x\r\n\r\n",
         )
         for data in requests:
-            client = self.new_client()
-            client.send(data)
-            self.assertTrue(client.text.startswith("HTTP/1.1 400 "), data)
-            self.assertTrue(client.transport.disconnecting)
+            with case(data):
+                client = self.new_client()
+                client.send(data)
+                self.assertTrue(client.text.startswith("HTTP/1.1 400 "))
+                self.assertTrue(client.transport.disconnecting)
 
     def test_the_idle_timeout_does_not_apply_to_subscribers(self) -> None:
         idle = self.new_client()

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import txserf
+from tests.fakes import case
 from tests.web.web_case import WebCase
 
 _STATIC = Path(txserf.__file__).parent / "_app" / "web" / "static"
@@ -24,10 +25,11 @@ _MIN_NODE_VERSION = (20, 19)
 class PageTests(WebCase):
     def test_the_root_is_the_page(self) -> None:
         for path in ("/", "/index.html"):
-            response = self.get(path)
-            self.assertEqual(response.status, 200)
-            self.assertEqual(response.body, _INDEX)
-            self.assertEqual(response.headers["content-type"], "text/html; charset=utf-8")
+            with case(path):
+                response = self.get(path)
+                self.assertEqual(response.status, 200)
+                self.assertEqual(response.body, _INDEX)
+                self.assertEqual(response.headers["content-type"], "text/html; charset=utf-8")
 
     def test_the_page_works_under_a_path_prefix(self) -> None:
         loaded = re.findall(r'(?:src|href)="([^"#]+)"', _INDEX)
