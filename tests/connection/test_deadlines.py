@@ -41,7 +41,7 @@ class DeadlinesTests(SynchronousTestCase):
         self.deadlines.add(delay, item)
         return item
 
-    def add_letter(self, delay: float, letter: str) -> Expiring:
+    def add_letter(self, *, delay: float, letter: str) -> Expiring:
         """Add a deadline that appends *letter* to `called`."""
 
         def record() -> None:
@@ -56,8 +56,8 @@ class DeadlinesTests(SynchronousTestCase):
     def test_discarded_items_are_freed_before_their_deadline(self) -> None:
         """An answered call must not stay in memory until its timeout."""
         for _ in range(1000):
-            distant = self.add_letter(1e6, "x")
-            self.add_letter(0.0, "")
+            distant = self.add_letter(delay=1e6, letter="x")
+            self.add_letter(delay=0.0, letter="")
             self.clock.advance(0)  # this moves both items to the heap
             self.deadlines.discard(distant)
         self.assertLess(len(self.deadlines._heap), 200)
@@ -65,14 +65,14 @@ class DeadlinesTests(SynchronousTestCase):
     def test_a_callback_can_add_and_discard_deadlines(self) -> None:
         def call() -> None:
             self.called += "("
-            self.add_letter(0.0, "b")
+            self.add_letter(delay=0.0, letter="b")
             self.deadlines.discard(later)
             self.deadlines.close()
             self.called += ")"
 
         self.add(1.0, call)
-        later = self.add_letter(1.0, "x")
-        self.add_letter(1.0, "a")
+        later = self.add_letter(delay=1.0, letter="x")
+        self.add_letter(delay=1.0, letter="a")
         self.clock.advance(1.0)
         self.clock.advance(0)
         self.assertEqual(self.called, "()ab")
@@ -80,7 +80,7 @@ class DeadlinesTests(SynchronousTestCase):
 
     def test_an_exception_does_not_affect_later_deadlines(self) -> None:
         self.add(1.0, lambda: 1 / 0)
-        self.add_letter(2.0, "b")
+        self.add_letter(delay=2.0, letter="b")
         self.assertRaises(ZeroDivisionError, self.clock.advance, 1.0)
         self.clock.advance(1.0)
         self.assertEqual(self.called, "b")

@@ -285,7 +285,7 @@ class ChaosRun:
         self._interruptions.append((start, reactor.seconds()))
 
     async def _keep_restarting_service(self, deadline: float) -> None:
-        while await _wait_for_next_fault(20.0, deadline):
+        while await _wait_for_next_fault(max_delay=20.0, deadline=deadline):
             self.counts["restarted"] += 1
             async with self._interruption():
                 await self._stop_service(random.choice(["KILL", "TERM"]))
@@ -293,7 +293,7 @@ class ChaosRun:
 
     async def _keep_disconnecting(self, deadline: float) -> None:
         """Kill the agent that the service uses, or cut the connection."""
-        while await _wait_for_next_fault(4.0, deadline):
+        while await _wait_for_next_fault(max_delay=4.0, deadline=deadline):
             for node in self._nodes:
                 if not node.injector.relays:
                     continue
@@ -310,7 +310,7 @@ class ChaosRun:
 
     async def _keep_isolating(self, node: ProxiedAgent, deadline: float) -> None:
         """Pause an agent or drop its gossip, so that it learns about events late."""
-        while await _wait_for_next_fault(15.0, deadline):
+        while await _wait_for_next_fault(max_delay=15.0, deadline=deadline):
             if node.agent.running and random.random() < 0.3:
                 self.counts["paused"] += 1
                 node.agent.pause()
@@ -324,7 +324,7 @@ class ChaosRun:
                 node.agent.resume()
 
 
-async def _wait_for_next_fault(max_delay: float, deadline: float) -> bool:
+async def _wait_for_next_fault(*, max_delay: float, deadline: float) -> bool:
     """Wait for a random time, and return whether there is still time for a fault."""
     time_left = max(0.0, deadline - reactor.seconds())
     await deferLater(reactor, random.uniform(0, min(max_delay, time_left)))

@@ -52,7 +52,9 @@ class Checker:
     :ivar agent_failure: how the agent itself failed. The run then proves nothing.
     """
 
-    def __init__(self, clock: IReactorTime, secrets: tuple[str, ...] = (), *, grace: float = 0.0) -> None:
+    def __init__(
+        self, clock: IReactorTime, secrets: tuple[str, ...] = (), *, grace: float = 0.0
+    ) -> None:
         self.violations: list[str] = []
         self.operations: list[Operation] = []
         self.agent_failure = ""
@@ -87,6 +89,7 @@ class Checker:
         self,
         name: str,
         deferred: Deferred[T],
+        *,
         timeout: float | None,
         on_success: Callable[[T], object] | None = None,
     ) -> Operation:
@@ -120,7 +123,7 @@ class Checker:
         async def wait() -> None:
             await awaitable
 
-        return self.watch(name, Deferred.fromCoroutine(wait()), timeout)
+        return self.watch(name, Deferred.fromCoroutine(wait()), timeout=timeout)
 
     def watch_iteration(self, name: str, items: AsyncIterable[object]) -> Operation:
         """Iterate to the end, which may take until everything is closed."""
@@ -129,7 +132,7 @@ class Checker:
             async for _ in items:
                 pass
 
-        return self.watch(name, Deferred.fromCoroutine(iterate()), None)
+        return self.watch(name, Deferred.fromCoroutine(iterate()), timeout=None)
 
     def all_fired(self) -> bool:
         return all(operation.fired for operation in self.operations)

@@ -67,7 +67,7 @@ class Environment:
     def sleep(self, seconds: float) -> Deferred[None]:
         return deferLater(self.clock, seconds)
 
-    async def wait_until(self, condition: Callable[[], bool], timeout: float) -> bool:
+    async def wait_until(self, condition: Callable[[], bool], *, timeout: float) -> bool:
         """Wait for a condition that txserf or the agent should meet within *timeout* seconds."""
         return await wait_until(self.clock, condition, timeout + self.grace)
 
@@ -117,7 +117,7 @@ class RealEnvironment(Environment):
         for port in self._ports:
             await port.stopListening()
         # The clients have closed their connections, but the agent may take a moment longer.
-        await self.wait_until(lambda: not self.injector.relays, 5.0)
+        await self.wait_until(lambda: not self.injector.relays, timeout=5.0)
 
 
 def rpc_endpoint(agent: Agent) -> IStreamClientEndpoint:

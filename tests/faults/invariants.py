@@ -24,7 +24,12 @@ async def run_and_check(workload: Workload, steps: Sequence[str]) -> None:
     recorder = await EventRecorder.connect(env.agent, env.auth_key)
     try:
         workload.start()
-        checker.watch("start", workload.when_active(), None, lambda _: recorder.send_event(marker))
+        checker.watch(
+            "start",
+            workload.when_active(),
+            timeout=None,
+            on_success=lambda _: recorder.send_event(marker),
+        )
         await workload.run_steps(steps)
         env.injector.heal()
         await _check_recovery(workload, recorder, marker)
@@ -34,15 +39,15 @@ async def run_and_check(workload: Workload, steps: Sequence[str]) -> None:
         await workload.close()
         raise
 
-    checker.watch("close", workload.close(), CONNECT_TIMEOUT + 2.0)
-    await env.wait_until(checker.all_fired, 2 * RECONNECT_TIMEOUT)
+    checker.watch("close", workload.close(), timeout=CONNECT_TIMEOUT + 2.0)
+    await env.wait_until(checker.all_fired, timeout=2 * RECONNECT_TIMEOUT)
     checker.check_all_fired()
 
     # When the recorder receives its own event, it has also received all earlier ones.
     await _echo(workload, recorder, f"{marker}-end")
     if not recorder.lost:
         recorder.close()
-        await env.wait_until(lambda: recorder.lost, 2.0)
+        await env.wait_until(lambda: recorder.lost, timeout=2.0)
 
     _check_changes(workload, recorder)
     checker.violations += delivery_violations(workload.delivered, recorder.names, marker)
@@ -81,8 +86,8 @@ async def _check_recovery(workload: Workload, recorder: EventRecorder, marker: s
 
 
 async def _stream_delivers(workload: Workload, recorder: EventRecorder, event: str) -> bool:
-    recovery = workload.checker.watch("recovery", workload.when_active(), RECONNECT_TIMEOUT)
-    await workload.env.wait_until(lambda: recovery.fired > 0, RECONNECT_TIMEOUT + 2.0)
+    recovery = workload.checker.watch("recovery", workload.when_active(), timeout=RECONNECT_TIMEOUT)
+    await workload.env.wait_until(lambda: recovery.fired > 0, timeout=RECONNECT_TIMEOUT + 2.0)
     if recovery.outcome != "success":
         return False
 

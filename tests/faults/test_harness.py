@@ -8,6 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
+from tests.fakes import case
 from tests.faults.checker import SLACK, Checker
 from tests.faults.faults import Direction, Fault, FaultKind, Pipe
 from tests.faults.invariants import delivery_violations
@@ -67,7 +68,7 @@ class CheckerTests(SynchronousTestCase):
 
     def test_a_missing_or_late_result_is_a_violation(self) -> None:
         result: Deferred[None] = Deferred()
-        self.checker.watch("it", result, 1.0)
+        self.checker.watch("it", result, timeout=1.0)
         self.checker.check_timed_operations_fired()
         self.assertViolation("it never fired")
         self.clock.advance(1.1 + SLACK)
@@ -81,10 +82,11 @@ class CheckerTests(SynchronousTestCase):
             (txserf.SerfError("S3CRET"), "a key in the error of it"),
         ):
             failed: Deferred[None] = Deferred()
-            self.checker.watch("it", failed, 1.0)
+            self.checker.watch("it", failed, timeout=1.0)
             failed.errback(error)
-            self.assertEqual(bool(self.checker.violations), bool(violation))
-            self.assertViolation(violation)
+            with case(error):
+                self.assertEqual(bool(self.checker.violations), bool(violation))
+                self.assertViolation(violation)
 
 
 class TrafficLogTests(SynchronousTestCase):

@@ -103,18 +103,19 @@ class Workload(ABC):
             else:
                 self.checker.call(step, self.operations[step])
 
-        await self.env.wait_until(self.checker.timed_operations_fired, QUERY_LIMIT)
+        await self.env.wait_until(self.checker.timed_operations_fired, timeout=QUERY_LIMIT)
         self.checker.check_timed_operations_fired()
 
     def _track(
         self,
         name: str,
         deferred: Deferred[Any],
+        *,
         timeout: float,
         on_success: Callable[[Any], object] | None = None,
     ) -> None:
         """Watch an operation, and let `_cancel` choose it."""
-        operation = self.checker.watch(name, deferred, timeout, on_success)
+        operation = self.checker.watch(name, deferred, timeout=timeout, on_success=on_success)
         self._cancellable.append((deferred, operation))
 
     def _cancel(self) -> None:
@@ -193,7 +194,9 @@ class SerfWorkload(Workload):
 
     def start(self) -> None:
         self._events = self._serf.stream("user", gaps=True)
-        self.checker.watch("the main stream", Deferred.fromCoroutine(self._read_events()), None)
+        self.checker.watch(
+            "the main stream", Deferred.fromCoroutine(self._read_events()), timeout=None
+        )
         self._queries = self._serf.stream("query").add_callback(self._respond)
 
     def when_active(self) -> Deferred[Any]:
@@ -214,17 +217,19 @@ class SerfWorkload(Workload):
 
     def _respond(self, event: object) -> None:
         if isinstance(event, QueryEvent):
-            self._track("respond", event.respond(self._new_name().encode()), CALL_TIMEOUT)
+            self._track("respond", event.respond(self._new_name().encode()), timeout=CALL_TIMEOUT)
 
     def _call(self, name: str, call: Callable[..., Deferred[Any]]) -> None:
         timeout = self._random_timeout()
-        self._track(name, call(timeout=timeout), timeout)
+        self._track(name, call(timeout=timeout), timeout=timeout)
 
     def _send_event(self) -> None:
         name = self._new_event_name()
         timeout = self._random_timeout()
         sent = self._serf.event(name, self._random_payload(), coalesce=False, timeout=timeout)
-        self._track("event", sent, timeout, lambda _: self.confirmed.append(name))
+        self._track(
+            "event", sent, timeout=timeout, on_success=lambda _: self.confirmed.append(name)
+        )
 
     def _send_query(self, expect: int | None = None) -> None:
         timeout = None
@@ -247,7 +252,7 @@ class SerfWorkload(Workload):
         stream = self._serf.stream(event_filter)
         self._streams.append(stream)
         self.checker.watch_iteration("another stream", stream)
-        self.checker.watch("when_active", stream.when_active(), None)
+        self.checker.watch("when_active", stream.when_active(), timeout=None)
 
     def _open_monitor(self) -> None:
         def stop_at_random(line: object) -> None:
@@ -260,7 +265,7 @@ class SerfWorkload(Workload):
     def _stop_stream(self) -> None:
         if self._streams:
             stream = self._streams.pop(0)
-            self._track("stop", stream.stop(), CALL_TIMEOUT)
+            self._track("stop", stream.stop(), timeout=CALL_TIMEOUT)
 
 
 class ClientWorkload(Workload):
@@ -305,7 +310,7 @@ class ClientWorkload(Workload):
 
     def start(self) -> None:
         watching = self._main_client.stream(Type="user").add_callback(self._event_received).watch()
-        self.checker.watch("the main stream", watching.addCallback(_raise_if_refused), None)
+        self.checker.watch("the main stream", watching.addCallback(_raise_if_refused), timeout=None)
 
     def when_active(self) -> Deferred[Any]:
         # The agent answers this request only after it has registered the stream.
@@ -335,7 +340,7 @@ class ClientWorkload(Workload):
     def _request(self, name: str, queue_commands: Callable[[txserf.Client], txserf.Client]) -> None:
         timeout = self._random_timeout()
         client = queue_commands(self._random_client())
-        self._track(name, client.request(timeout=timeout), timeout)
+        self._track(name, client.request(timeout=timeout), timeout=timeout)
 
     def _send_event(self) -> None:
         name = self._new_event_name()
@@ -347,22 +352,22 @@ class ClientWorkload(Workload):
 
         client = self._random_client()
         client.event(Name=name, Payload=self._random_payload(), Coalesce=False)
-        self._track("event", client.request(timeout=timeout), timeout, confirm)
+        self._track("event", client.request(timeout=timeout), timeout=timeout, on_success=confirm)
 
     def _send_query(self) -> None:
         name = self._random_query_name()
         client = self._random_client().query(Name=name, Timeout=timedelta(seconds=0.3))
         if self._force_timeouts or self._rng.random() < 0.5:
-            self._track("query", client.request(timeout=1.0), 1.0)
+            self._track("query", client.request(timeout=1.0), timeout=1.0)
         else:
-            self._track("query", client.request(timeout=None), QUERY_LIMIT)
+            self._track("query", client.request(timeout=None), timeout=QUERY_LIMIT)
 
     def _watch(self) -> None:
         def stop(response: object) -> None:
             raise txserf.StopReceiveData
 
         client = self._random_client().stream(Type="user,query").add_callback(stop)
-        self.checker.watch("watch", client.watch(), None)
+        self.checker.watch("watch", client.watch(), timeout=None)
 
 
 def _queue_many_commands(client: txserf.Client) -> txserf.Client:

@@ -15,7 +15,7 @@ from txserf._core.serf.durable_stream import DurableStream
 
 
 class DetectionTests(ViewCase):
-    def record_isolation(self, size: int) -> list[bool]:
+    def record_isolation(self, *, size: int) -> list[bool]:
         """Return a list that receives the value of ``isolated`` at every change."""
         self.nodes = self.cluster(size)
         self.nodes.failure_detection = 5.0
@@ -28,14 +28,14 @@ class DetectionTests(ViewCase):
         return isolated
 
     def test_isolation_is_detected_at_the_first_failure_with_few_pings(self) -> None:
-        isolated = self.record_isolation(8)
+        isolated = self.record_isolation(size=8)
         self.nodes.partition(["n1"])
         self.run_for(60.0)
         self.assertEqual(isolated, [True] * 7)
         self.assertLess(self.query.call_count, 7)
 
     def test_one_of_three_is_isolated_with_the_low_score_of_a_real_agent(self) -> None:
-        isolated = self.record_isolation(3)
+        isolated = self.record_isolation(size=3)
         stats = {"agent": {"name": "n1"}, "serf": {"health_score": "2"}}
         self.patch(self.serf, "stats", lambda: succeed(stats))
         self.nodes.partition(["n1"])
@@ -43,7 +43,7 @@ class DetectionTests(ViewCase):
         self.assertEqual(isolated, [True] * 2)
 
     def test_isolation_ends_when_peers_return_despite_a_high_score(self) -> None:
-        isolated = self.record_isolation(3)
+        isolated = self.record_isolation(size=3)
         stats = {"agent": {"name": "n1"}, "serf": {"health_score": "7"}}
         self.patch(self.serf, "stats", lambda: succeed(stats))
 
@@ -68,20 +68,20 @@ class DetectionTests(ViewCase):
         self.assertGreater(view._trust, Trust.ISOLATED)
 
     def test_a_real_failure_is_reported_without_a_ping(self) -> None:
-        isolated = self.record_isolation(8)
+        isolated = self.record_isolation(size=8)
         self.nodes.fail("n8")
         self.run_for(10.0)
         self.assertEqual(isolated, [False])
         self.query.assert_not_called()
 
     def test_an_agent_in_a_minority_is_not_isolated(self) -> None:
-        isolated = self.record_isolation(8)
+        isolated = self.record_isolation(size=8)
         self.nodes.partition(["n1", "n2"])
         self.run_for(60.0)
         self.assertEqual(isolated, [False] * 6)
 
     def test_an_acknowledged_ping_is_trusted_for_30_seconds(self) -> None:
-        self.record_isolation(14)
+        self.record_isolation(size=14)
         stats = {"agent": {"name": "n1"}, "serf": {"health_score": "7"}}
         self.patch(self.serf, "stats", lambda: succeed(stats))
         for number in range(3, 15):

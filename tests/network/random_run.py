@@ -91,7 +91,7 @@ class Faults:
             finally:
                 events.terminate()
 
-    def choose(self, at_least: int, at_most: int) -> list[Node]:
+    def choose(self, *, at_least: int, at_most: int) -> list[Node]:
         return self.random.sample(self.lab.nodes, self.random.randint(at_least, at_most))
 
     def isolation(self) -> None:
@@ -103,7 +103,7 @@ class Faults:
         self.isolations[node].append((start, time.time()))
 
     def partition(self) -> None:
-        side = self.choose(2, 3)
+        side = self.choose(at_least=2, at_most=3)
         log(f"partition of {side}")
         self.lab.partition(side, ALL_TRAFFIC)
         time.sleep(self.random.uniform(1, 60))
@@ -115,18 +115,18 @@ class Faults:
         time.sleep(self.random.uniform(20, 40))
 
     def one_way_loss(self) -> None:
-        sources = self.choose(1, len(self.lab.nodes) - 1)
+        sources = self.choose(at_least=1, at_most=len(self.lab.nodes) - 1)
         log(f"one-way loss from {sources} to the others")
         self.lab.drop(sources, self.lab.others(sources), ALL_TRAFFIC)
         time.sleep(self.random.uniform(10, 50))
 
     def rolling_upgrade(self) -> None:
-        nodes = self.choose(4, len(self.lab.nodes))
+        nodes = self.choose(at_least=4, at_most=len(self.lab.nodes))
         log(f"rolling restart of {nodes}")
         self.lab.rolling_restart(nodes, signal.SIGINT, interval=self.random.uniform(0.5, 1.5))
 
     def crashes(self) -> None:
-        nodes = self.choose(1, 2)
+        nodes = self.choose(at_least=1, at_most=2)
         log(f"crash of {nodes}")
         for node in nodes:
             node.stop_agent()
@@ -135,7 +135,7 @@ class Faults:
             node.start_agent(join=self.lab.nodes)
 
     def restart_in_partition(self) -> None:
-        side = self.choose(2, 2)
+        side = self.choose(at_least=2, at_most=2)
         log(f"partition and restart of {side}")
         self.lab.partition(side)
         for node in side:

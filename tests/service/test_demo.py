@@ -21,7 +21,7 @@ class DemoTests(SynchronousTestCase):
         self.clock = Clock()
         self.lines: list[tuple[float, str]] = []
 
-    def run_demo(self, nodes: int, port: int | None = None) -> None:
+    def run_demo(self, *, nodes: int, port: int | None = None) -> None:
         cluster = make_cluster(nodes, self.clock)
         serf = Serf(cluster.endpoints(), reactor=self.clock)
         printer = EventPrinter(serf, self.write, as_text)
@@ -50,14 +50,14 @@ class DemoTests(SynchronousTestCase):
         raise reason
 
     def test_a_greeting_and_the_members_come_first(self) -> None:
-        self.run_demo(30)
+        self.run_demo(nodes=30)
         texts = [line for _, line in self.lines]
         self.assertIn("cluster of 30 agents.", texts[0])
         self.assertEqual([line.split()[0] for line in texts[2:32]], ["member"] * 30)
         self.assertRegex(texts[31], "^member web-12 .* role=web,version=2.4.0,zone=.$")
 
     def test_members_with_the_new_version_fail_until_the_old_one_is_deployed(self) -> None:
-        self.run_demo(30)
+        self.run_demo(nodes=30)
         events = [line.split() for at, line in self.lines if at > 0.5]
         while events[2][0] == "member-update":  # the deploy can take more than one poll
             events[1] += events.pop(2)[1:]
@@ -75,11 +75,11 @@ class DemoTests(SynchronousTestCase):
         for nodes, failing in ((1, 0), (3, 1)):
             with case(nodes):
                 self.lines.clear()
-                self.run_demo(nodes)
+                self.run_demo(nodes=nodes)
                 self.assertEqual(sum("member-failed" in line for _, line in self.lines), failing)
 
     def test_the_greeting_names_the_port(self) -> None:
-        self.run_demo(1, port=7373)
+        self.run_demo(nodes=1, port=7373)
         self.assertIn("1 agent.", self.lines[0][1])
         self.assertIn("txserf members -a 127.0.0.1:7373", self.lines[1][1])
 
