@@ -15,14 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.agents import (
-    HANG_TIMEOUT,
-    Agent,
-    cluster,
-    find_serf,
-    new_encrypt_key,
-    restart_dead_agents,
-)
+from tests.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
 from txserf import constant
 
 if TYPE_CHECKING:
@@ -34,7 +27,7 @@ ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
 #: Takes a reactor, and returns a function that sets its clock forward by some seconds.
 ControlTime = Callable[[Any], Callable[[float], None]]
 
-_AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "encrypted_agents", "shared_cluster"}
+_AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "shared_cluster"}
 _REAL = Path(__file__).parent / "real"
 _APPS = Path(__file__).parent / "apps"
 
@@ -121,13 +114,6 @@ def auth_agent() -> Iterator[Agent]:
     """One agent whose RPC needs a key: its ``rpc_auth``."""
     with cluster(1, rpc_auth=ODD_KEY) as (only,):
         yield only
-
-
-@pytest.fixture
-def encrypted_agents() -> Iterator[list[Agent]]:
-    """Two agents with encrypted gossip, as the key commands need it."""
-    with cluster(2, encrypt=new_encrypt_key()) as agents:
-        yield agents
 
 
 @pytest.fixture(scope="session")

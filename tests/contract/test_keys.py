@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.harness import Harness, RawClient, on_agents
+from tests.contract.harness import Harness, RawClient, Reply, on_agents
 
 KEY = base64.b64encode(b"k" * 32).decode()
 SHORT_KEY = base64.b64encode(b"k" * 16).decode()
@@ -34,8 +34,19 @@ def key_reply(
     }
 
 
+async def ask_all(client: RawClient, command: str, *body: Any) -> Reply:
+    """Repeat a key command until every node answers in time. The agent waits for only 1.6 s."""
+    for _ in range(60):
+        reply = await client.call(command, *body)
+        if reply.body["NumResp"] == reply.body["NumNodes"]:
+            return reply
+    raise AssertionError(f"a node does not answer: {reply}")
+
+
 async def list_keys(client: RawClient) -> dict[str, int]:
-    keys: dict[str, int] = (await client.check_call("list-keys"))["Keys"]
+    error, body = await ask_all(client, "list-keys")
+    assert error == ""
+    keys: dict[str, int] = body["Keys"]
     return keys
 
 
@@ -54,9 +65,9 @@ async def test_without_encryption_every_node_refuses(
 ) -> None:
     client = await shared.connect()
     if command == "list-keys":
-        reply = await client.call(command)
+        reply = await ask_all(client, command)
     else:
-        reply = await client.call(command, {"Key": KEY})
+        reply = await ask_all(client, command, {"Key": KEY})
     assert reply == (FAILED, key_reply(message=message, errors=2, keys=keys))
 
 
@@ -75,13 +86,13 @@ async def test_keys_are_installed_used_and_removed_on_all_nodes(encrypted: Harne
     remote = await encrypted.connect(1)
     (primary,) = await list_keys(client)
     assert (await client.check_call("stats"))["serf"]["encrypted"] == "true"
-    assert await client.call("install-key", {"Key": KEY}) == ("", key_reply())
-    assert await client.call("install-key", {"Key": KEY}) == ("", key_reply())
-    assert await client.call("install-key", {"Key": SHORT_KEY}) == ("", key_reply())
+    assert await ask_all(client, "install-key", {"Key": KEY}) == ("", key_reply())
+    assert await ask_all(client, "install-key", {"Key": KEY}) == ("", key_reply())
+    assert await ask_all(client, "install-key", {"Key": SHORT_KEY}) == ("", key_reply())
     assert await list_keys(remote) == {primary: 2, KEY: 2, SHORT_KEY: 2}
-    assert await remote.call("use-key", {"Key": KEY}) == ("", key_reply())
+    assert await ask_all(remote, "use-key", {"Key": KEY}) == ("", key_reply())
     for key in (primary, primary, SHORT_KEY):
-        assert await client.call("remove-key", {"Key": key}) == ("", key_reply()), key
+        assert await ask_all(client, "remove-key", {"Key": key}) == ("", key_reply()), key
     assert await list_keys(client) == {KEY: 2}
 
 
@@ -101,7 +112,7 @@ async def test_all_nodes_refuse_an_unusable_key(
     client = await encrypted.connect()
     if key == "the primary one":
         (key,) = await list_keys(client)
-    refused = await client.call(command, {"Key": key})
+    refused = await ask_all(client, command, {"Key": key})
     assert refused == (FAILED, key_reply(message=message, errors=2))
 
 

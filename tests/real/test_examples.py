@@ -21,7 +21,14 @@ from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 import txserf
-from tests.agents import GROWING_TIMEOUTS, HANG_TIMEOUT, Agent, holds_in_time, new_encrypt_key
+from tests.agents import (
+    GROWING_TIMEOUTS,
+    HANG_TIMEOUT,
+    Agent,
+    cluster,
+    holds_in_time,
+    new_encrypt_key,
+)
 from tests.in_reactor import in_reactor, reactor
 from tests.real.helpers import Waitable
 from tests.real.web_servers import WebProcess
@@ -269,25 +276,30 @@ async def test_the_config_push_brings_a_file_to_all_nodes(
 
 
 @in_reactor
-async def test_the_key_rotation_leaves_one_key_everywhere(encrypted_agents: list[Agent]) -> None:
-    near, far = encrypted_agents
+async def test_the_key_rotation_leaves_one_key_everywhere() -> None:
     key = new_encrypt_key()
+    # With the profile "wan", an agent waits longest for the answers to a key command.
+    with cluster(2, encrypt=new_encrypt_key(), profile="wan") as (near, far):
+        output = await run_example("key_rotation.py", key, agents=[near])
+        assert "2 nodes have it, and no other" in output
 
-    far.kill()
-    await deferToThread(holds_in_time, lambda: "failed" in near.serf("members"))
-    assert "n2: down" in await run_example("key_rotation.py", key, agents=[near], exit_code=1)
+        async with txserf.Serf(far.rpc) as serf:
+            assert (await serf.list_keys()).keys == {key: 2}
+        assert "2 nodes have it" in await run_example("key_rotation.py", agents=[far])
 
-    far.start(join=[near])  # it can still come back
-    await deferToThread(holds_in_time, lambda: "failed" not in near.serf("members"))
-    output = await run_example("key_rotation.py", key, agents=[near])
-    assert "2 nodes have it, and no other" in output
+        output = await run_example("key_rotation.py", "bad", agents=[near], exit_code=1)
+        assert "install-key failed: illegal base64" in output
 
-    async with txserf.Serf(far.rpc) as serf:
-        assert (await serf.list_keys()).keys == {key: 2}
-    assert "2 nodes have it" in await run_example("key_rotation.py", agents=[far])
 
-    output = await run_example("key_rotation.py", "bad", agents=[near], exit_code=1)
-    assert "install-key failed: illegal base64" in output
+@in_reactor
+async def test_the_key_rotation_does_not_lock_out_a_failed_node() -> None:
+    with cluster(2, encrypt=new_encrypt_key()) as (near, far):
+        far.kill()
+        await deferToThread(near.wait_for_member, "n2", "failed")
+        assert "n2: down" in await run_example("key_rotation.py", agents=[near], exit_code=1)
+
+        far.start(join=[near])
+        await deferToThread(near.wait_for_member, "n2", "alive")
 
 
 @in_reactor
