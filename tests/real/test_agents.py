@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import accepts, find_setpriv, holds_in_time, serf_binary
+from tests.agents import accepts, find_setpriv, free_ports, holds_in_time, serf_binary
 
 ROOT = Path(__file__).parents[2]
 
@@ -47,6 +47,14 @@ def test_the_command_finds_serf_and_the_cluster(
     assert program.returncode == 7
     assert "name = n1" in output
     assert "members = 1" in output
+
+
+def test_another_process_does_not_choose_a_port_that_was_chosen() -> None:
+    """The port is free while its agent restarts."""
+    (port,) = free_ports(1)
+    program = f"from tests.agents import _reserve; print(_reserve({port}))"
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True)
+    assert output == "False\n"
 
 
 TESTS_WITH_A_CRASH = """
