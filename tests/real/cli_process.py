@@ -30,12 +30,12 @@ def environment(extra: Mapping[str, str] = MappingProxyType({})) -> dict[str, st
 
 
 def txserf(
-    *argv: str, exit_code: int = 0, environ: Mapping[str, str] = MappingProxyType({})
+    *argv: str, exit_code: int | None = 0, environ: Mapping[str, str] = MappingProxyType({})
 ) -> subprocess.CompletedProcess[str]:
     """
     Run a command with pipes.
 
-    :param exit_code: the expected exit code.
+    :param exit_code: the expected exit code, or None for any.
     :param environ: additional environment variables.
     """
     result = subprocess.run(
@@ -47,7 +47,8 @@ def txserf(
         timeout=HANG_TIMEOUT,
     )
     assert "Traceback" not in result.stderr, result.stderr
-    assert result.returncode == exit_code, (result.returncode, result.stdout, result.stderr)
+    if exit_code is not None:
+        assert result.returncode == exit_code, (result.returncode, result.stdout, result.stderr)
     return result
 
 

@@ -17,7 +17,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
+from tests.agents import GROWING_TIMEOUTS, HANG_TIMEOUT, Agent, cluster, holds_in_time
 from tests.real.cli_process import ROOT, TXSERF, environment, has_output, in_terminal, piped, txserf
 
 # -- the cluster
@@ -38,9 +38,14 @@ def test_an_operator_finds_and_removes_a_silent_web_server() -> None:
     tags = [{"role": "web"}] * 2
     script = "query:restart=test $SERF_SELF_NAME = n1 && echo done"
     with cluster(2, tags=tags, event_handlers=[script]) as (near, far):
-        query = ["query", "restart", "role=web", "--timeout", "0.5", "-a", near.rpc]
+        query = ["query", "restart", "role=web", "-a", near.rpc]
         summary = "txserf: 1 of 2 answered; no answer from n2 (acknowledged); waited"
-        assert holds_in_time(lambda: summary in txserf(*query, exit_code=3).stderr)
+        for timeout in GROWING_TIMEOUTS:
+            result = txserf(*query, f"--timeout={timeout}", exit_code=None)
+            if summary in result.stderr:
+                break
+        assert summary in result.stderr
+        assert result.returncode == 3
         assert txserf("leave", "-a", far.rpc).stdout == "n2 has left\n"
 
 
