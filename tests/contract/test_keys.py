@@ -35,7 +35,7 @@ def key_reply(
 
 
 async def ask_all(client: RawClient, command: str, *body: Any) -> Reply:
-    """Repeat a key command until every node answers in time. The agent waits for only 1.6 s."""
+    """Repeat a key command until all nodes answer in time: 1.6 s with the profile ``local``."""
     for _ in range(60):
         reply = await client.call(command, *body)
         if reply.body["NumResp"] == reply.body["NumNodes"]:

@@ -43,7 +43,7 @@ class Environment:
     :ivar auth_key: the key of the agent's RPC, or None.
     :ivar hosts: two hosts for the same agent, so that a failover does not change the events.
     :ivar unused_address: a gossip address at which no agent listens.
-    :ivar grace: seconds by which anything may be late, because the machine is busy.
+    :ivar grace: seconds that a busy machine may lose during the whole run.
     """
 
     hosts: list[txserf.Host]
@@ -58,6 +58,7 @@ class Environment:
         auth_key: str | None,
     ) -> None:
         self.clock = clock
+        self._started_at = clock.seconds()
         self.agent = agent
         self.auth_key = auth_key
         self.traffic = TrafficLog()
@@ -67,9 +68,13 @@ class Environment:
     def sleep(self, seconds: float) -> Deferred[None]:
         return deferLater(self.clock, seconds)
 
-    async def wait_until(self, condition: Callable[[], bool], *, timeout: float) -> bool:
-        """Wait for a condition that txserf or the agent should meet within *timeout* seconds."""
-        return await wait_until(self.clock, condition, timeout + self.grace)
+    @property
+    def grace_left(self) -> float:
+        return max(0.0, self._started_at + self.grace - self.clock.seconds())
+
+    async def wait_with_grace(self, condition: Callable[[], bool], *, timeout: float) -> bool:
+        """Wait for a condition that has to hold after *timeout* seconds, plus `grace_left`."""
+        return await wait_until(self.clock, condition, timeout + self.grace_left)
 
 
 class MemoryEnvironment(Environment):
@@ -117,7 +122,7 @@ class RealEnvironment(Environment):
         for port in self._ports:
             await port.stopListening()
         # The clients have closed their connections, but the agent may take a moment longer.
-        await self.wait_until(lambda: not self.injector.relays, timeout=5.0)
+        await self.wait_with_grace(lambda: not self.injector.relays, timeout=5.0)
 
 
 def rpc_endpoint(agent: Agent) -> IStreamClientEndpoint:

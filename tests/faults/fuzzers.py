@@ -139,7 +139,7 @@ def fuzz_client(seed: str) -> Report:
         workload.start()
         await workload.run_steps(steps)
         checker.watch("close", workload.close(), timeout=CONNECT_TIMEOUT + 2.0)
-        await env.wait_until(checker.all_fired, timeout=RECONNECT_TIMEOUT)
+        await env.wait_with_grace(checker.all_fired, timeout=RECONNECT_TIMEOUT)
         checker.check_all_fired()
 
     return run_in_memory(f"{api}, hostile agent, seed {seed}", checker, env, scenario())
@@ -232,13 +232,13 @@ def fuzz_embedded_agent(seed: str) -> Report:
             await env.sleep(rng.choice((0.0, 0.01, 1.0)))
 
         members = checker.watch("members", serf.members(timeout=5.0), timeout=5.0)
-        await env.wait_until(checker.all_fired, timeout=10.0)
+        await env.wait_with_grace(checker.all_fired, timeout=10.0)
         if members.outcome != "success":
             checker.add_violation(f"the next client got {members.outcome}")
 
         client.transport.loseConnection()
         checker.watch("close", serf.close(), timeout=1.0)
-        await env.wait_until(lambda: client.lost and checker.all_fired(), timeout=10.0)
+        await env.wait_with_grace(lambda: client.lost and checker.all_fired(), timeout=10.0)
         checker.check_all_fired()
 
     return run_in_memory(f"hostile client, seed {seed}", checker, env, scenario())

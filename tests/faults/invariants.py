@@ -40,14 +40,14 @@ async def run_and_check(workload: Workload, steps: Sequence[str]) -> None:
         raise
 
     checker.watch("close", workload.close(), timeout=CONNECT_TIMEOUT + 2.0)
-    await env.wait_until(checker.all_fired, timeout=2 * RECONNECT_TIMEOUT)
+    await env.wait_with_grace(checker.all_fired, timeout=2 * RECONNECT_TIMEOUT)
     checker.check_all_fired()
 
     # When the recorder receives its own event, it has also received all earlier ones.
     await _echo(workload, recorder, f"{marker}-end")
     if not recorder.lost:
         recorder.close()
-        await env.wait_until(lambda: recorder.lost, timeout=2.0)
+        await env.wait_with_grace(lambda: recorder.lost, timeout=2.0)
 
     _check_changes(workload, recorder)
     checker.violations += delivery_violations(workload.delivered, recorder.names, marker)
@@ -73,21 +73,22 @@ async def _echo(workload: Workload, recorder: EventRecorder, event: str) -> bool
 
 
 async def _check_recovery(workload: Workload, recorder: EventRecorder, marker: str) -> None:
-    clock = workload.env.clock
-    end_of_grace = clock.seconds() + workload.env.grace
     # Open connections can still have faults ahead of them, so try more than once.
     for attempt in itertools.count(1):
         delivered = await _stream_delivers(workload, recorder, f"{marker}-last-{attempt}")
-        if delivered or recorder.lost or workload.checker.agent_failure:
+        if delivered:
             return
-        if attempt >= 3 and clock.seconds() >= end_of_grace:
+        if recorder.lost or workload.checker.agent_failure:
+            return  # The agent itself has failed, which `_echo` reports.
+        if attempt >= 3 and not workload.env.grace_left:
             break
+        await workload.env.sleep(0.1)  # an attempt can fail without any wait
     workload.checker.add_violation("the stream did not recover, or delivers nothing")
 
 
 async def _stream_delivers(workload: Workload, recorder: EventRecorder, event: str) -> bool:
     recovery = workload.checker.watch("recovery", workload.when_active(), timeout=RECONNECT_TIMEOUT)
-    await workload.env.wait_until(lambda: recovery.fired > 0, timeout=RECONNECT_TIMEOUT + 2.0)
+    await workload.env.wait_with_grace(lambda: recovery.fired > 0, timeout=RECONNECT_TIMEOUT + 2.0)
     if recovery.outcome != "success":
         return False
 

@@ -103,7 +103,7 @@ class Workload(ABC):
             else:
                 self.checker.call(step, self.operations[step])
 
-        await self.env.wait_until(self.checker.timed_operations_fired, timeout=QUERY_LIMIT)
+        await self.env.wait_with_grace(self.checker.timed_operations_fired, timeout=QUERY_LIMIT)
         self.checker.check_timed_operations_fired()
 
     def _track(

@@ -49,7 +49,8 @@ def member_handlers(lab: Lab) -> None:
     lab.partition([n1], ALL_TRAFFIC)
     n1.stop_agent()
     wait_until(lambda: "n1" not in n2.alive())
-    wait_until(lambda: "Received event: member-failed" in n2.log("agent.log"))  # txserf misses it
+    # A client that relied on this event would never learn about the failure.
+    wait_until(lambda: "Received event: member-failed" in n2.log("agent.log"))
     lab.heal()
     wait_until(lambda: "n1" in n1.handled("member-failed"))
 

@@ -50,7 +50,7 @@ def test_the_command_finds_serf_and_the_cluster(
 
 
 def test_another_process_does_not_choose_a_port_that_was_chosen() -> None:
-    """The port is free while its agent restarts."""
+    """Otherwise, another worker could take the port while its agent restarts."""
     (port,) = free_ports(1)
     program = f"from tests.agents import _reserve; print(_reserve({port}))"
     output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True)

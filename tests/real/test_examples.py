@@ -285,7 +285,7 @@ async def test_the_key_rotation_leaves_one_key_everywhere() -> None:
 
         async with txserf.Serf(far.rpc) as serf:
             assert (await serf.list_keys()).keys == {key: 2}
-        assert "2 nodes have it" in await run_example("key_rotation.py", agents=[far])
+        assert "2 nodes have it" in await run_example("key_rotation.py", key, agents=[far])
 
         output = await run_example("key_rotation.py", "bad", agents=[near], exit_code=1)
         assert "install-key failed: illegal base64" in output

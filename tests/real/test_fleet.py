@@ -220,7 +220,8 @@ def a_killed_backend_leaves_the_load_balancer(
 
 def a_key_rotation_refuses_while_a_node_is_down(fleet: list[Machine]) -> None:
     first, second, last = fleet
-    second.agent.stop()  # it would have to answer each key command within 1.6 s
+    # Let n2 leave, because on a busy machine it may miss the 1.6 s limit of a key command.
+    second.agent.stop()
     first.agent.wait_for_member("n2", "left")
     last.agent.kill()
     first.agent.wait_for_member("n3", "failed")
