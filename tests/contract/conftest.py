@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agents import new_encrypt_key
+from tests.agents import PATIENT_PROFILE, new_encrypt_key
 from tests.contract.harness import EmbeddedBackend, Harness, RealBackend
 
 BACKENDS = [
@@ -31,7 +31,7 @@ def _run_agents(
 
 @pytest.fixture(params=BACKENDS)
 def single(request: pytest.FixtureRequest) -> Iterator[Harness]:
-    yield from _run_agents(request, [{}])
+    yield from _run_agents(request, [{}], profile=PATIENT_PROFILE)
 
 
 @pytest.fixture(params=BACKENDS)
@@ -52,7 +52,8 @@ def encrypted(request: pytest.FixtureRequest) -> Iterator[Harness]:
 
 @pytest.fixture(params=BACKENDS, scope="session")
 def _shared(request: pytest.FixtureRequest) -> Iterator[Harness]:
-    yield from _run_agents(request, [{"role": "web", "dc": "east"}, {"role": "db"}])
+    tags = [{"role": "web", "dc": "east"}, {"role": "db"}]
+    yield from _run_agents(request, tags, profile=PATIENT_PROFILE)
 
 
 @pytest.fixture(params=BACKENDS, scope="session")

@@ -14,7 +14,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 
 import txserf
-from tests.agents import GROWING_TIMEOUTS, Agent, cluster
+from tests.agents import GROWING_TIMEOUTS, PATIENT_PROFILE, Agent, cluster
 from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen
@@ -33,16 +33,18 @@ def short_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def stranger(tmp_path: Path) -> Iterator[Agent]:
-    """An agent that has joined no other."""
-    stranger = Agent("stranger", tmp_path)
-    stranger.start()
-    yield stranger
-    stranger.kill()
+def separate_agents(tmp_path: Path) -> Iterator[list[Agent]]:
+    """The agents ``n1`` and ``stranger``, which have not joined each other."""
+    with cluster(1, profile=PATIENT_PROFILE) as (agent,):
+        stranger = Agent("stranger", tmp_path, profile=PATIENT_PROFILE)
+        stranger.start()
+        yield [agent, stranger]
+        stranger.kill()
 
 
 @in_reactor
-async def test_a_node_joins_fails_leaves_and_is_reaped(agent: Agent, stranger: Agent) -> None:
+async def test_a_node_joins_fails_leaves_and_is_reaped(separate_agents: list[Agent]) -> None:
+    agent, stranger = separate_agents
     async with txserf.Serf(agent.rpc) as serf:
         events = serf.stream("member-join,member-failed,member-leave,member-reap")
         await events.when_active()
