@@ -12,7 +12,7 @@ from twisted.internet.task import Clock, deferLater
 from twisted.python.failure import Failure
 
 import txserf
-from tests.agents import HANG_TIMEOUT, Agent
+from tests.agents import Agent
 from tests.faults.proxy import FaultInjector, FaultPlan, FaultProxy
 from tests.faults.recorders import TrafficLog
 from tests.in_reactor import reactor
@@ -107,7 +107,9 @@ class MemoryEnvironment(Environment):
 class RealEnvironment(Environment):
     """A real agent, behind a proxy with two TCP ports."""
 
-    grace = HANG_TIMEOUT  # only the runs under a Clock check how long things take
+    # Only the runs under a Clock check how long things take. With a longer grace, a run that hangs
+    # would reach the test's time limit before it reports its violations.
+    grace = 60.0
 
     def __init__(self, plan: FaultPlan, agent: Agent) -> None:
         super().__init__(reactor, plan, rpc_endpoint(agent), agent.rpc_auth)
