@@ -280,12 +280,13 @@ async def test_the_key_rotation_leaves_one_key_everywhere() -> None:
     key = new_encrypt_key()
     # With the profile "wan", an agent waits longest for the answers to a key command.
     with cluster(2, encrypt=new_encrypt_key(), profile="wan") as (near, far):
+        near.serf("keys", f"-install={key}")  # as a run that has failed after its first step
         output = await run_example("key_rotation.py", key, agents=[near])
         assert "2 nodes have it, and no other" in output
 
         async with txserf.Serf(far.rpc) as serf:
             assert (await serf.list_keys()).keys == {key: 2}
-        assert "2 nodes have it" in await run_example("key_rotation.py", key, agents=[far])
+        assert "2 nodes have it" in await run_example("key_rotation.py", agents=[far])
 
         output = await run_example("key_rotation.py", "bad", agents=[near], exit_code=1)
         assert "install-key failed: illegal base64" in output
