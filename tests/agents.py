@@ -55,9 +55,6 @@ _agent_scripts._MAX_WAIT = {10 * HANG_TIMEOUT}  # longer than pytest's limit for
 #: Seconds for a query that must get some answers, and then run into its timeout. No single value
 #: is both short and safe, because gossip may be late or lost.
 GROWING_TIMEOUTS = (0.5, 1, 2, 4, 8, 16, 32)
-#: For agents whose join must succeed. It may take 10 s, and only 1 s with our default, "local".
-#: However, these agents need more time to detect a failure.
-PATIENT_PROFILE = "lan"
 # Outgoing connections use higher ports, so these are still free when an agent restarts.
 _PORTS = range(20000, 32000)
 # An agent prints this once both of its ports listen.

@@ -15,14 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.agents import (
-    HANG_TIMEOUT,
-    PATIENT_PROFILE,
-    Agent,
-    cluster,
-    find_serf,
-    restart_dead_agents,
-)
+from tests.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
 from txserf import constant
 
 if TYPE_CHECKING:
@@ -126,7 +119,8 @@ def auth_agent() -> Iterator[Agent]:
 @pytest.fixture(scope="session")
 def shared_cluster() -> Iterator[list[Agent]]:
     """Two agents for tests that change nothing: ``n1`` with role web, ``n2`` with role db."""
-    with cluster(2, tags=[{"role": "web"}, {"role": "db"}], profile=PATIENT_PROFILE) as agents:
+    # With the profile "lan", a join may take 10 s instead of 1 s.
+    with cluster(2, tags=[{"role": "web"}, {"role": "db"}], profile="lan") as agents:
         yield agents
 
 

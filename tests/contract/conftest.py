@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agents import PATIENT_PROFILE, new_encrypt_key
+from tests.agents import new_encrypt_key
 from tests.contract.harness import EmbeddedBackend, Harness, RealBackend
 
 BACKENDS = [
@@ -31,7 +31,8 @@ def _run_agents(
 
 @pytest.fixture(params=BACKENDS)
 def single(request: pytest.FixtureRequest) -> Iterator[Harness]:
-    yield from _run_agents(request, [{}], profile=PATIENT_PROFILE)
+    # With the profile "lan", a join may take 10 s instead of 1 s.
+    yield from _run_agents(request, [{}], profile="lan")
 
 
 @pytest.fixture(params=BACKENDS)
@@ -53,7 +54,7 @@ def encrypted(request: pytest.FixtureRequest) -> Iterator[Harness]:
 @pytest.fixture(params=BACKENDS, scope="session")
 def _shared(request: pytest.FixtureRequest) -> Iterator[Harness]:
     tags = [{"role": "web", "dc": "east"}, {"role": "db"}]
-    yield from _run_agents(request, tags, profile=PATIENT_PROFILE)
+    yield from _run_agents(request, tags, profile="lan")  # for joins, as in `single`
 
 
 @pytest.fixture(params=BACKENDS, scope="session")

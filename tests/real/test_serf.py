@@ -14,7 +14,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 
 import txserf
-from tests.agents import GROWING_TIMEOUTS, PATIENT_PROFILE, Agent, cluster
+from tests.agents import GROWING_TIMEOUTS, Agent, cluster
 from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen
@@ -35,8 +35,9 @@ def short_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def separate_agents(tmp_path: Path) -> Iterator[list[Agent]]:
     """The agents ``n1`` and ``stranger``, which have not joined each other."""
-    with cluster(1, profile=PATIENT_PROFILE) as (agent,):
-        stranger = Agent("stranger", tmp_path, profile=PATIENT_PROFILE)
+    # With the profile "lan", a join may take 10 s instead of 1 s.
+    with cluster(1, profile="lan") as (agent,):
+        stranger = Agent("stranger", tmp_path, profile="lan")
         stranger.start()
         yield [agent, stranger]
         stranger.kill()
