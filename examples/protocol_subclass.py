@@ -23,7 +23,7 @@ class EventPrinter(txserf.SerfProtocol):
     def connectionMade(self) -> None:
         # Every connection has a new protocol, so this subscribes again after a failover.
         subscribed = self.call("stream", {"Type": "user"}, on_record=self.event_received)
-        subscribed.addCallback(lambda reply: show(reply.error or f"subscribed to {self.host}"))
+        subscribed.addCallback(lambda reply: show(f"subscribed to {self.host}"))
         subscribed.addErrback(lambda failure: show(failure.getErrorMessage()))
 
     def event_received(self, record: Mapping[str, Any]) -> None:

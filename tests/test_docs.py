@@ -24,7 +24,6 @@ from tests.apps.program import run_program
 from txserf import constant, embedded
 from txserf._app.cli.main import PROGRAM
 from txserf._core.client.requests import Request
-from txserf._core.connection.exchange import Reply
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
@@ -257,13 +256,13 @@ def test_every_public_name_has_a_reference_under_that_name() -> None:
 
 
 def test_classes_described_by_hand_have_exactly_those_attributes() -> None:
-    """`Reply` and `Request` are not public names, so the reference describes them by hand."""
+    """`Request` is not a public name, so the reference describes it by hand."""
     class_directive = re.compile(r"^\.\. py:class:: (\w+)\n((?:   .*\n|\n)+)", re.MULTILINE)
     described = {}
     for page in DOCS.rglob("*.rst"):
         for name, text in class_directive.findall(page.read_text()):
             described[name] = re.findall(r"^   \.\. py:attribute:: (\w+)", text, re.MULTILINE)
-    assert described == {"Reply": [*Reply._fields], "Request": [*Request.__struct_fields__]}
+    assert described == {"Request": [*Request.__struct_fields__]}
 
 
 def test_every_constant_is_documented() -> None:

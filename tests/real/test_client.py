@@ -76,14 +76,14 @@ async def test_a_factory_reconnects_with_connect_tcp(
     factory = SerfClientFactory()
     reactor.connectTCP(host, int(port), factory)
     protocol = await factory.when_connected()
-    assert (await protocol.call("members")).error == ""
+    assert (await protocol.call("members")).body
 
     agent.kill()
     await fails(protocol.call("members"), txserf.ConnectionLost)
 
     agent.start()
     protocol = await factory.when_connected()
-    assert (await protocol.call("members")).error == ""
+    assert (await protocol.call("members")).body
     await factory.disconnect()
 
 

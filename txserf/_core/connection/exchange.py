@@ -9,10 +9,11 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from txserf import constant
+from txserf._core.rpc import codec
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
-from txserf.errors import RpcError, SerfError
+from txserf.errors import ProtocolError, RpcError, SerfError
 
 _log = Logger(namespace="txserf.connection")
 
@@ -108,10 +109,14 @@ class Exchange:
 
 
 class Reply(NamedTuple):
-    """A reply: the two fields of its header, and its body or None."""
+    """
+    The result of `SerfProtocol.call`, a named tuple.
+
+    :ivar seq: the :term:`Seq` of the request. ``stop`` takes it to end a stream.
+    :ivar body: a dict with Serf's own names, or None if the reply has no body.
+    """
 
     seq: int
-    error: str
     body: Mapping[str, Any] | None
 
     def __repr__(self) -> str:
@@ -120,16 +125,16 @@ class Reply(NamedTuple):
         if self.body is not None:
             fields = ", ".join(f"{name!r}: ..." for name in self.body)
             body = "{" + fields + "}"
-        return f"Reply(seq={self.seq}, error={self.error!r}, body={body})"
+        return f"Reply(seq={self.seq}, body={body})"
 
 
 class RawCall(Exchange):
     """
-    An exchange that returns the reply unchanged, for `SerfProtocol.call`.
+    An exchange that returns the body of its reply unchanged, for `SerfProtocol.call`.
 
     :param on_record: the callback for every record, a dict.
     :param on_cancel: called with this exchange if its Deferred is cancelled.
-    :ivar result: a Deferred of the `Reply`.
+    :ivar result: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses.
     """
 
     _records: CallbackChain[Mapping[str, Any]] | None = None
@@ -152,7 +157,17 @@ class RawCall(Exchange):
 
     def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
         assert self.seq is not None
-        self.result.callback(Reply(self.seq, error, body))
+        if error:
+            self.result.errback(self._refusal(error, body))
+        else:
+            self.result.callback(Reply(self.seq, body))
+
+    def _refusal(self, error: str, body: Mapping[str, Any] | None) -> SerfError:
+        message = self.command.redact_message(error, self.values)
+        try:
+            return self.command.make_error(message, None if body is None else codec.pack(body))
+        except ProtocolError as decode_error:
+            return ProtocolError(f"{self.command.name}: {decode_error}")
 
     def records_received(self, *bodies: Mapping[str, Any]) -> None:
         if self._records is not None:

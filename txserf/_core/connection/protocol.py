@@ -46,6 +46,7 @@ from txserf.errors import (
     Overloaded,
     ProtocolError,
     RequestTimeout,
+    RpcError,
     SerfError,
 )
 
@@ -202,17 +203,17 @@ class SerfProtocol(Protocol):
 
         try:
             for call in self._handshake_calls:
-                error = (await call.result).error
-                if error:
-                    raise self._handshake_error(call.command, error)
+                await call.result
+        except RpcError as refusal:
+            raise self._handshake_error(refusal) from None
         finally:
             for call in self._handshake_calls:  # after the first error, nobody awaits the rest
                 call.result.addErrback(lambda _: None)
         self._cancel_timer()
 
-    def _handshake_error(self, command: Command, error: str) -> SerfError:
-        message = commands.AUTH.redact_message(error, {"AuthKey": self.auth_key})
-        if command is commands.HANDSHAKE:
+    def _handshake_error(self, refusal: RpcError) -> SerfError:
+        message = commands.AUTH.redact_message(refusal.message, {"AuthKey": self.auth_key})
+        if refusal.command == commands.HANDSHAKE.name:
             return ProtocolError(f"{self.host} refused the handshake: {message}")
         return AuthenticationError(f"{self.host} refused the RPC key: {message}", host=self.host)
 
@@ -236,11 +237,11 @@ class SerfProtocol(Protocol):
             If it returns a Deferred or is a coroutine function, the next record waits. Beyond
             `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a
             warning. Exceptions are logged.
-        :returns: a Deferred of the `Reply`, whose ``error`` contains the agent's error. It fails
-            with `RequestTimeout`, `AuthenticationError`, `ProtocolError`, `Disconnected`,
-            `ConnectionLost` or `Overloaded`. If you cancel it before the reply, the connection
-            remains usable and a stream is stopped. To end an open stream, call ``stop`` with the
-            ``seq`` of its reply.
+        :returns: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses the
+            command, or with `RequestTimeout`, `AuthenticationError`, `ProtocolError`,
+            `Disconnected`, `ConnectionLost` or `Overloaded`. If you cancel it before the reply, the
+            connection remains usable and a stream is stopped. To end an open stream, call ``stop``
+            with the ``seq`` of its reply.
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
         command = _find_command(command)

@@ -16,12 +16,11 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.exchange import Exchange, RawCall
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.rpc import codec, commands
-from txserf._core.rpc.commands import Command
 from txserf._core.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
-from txserf.errors import ConnectionLost, SerfError
+from txserf.errors import ConnectionLost, RpcError, SerfError
 
 _NO_CHANGE: Mapping[str, Any] = {"Tags": {}, "DeleteTags": ()}
 
@@ -73,12 +72,12 @@ async def _send_changes(
     if is_plain or values != _NO_CHANGE:
         for change in changes:
             change.connection = connection
-        error = (await _call(connection, commands.TAGS, values, changes[0].seq)).error
+        error = await _send_tags(connection, values, changes[0].seq)
     if error == TAGS_TOO_LARGE:
         # The agent has already written the refused tags to its -tags-file, and could not restart.
         # Let it rewrite the file before the caller sees the error, because the program may exit.
         with suppress(SerfError):
-            await _call(connection, commands.TAGS, _NO_CHANGE)
+            await _send_tags(connection, _NO_CHANGE)
     elif withdrawn:
         await _repeat_lost_withdrawal(connection, withdrawn, reactor)
 
@@ -104,11 +103,13 @@ async def _repeat_lost_withdrawal(
         remaining = [tag for tag, value in withdrawn.items() if node_tags.get(tag) == value]
         if not remaining:
             return
-        await _call(connection, commands.TAGS, {"Tags": {}, "DeleteTags": remaining})
+        await _send_tags(connection, {"Tags": {}, "DeleteTags": remaining})
 
 
 async def _read_tags(connection: Multiplexer) -> Mapping[str, str]:
-    reply = await _call(connection, commands.STATS, {})
+    call = RawCall(commands.STATS, {})
+    connection.send([call])
+    reply = await call.result
     stats: Mapping[str, Mapping[str, str]] = commands.STATS.decode(codec.pack(reply.body))
     return stats.get("tags", {})
 
@@ -135,10 +136,15 @@ def _merge(
     return {"Tags": added, "DeleteTags": deleted}, refused
 
 
-async def _call(
-    connection: Multiplexer, command: Command, values: Mapping[str, Any], seq: int | None = None
-) -> Reply:
-    call = RawCall(command, values)
+async def _send_tags(
+    connection: Multiplexer, values: Mapping[str, Any], seq: int | None = None
+) -> str:
+    """Send ``tags``, and return the agent's error or an empty string."""
+    call = RawCall(commands.TAGS, values)
     call.seq = seq
     connection.send([call])
-    return await call.result
+    try:
+        await call.result
+    except RpcError as refusal:
+        return refusal.message
+    return ""
