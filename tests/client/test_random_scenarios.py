@@ -30,7 +30,7 @@ from tests.fakes import (
 from tests.properties import given, settings
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response
-from txserf._core.rpc.model import KeyReply
+from txserf._core.rpc.model import KeyReply, to_wire
 from txserf.errors import SerfError, StopReceiveData
 
 #: The body of each reply that has one, and the records that follow it.
@@ -38,7 +38,7 @@ REPLY_BODIES: dict[str, list[dict[str, Any]]] = {
     "members": [NO_MEMBERS],
     "members-filtered": [NO_MEMBERS],
     "join": [{"Num": 1}],
-    "list-keys": [KeyReply()._to_wire()],
+    "list-keys": [to_wire(KeyReply())],
     "stream": [user_event()],
     "monitor": [{"Log": "a line"}],
     "query": [answer("n1"), DONE],

@@ -24,7 +24,7 @@ from zope.interface import implementer
 from tests.fakes import Endpoint, case
 from tests.properties import given
 from txserf import Client, InvalidRequest, Serf, constant
-from txserf._core.connection.hosts import Host, Hosts, parse_hosts
+from txserf._core.connection.hosts import Host, Hosts, make_endpoint, parse_hosts
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import InvalidHostURL
 
@@ -216,7 +216,7 @@ class HostTests(SynchronousTestCase):
             ("db.example", HostnameEndpoint),
         ):
             with case(address, endpoint_type):
-                self.assertIsInstance(Host(address)._make_endpoint(reactor, 5.0), endpoint_type)
+                self.assertIsInstance(make_endpoint(Host(address), reactor, 5.0), endpoint_type)
 
 
 class AuthKeyTests(SynchronousTestCase):

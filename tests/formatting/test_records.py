@@ -14,7 +14,16 @@ from tests.cli.cli_case import Terminal
 from tests.fakes import case
 from txserf._app.formatting.console import Console
 from txserf._app.formatting.records import as_json, as_text, line_format
-from txserf._core.rpc.model import Answer, Gap, LogLine, Member, MemberEvent, QueryEvent, UserEvent
+from txserf._core.rpc.model import (
+    Answer,
+    Gap,
+    LogLine,
+    Member,
+    MemberEvent,
+    QueryEvent,
+    UserEvent,
+    parse_log_line,
+)
 
 WEB = Member.new("n1", "10.0.0.1", tags={"role": "web"})
 
@@ -56,7 +65,7 @@ class TextTests(SynchronousTestCase):
 
     def test_a_log_line_is_shown_whole(self) -> None:
         line = "2026/11/24 00:47:08 [INFO] agent: Serf agent starting"
-        self.assertEqual(as_text(LogLine._parse(line)), f"log {line}")
+        self.assertEqual(as_text(parse_log_line(line)), f"log {line}")
 
     def test_control_characters_are_escaped(self) -> None:
         self.assertEqual(
@@ -83,7 +92,7 @@ class ColumnTests(SynchronousTestCase):
             QueryEvent(1, "load", b"", 3),
             Answer("n1", b"0.31"),
             Gap(1.0, 3.5),
-            LogLine._parse("2026/11/24 00:47:08 [INFO] agent: hello"),
+            parse_log_line("2026/11/24 00:47:08 [INFO] agent: hello"),
         ]
         self.assertEqual(
             list(map(self.format, records)),
@@ -136,7 +145,7 @@ class TimeTests(SynchronousTestCase):
 
     def test_a_log_line_keeps_the_time_of_its_agent(self) -> None:
         format = line_format("json", self.pipe, lambda: 1.5)
-        line = LogLine._parse("2026/11/24 00:47:08 [INFO] agent: hello")
+        line = parse_log_line("2026/11/24 00:47:08 [INFO] agent: hello")
         self.assertEqual(json.loads(format(line))["time"], "2026-11-24T00:47:08")
         self.assertEqual(
             json.loads(format(LogLine("x")))["time"], "1970-01-01T00:00:01.500000+00:00"

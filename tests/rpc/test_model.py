@@ -32,6 +32,9 @@ from txserf._core.rpc.model import (
     QueryEvent,
     QueryResult,
     UserEvent,
+    parse_log_line,
+    to_wire,
+    with_responder,
 )
 from txserf.errors import ProtocolError
 
@@ -193,7 +196,7 @@ class EventTests(ModelCase):
 
     def test_the_responder_of_a_query_does_not_affect_equality(self) -> None:
         query = QueryEvent(7, "load")
-        bound = query._bound(lambda id, payload: succeed(None))
+        bound = with_responder(query, lambda id, payload: succeed(None))
         self.assertEqual(bound, query)
         self.assertEqual(hash(bound), hash(query))
         self.assertEqual(repr(bound), repr(query))
@@ -218,7 +221,7 @@ class LogLineTests(ModelCase):
             ("[ERR]  agent: 1 error:\n\t* no\n", ("ERR", "agent", "1 error:\n\t* no\n")),
         ):
             with case(line, parts):
-                parsed = LogLine._parse(f"2026/11/24 00:47:08 {line}")
+                parsed = parse_log_line(f"2026/11/24 00:47:08 {line}")
                 self.assertEqual((parsed.level, parsed.subsystem, parsed.text), parts)
 
     def test_an_unparsable_line_becomes_the_text(self) -> None:
@@ -229,7 +232,7 @@ class LogLineTests(ModelCase):
             "[INFO] agent: x",
             NOT_UTF8,
         ):
-            self.assertEqual(LogLine._parse(text), LogLine(text, None, "", "", text))
+            self.assertEqual(parse_log_line(text), LogLine(text, None, "", "", text))
 
 
 class ReplyTests(ModelCase):
@@ -312,7 +315,7 @@ VALUES: list[Any] = [
     event_from_wire(user_event()),
     event_from_wire(QUERY),
     event_from_wire(MEMBER_EVENT),
-    LogLine._parse(LINE),
+    parse_log_line(LINE),
     Gap(1.0, 2.0),
     Ack("n1"),
     Answer("n1", b"x"),
@@ -380,4 +383,4 @@ class PropertyTests(SynchronousTestCase):
 
     @given(event=_EVENTS)
     def test_any_event_round_trips(self, event: Event) -> None:
-        self.assertEqual(event_from_wire(round_trip(event._to_wire())), event)
+        self.assertEqual(event_from_wire(round_trip(to_wire(event))), event)

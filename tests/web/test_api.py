@@ -11,7 +11,7 @@ from twisted.internet.defer import succeed
 from tests.fakes import case
 from tests.web.web_case import WebCase
 from txserf._app.web.app import WebApp
-from txserf._core.rpc.model import Coordinate, Member
+from txserf._core.rpc.model import Coordinate
 
 
 class MembersTests(WebCase):
@@ -67,7 +67,9 @@ class MembersTests(WebCase):
 
     def test_a_hostile_pattern_for_long_tags_does_not_backtrack(self) -> None:
         """Backtracking would compare 400 billion characters, so the test would hang."""
-        with mock.patch.object(Member, "_get_tag", return_value="b" * 20_000_000):
+        with mock.patch(
+            "txserf._cluster.membership.matching.get_tag", return_value="b" * 20_000_000
+        ):
             self.assertEqual(self.member_names(f"/members?tag.x=.*{'b' * 7000}c"), [])
 
     def test_a_wildcard_matches_up_to_the_text_at_the_end(self) -> None:

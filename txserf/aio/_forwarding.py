@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from txserf._core.rpc import model
+from txserf._core.rpc.model import with_responder
 from txserf._support.callback_group import CallbackGroup, callback_context, in_callback
 from txserf._support.callbacks import as_deferred, check_callables, from_twisted
 from txserf._support.docstrings import copy_help
@@ -117,7 +118,7 @@ def for_asyncio(item: Any) -> Any:
     if not isinstance(item, model.QueryEvent):
         return item
     query = QueryEvent(item.id, item.name, item.payload, item.ltime)
-    return query._bound(lambda _, payload: item.respond(payload))
+    return with_responder(query, lambda _, payload: item.respond(payload))
 
 
 def wrap_callback(function: Callable[..., object]) -> Callable[..., object]:

@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 from typing_extensions import Self, TypeVar
 
 from txserf._core.rpc import model
+from txserf._core.rpc.model import with_responder
 from txserf._core.serf import feed, streams
 from txserf._support.callback_group import CallbackGroup, callback_context, in_callback
 from txserf._support.callbacks import Callback
@@ -43,7 +44,7 @@ def make_thread_safe(item: Any) -> Any:
     def respond(query_id: int, payload: bytes) -> Any:
         return thread.call(partial(item.respond, payload))
 
-    return query._bound(respond)
+    return with_responder(query, respond)
 
 
 def wrap_in_worker(

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from txserf._core.rpc import arguments
 from txserf._core.rpc.codec import as_bytes
-from txserf._core.rpc.model import QueryEvent
+from txserf._core.rpc.model import QueryEvent, with_responder
 from txserf._support.callbacks import as_deferred
 from txserf.embedded._errors import CommandError
 from txserf.embedded._limits import QUERY_LIMIT, RESPONSE_LIMIT, too_large
@@ -116,7 +116,7 @@ class IncomingQuery:
         def respond(_: object, payload: bytes | str) -> Deferred[None]:
             return maybeDeferred(self.respond, as_bytes(payload))
 
-        answer: object = handler(self.to_event(0)._bound(respond))
+        answer: object = handler(with_responder(self.to_event(0), respond))
         pending = as_deferred(answer)
         if pending is not None:
             answer = await pending

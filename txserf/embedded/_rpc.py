@@ -12,7 +12,7 @@ from txserf._core.rpc import commands
 from txserf._core.rpc.codec import as_text, pack
 from txserf._core.rpc.commands import Command
 from txserf._core.rpc.filters import EventFilter, parse_filter
-from txserf._core.rpc.model import Member, MemberEvent, MemberStatus, coordinate_to_wire
+from txserf._core.rpc.model import Member, MemberEvent, MemberStatus, coordinate_to_wire, to_wire
 from txserf.embedded import _member_commands
 from txserf.embedded._agent_process import AgentEvent, AgentProcess
 from txserf.embedded._errors import CloseConnection, CommandError
@@ -99,7 +99,7 @@ class RPCSession:
 
     async def _execute_key_command(self, name: str, key: str) -> Reply:
         error, summary = await send_key_command(self._process.network, self._process, name, key)
-        fields = summary._to_wire()
+        fields = to_wire(summary)
         if name != "list-keys":
             fields["Keys"] = None
         return Reply(error, pack(fields))
@@ -244,7 +244,7 @@ class RPCSession:
     def event_record(self, event: AgentEvent) -> Body:
         """Return the record of an event. If it is a query, the client can respond to it now."""
         if not isinstance(event, IncomingQuery):
-            return event._to_wire()
+            return to_wire(event)
 
         self._last_query_id += 1
         query_id = self._last_query_id
@@ -253,7 +253,7 @@ class RPCSession:
         scheduler = self._process.scheduler
         time_left = event.deadline - scheduler.seconds()
         scheduler.call_later(time_left, lambda: self._pending_queries.pop(query_id))
-        return event.to_event(query_id)._to_wire()
+        return to_wire(event.to_event(query_id))
 
     # -- events and queries
 
@@ -307,7 +307,7 @@ def _compile_filter(pattern: str) -> Pattern:
 
 
 def _members_reply(members: list[Member]) -> Reply:
-    records = [member._to_wire() for member in members]
+    records = [to_wire(member) for member in members]
     return Reply(body=pack({"Members": records}))
 
 

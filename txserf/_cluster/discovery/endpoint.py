@@ -16,7 +16,7 @@ from zope.interface import implementer
 from txserf import constant
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
 from txserf._cluster.membership.view import ClusterView
-from txserf._core.connection.hosts import Host, port_number
+from txserf._core.connection.hosts import Host, make_endpoint, port_number
 from txserf._core.rpc.model import Member
 from txserf._support.log import Logger
 from txserf._support.reasons import failures_text, reason_text
@@ -114,7 +114,7 @@ class ServiceEndpoint:
         """
 
         def connect_to(name: str, host: Host) -> Deferred[IProtocol]:
-            endpoint = host._make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
+            endpoint = make_endpoint(host, self._view.serf.clock, constant.CONNECT_TIMEOUT)
             return endpoint.connect(protocolFactory)
 
         return Deferred.fromCoroutine(self._try_members(connect_to))

@@ -24,7 +24,7 @@ from zope.interface import implementer
 from txserf import constant
 from txserf._cluster.discovery.endpoint import ServiceEndpoint
 from txserf._cluster.membership.view import ClusterView
-from txserf._core.connection.hosts import Host
+from txserf._core.connection.hosts import Host, make_endpoint
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf.errors import ConnectError, SerfError
 
@@ -161,7 +161,7 @@ class _MemberEndpoint:
         if member is None or member.status != MemberStatus.ALIVE:
             return fail(ConnectError("it is no longer alive"))
 
-        endpoint = self._host._make_endpoint(self._view.serf.clock, constant.CONNECT_TIMEOUT)
+        endpoint = make_endpoint(self._host, self._view.serf.clock, constant.CONNECT_TIMEOUT)
         return endpoint.connect(protocolFactory).addCallback(self._connected)
 
     def _connected(self, protocol: Any) -> Any:

@@ -23,7 +23,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from txserf._core.connection.hosts import Host
+from txserf._core.connection.hosts import Host, make_endpoint
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import connect_timeout_or_default
 from txserf._support.log import Logger
@@ -38,7 +38,7 @@ def connect_to(
 ) -> Deferred[IProtocol]:
     """Connect the protocol that *build* returns. A custom endpoint may fail with any error."""
     try:
-        return host._make_endpoint(reactor_or_global(reactor), timeout).connect(_Builder(build))
+        return make_endpoint(host, reactor_or_global(reactor), timeout).connect(_Builder(build))
     except Exception:
         return fail()
 

@@ -98,24 +98,25 @@ class Host:
             return _endpoint_label(self.endpoint)
         return address_label(self.address, self.port)
 
-    def _make_endpoint(self, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
-        """Return an endpoint for this host. Your own endpoint ignores *timeout*."""
-        if self.endpoint is not None:
-            return self.endpoint
-        # Imported here, because it also loads everything for TLS.
-        from twisted.internet.endpoints import (
-            HostnameEndpoint,
-            TCP4ClientEndpoint,
-            TCP6ClientEndpoint,
-        )
 
-        try:
-            version = ipaddress.ip_address(self.address).version
-        except ValueError:
-            return HostnameEndpoint(reactor, self.address, self.port, timeout)
-        if version == 4:
-            return TCP4ClientEndpoint(reactor, self.address, self.port, timeout)
-        return TCP6ClientEndpoint(reactor, self.address, self.port, timeout)
+def make_endpoint(host: Host, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
+    """Return an endpoint for a host. A program's own endpoint ignores *timeout*."""
+    if host.endpoint is not None:
+        return host.endpoint
+    # Imported here, because it also loads everything for TLS.
+    from twisted.internet.endpoints import (
+        HostnameEndpoint,
+        TCP4ClientEndpoint,
+        TCP6ClientEndpoint,
+    )
+
+    try:
+        version = ipaddress.ip_address(host.address).version
+    except ValueError:
+        return HostnameEndpoint(reactor, host.address, host.port, timeout)
+    if version == 4:
+        return TCP4ClientEndpoint(reactor, host.address, host.port, timeout)
+    return TCP6ClientEndpoint(reactor, host.address, host.port, timeout)
 
 
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the

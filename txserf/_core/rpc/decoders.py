@@ -26,6 +26,7 @@ from txserf._core.rpc.model import (
     MemberEvent,
     QueryEvent,
     UserEvent,
+    parse_log_line,
 )
 
 
@@ -91,7 +92,7 @@ def read_event(packed: bytes) -> Event:
 
 def read_log_line(packed: bytes) -> LogLine:
     """Decode a record of ``monitor``."""
-    return LogLine._parse(_read_log_record(packed).line)
+    return parse_log_line(_read_log_record(packed).line)
 
 
 def read_coordinate(packed: bytes) -> Coordinate | None:

@@ -75,17 +75,7 @@ class Tags(dict[str, str]):
         return Tags, (dict(self),)  # pickle would add one item after the other
 
 
-class _Value(Struct, frozen=True, gc=False):
-    def _to_wire(self) -> dict[str, Any]:
-        """Return the value in the form that an agent sends, for the embedded agent."""
-        record: dict[str, Any] = msgspec.to_builtins(self, builtin_types=(bytes,), order="sorted")
-        for name, value in record.items():
-            if value == b"":
-                record[name] = None
-        return record
-
-
-class Member(_Value, frozen=True, kw_only=True):
+class Member(Struct, frozen=True, gc=False, kw_only=True):
     """
     A node of the cluster, as the agent sees it.
 
@@ -143,10 +133,6 @@ class Member(_Value, frozen=True, kw_only=True):
         """The tags. You cannot change them, but ``dict(member.tags)`` is a copy."""
         return Tags(self._tags)
 
-    def _get_tag(self, name: str) -> str | None:
-        """Return the value of one tag, or None. Unlike `tags`, this does not copy all of them."""
-        return self._tags.get(name)
-
     @property
     def protocol(self) -> tuple[int, int, int]:
         """The lowest, highest and current version of the gossip protocol (memberlist)."""
@@ -195,11 +181,16 @@ class Member(_Value, frozen=True, kw_only=True):
         )
 
 
+def get_tag(member: Member, name: str) -> str | None:
+    """Return the value of one tag, or None. Unlike `Member.tags`, this does not copy them all."""
+    return member._tags.get(name)
+
+
 def _versions_as_dict(lowest: int, highest: int, current: int) -> dict[str, int]:
     return {"min": lowest, "max": highest, "current": current}
 
 
-class UserEvent(_Value, frozen=True, tag_field="Event", tag="user"):
+class UserEvent(Struct, frozen=True, gc=False, tag_field="Event", tag="user"):
     """
     A user event.
 
@@ -242,12 +233,8 @@ class MemberEvent(Struct, frozen=True, gc=False):
         """Return plain data for ``json.dumps()``."""
         return {"type": self.type, "members": [member.as_dict() for member in self.members]}
 
-    def _to_wire(self) -> dict[str, Any]:
-        """Return the event in the form that an agent sends, for the embedded agent."""
-        return {"Event": self.type, "Members": [member._to_wire() for member in self.members]}
 
-
-class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True, gc=True):
+class QueryEvent(Struct, frozen=True, tag_field="Event", tag="query", dict=True):
     """
     A query that this program received and may answer.
 
@@ -289,11 +276,14 @@ class QueryEvent(_Value, frozen=True, tag_field="Event", tag="query", dict=True,
         accepted: Deferred[None] = responder(self.id, payload)
         return accepted
 
-    def _bound(self, responder: Callable[[int, bytes], Deferred[None]]) -> QueryEvent:
-        """Make `respond` call *responder(id, payload)*, and return this query."""
-        # The responder is not a field, so that it does not count when queries are compared.
-        self.__dict__["_responder"] = responder
-        return self
+
+def with_responder(
+    query: QueryEvent, responder: Callable[[int, bytes], Deferred[None]]
+) -> QueryEvent:
+    """Make `QueryEvent.respond` call *responder(id, payload)*, and return the query."""
+    # The responder is not a field, so that it does not count when queries are compared.
+    query.__dict__["_responder"] = responder
+    return query
 
 
 def _common_fields(event: UserEvent | QueryEvent) -> dict[str, Any]:
@@ -361,17 +351,17 @@ class LogLine:
     subsystem: str = ""
     text: str = ""
 
-    @classmethod
-    def _parse(cls, line: str) -> LogLine:
-        """Split a line into its parts."""
-        match = re.fullmatch(_LOG_LINE, line)
-        if match is None:
-            return cls(line, text=line)
-        try:
-            time = datetime.strptime(match["time"], "%Y/%m/%d %H:%M:%S")
-        except ValueError:
-            return cls(line, text=line)
-        return cls(line, time, match["level"], match["subsystem"] or "", match["text"])
+
+def parse_log_line(line: str) -> LogLine:
+    """Split a line into its parts."""
+    match = re.fullmatch(_LOG_LINE, line)
+    if match is None:
+        return LogLine(line, text=line)
+    try:
+        time = datetime.strptime(match["time"], "%Y/%m/%d %H:%M:%S")
+    except ValueError:
+        return LogLine(line, text=line)
+    return LogLine(line, time, match["level"], match["subsystem"] or "", match["text"])
 
 
 class Ack(Struct, frozen=True, gc=False, tag_field="Type", tag="ack"):
@@ -388,7 +378,7 @@ class Ack(Struct, frozen=True, gc=False, tag_field="Type", tag="ack"):
 ERROR_PREFIX = b"txserf-error: "
 
 
-class Answer(_Value, frozen=True, tag_field="Type", tag="response"):
+class Answer(Struct, frozen=True, gc=False, tag_field="Type", tag="response"):
     """
     The answer of a node to the query.
 
@@ -429,7 +419,7 @@ class QueryResult:
     errors: dict[str, str] = attrs.field(factory=dict)
 
 
-class KeyReply(_Value, frozen=True):
+class KeyReply(Struct, frozen=True, gc=False):
     """
     The answers of the nodes to a command for gossip keys.
 
@@ -454,7 +444,7 @@ class KeyReply(_Value, frozen=True):
         )
 
 
-class Coordinate(_Value, frozen=True):
+class Coordinate(Struct, frozen=True, gc=False):
     """
     The position of a node in the Vivaldi model of the network, in seconds.
 
@@ -489,12 +479,21 @@ class Coordinate(_Value, frozen=True):
         return distance
 
 
+def to_wire(value: Struct) -> dict[str, Any]:
+    """Return a value in the form that an agent sends, for the embedded agent."""
+    if isinstance(value, MemberEvent):
+        return {"Event": value.type, "Members": [to_wire(member) for member in value.members]}
+
+    record: dict[str, Any] = msgspec.to_builtins(value, builtin_types=(bytes,), order="sorted")
+    return {name: None if item == b"" else item for name, item in record.items()}
+
+
 def coordinate_to_wire(coordinate: Coordinate | None) -> dict[str, Any]:
     """Return the reply to ``get-coordinate``, for the embedded agent."""
     is_known = coordinate is not None
     if coordinate is None:
         coordinate = Coordinate(error=0.0, height=0.0)
 
-    fields = coordinate._to_wire()
+    fields = to_wire(coordinate)
     fields["Vec"] = list(coordinate.vec) or None
     return {"Coord": fields, "Ok": is_known}

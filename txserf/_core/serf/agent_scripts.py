@@ -37,7 +37,7 @@ from txserf._core.connection.protocol import CLOSE_TIMEOUT
 from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.filters import EventFilter, parse_filter
-from txserf._core.rpc.model import LogLine
+from txserf._core.rpc.model import LogLine, parse_log_line
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text
@@ -277,7 +277,7 @@ class _ScriptLog:
         self._busy_for = 0.0
 
     def record_received(self, record: Mapping[str, Any]) -> None:
-        line = LogLine._parse(record["Log"])
+        line = parse_log_line(record["Log"])
         self._lines += 1
         if self._lines <= commands.REPLAYED_LINES:
             self.progress += 1

@@ -15,7 +15,7 @@ from txserf._core.connection.exchange import Connection, Exchange, Reply
 from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
-from txserf._core.rpc.model import Gap, QueryEvent
+from txserf._core.rpc.model import Gap, QueryEvent, with_responder
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call
 from txserf._core.serf.feed import EndlessFeed
@@ -99,7 +99,7 @@ class Subscription(Exchange):
             if type(record) is QueryEvent:
                 # Only the connection that delivered a query can answer it.
                 assert self.connection is not None
-                record = record._bound(partial(self._respond, self.connection))
+                record = with_responder(record, partial(self._respond, self.connection))
             records.append(record)
         self._on_records(*records)
 
