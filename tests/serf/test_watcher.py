@@ -32,7 +32,7 @@ class SharedPollTests(SynchronousTestCase):
         return Counter(exchange.command.name for exchange in exchanges)
 
     def reconnect_with(self, auth_key: str) -> None:
-        self.serf._replace_hosts((Host(endpoint=self.endpoint, auth_key=auth_key),))
+        self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key=auth_key),)
         self.agent.drop_connections()
 
     def test_ten_views_a_router_and_an_advertisement_poll_once_a_second(self) -> None:

@@ -55,7 +55,9 @@ class ReloadCase(RouterCase):
         self.options.parseOptions(["--config", "txserf.toml"])
         self.router = self.options.config.router
         self.service = self.bind()
-        reloader = Reloader(self.options, self.service, self.templates, reactor=FakeReactor())
+        reloader = Reloader(
+            self.options, self.serf, self.service, self.templates, reactor=FakeReactor()
+        )
         reloader.startService()
         self.addCleanup(reloader.stopService)
         return reloader
@@ -117,7 +119,9 @@ class SignalTests(ReloadCase):
             with case(previous):
                 self.set_signal_handler(signal.SIGHUP, previous)
                 service = self.router.bind(self.serf)
-                reloader = Reloader(self.options, service, self.templates, reactor=FakeReactor())
+                reloader = Reloader(
+                    self.options, self.serf, service, self.templates, reactor=FakeReactor()
+                )
                 reloader.startService()
                 self.assertNotEqual(signal.getsignal(signal.SIGHUP), previous)
                 reloader.stopService()
@@ -208,7 +212,7 @@ class SecretTests(ReloadCase):
     def test_the_key_and_the_token_are_read_again(self) -> None:
         self.reload()
         self.assertEqual(self.secrets(), ("new", b"new"))
-        self.templates.serf._replace_hosts.assert_called_once_with(self.serf.hosts)
+        self.assertEqual(self.templates.serf.factory.hosts, self.serf.hosts)
 
     def test_unreadable_secrets_keep_their_old_values(self) -> None:
         self.deny_access()

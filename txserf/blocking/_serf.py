@@ -141,7 +141,7 @@ class Serf:
 
         def close(target: serf.Serf) -> object:
             closed = _close(self._callbacks, target, wait)
-            if not wait and target._close_hooks:
+            if not wait and serf.parts_of(target).close_hooks:
                 return None  # the closing may wait for the caller
             return closed
 

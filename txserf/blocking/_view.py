@@ -20,6 +20,7 @@ from txserf._cluster.membership.tracker import DEFAULT_GRACE
 from txserf._core.connection.hosts import Host
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf as TwistedSerf
+from txserf._core.serf.serf import parts_of
 from txserf._support.callback_group import CallbackGroup, in_callback
 from txserf._support.checks import check_positive_int, check_seconds
 from txserf.blocking._proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
@@ -185,7 +186,8 @@ class ClusterView:
                 return wait_for(pass_to_caller)
             # The view's own error would also count the members that a predicate has rejected.
             waiting = wait_for(pass_to_caller, timeout=math.inf)
-            return target.serf._add_timeout(waiting, timeout, "wait_for: too few members matched")
+            session = parts_of(target.serf).session
+            return session.add_timeout(waiting, timeout, "wait_for: too few members matched")
 
         inbox = Inbox()
         try:

@@ -52,11 +52,12 @@ class CommandContext:
             timeout = constant.SERF_TIMEOUT
         connect_timeout = min(timeout, constant.CONNECT_TIMEOUT)
         self.serf = Serf(hosts, reactor=reactor, timeout=timeout, connect_timeout=connect_timeout)
+        self.serf.factory.maxDelay = MAX_RECONNECT_DELAY
 
     async def execute(self, command: Command) -> int:
         """Connect, run the command, and return its exit code."""
         # Fail quickly if no agent is running, but reconnect after a connection is lost.
-        self.serf._set_backoff(MAX_RECONNECT_DELAY, max_retries=0)
+        self.serf.factory.maxRetries = 0
         connected = self.serf.when_connected(math.inf)
         connected.addCallbacks(
             callback=lambda _: self.enable_retries(),
@@ -86,7 +87,7 @@ class CommandContext:
 
     def enable_retries(self) -> None:
         """Keep trying until an agent answers. Without a timeout, show why that takes so long."""
-        self.serf._set_backoff(MAX_RECONNECT_DELAY)
+        self.serf.factory.maxRetries = None
         if self.timeout is None:
             self.log.level = LogLevel.warn
 

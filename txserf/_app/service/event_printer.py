@@ -12,7 +12,7 @@ from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._core.rpc.model import Event, Gap, Member
 from txserf._core.serf.durable_stream import DurableStream
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
 
 
@@ -30,6 +30,7 @@ class EventPrinter(Service):
         self, serf: Serf, write: Callable[[str], object], format: Format, resync: Resync = "auto"
     ) -> None:
         self._serf = serf
+        self._watcher = parts_of(serf).watcher
         self._write = write
         self._format = format
         self._stream = DurableStream(serf, self._print, pins_agent=False)
@@ -41,13 +42,13 @@ class EventPrinter(Service):
         super().startService()
         self._stream.follow("user,query")
         enable_isolation_failover(self._serf)
-        self._serf._watcher.subscribe(self._subscriber)
+        self._watcher.subscribe(self._subscriber)
 
     def stopService(self) -> None:
         """Stop writing."""
         super().stopService()
         self._stream.stop()
-        self._serf._watcher.unsubscribe(self._subscriber)
+        self._watcher.unsubscribe(self._subscriber)
 
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         is_first = not self._tracker.members

@@ -16,6 +16,7 @@ from txserf._app.config.settings import ConfigError
 from txserf._app.service.options import Options
 from txserf._app.service.templates import TemplateService
 from txserf._cluster.handlers.service import RouterService
+from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global
 from txserf.errors import InvalidRequest
@@ -31,6 +32,7 @@ class Reloader(Service):
     The service then stops.
 
     :param options: the options. Their command line stays as it is.
+    :param serf: receives the new hosts.
     :param service: receives the new handlers and limits.
     :param templates: receives the new templates.
     :param reporting: returns a context manager in which a reload runs. It sees the exception of a
@@ -41,12 +43,14 @@ class Reloader(Service):
     def __init__(
         self,
         options: Options,
+        serf: Serf,
         service: RouterService,
         templates: TemplateService,
         reporting: Callable[[], AbstractContextManager[None]] = nullcontext,
         reactor: IReactorFromThreads | None = None,
     ) -> None:
         self._options = options
+        self._serf = serf
         self._router_service = service
         self._templates = templates
         self._reporting = reporting
@@ -86,8 +90,8 @@ class Reloader(Service):
         """Apply a configuration. Nothing here can fail, because the loader checked it."""
         self._options.config = config
         if config.hosts:
-            self._router_service._serf._replace_hosts(config.hosts)
-            self._templates.serf._replace_hosts(config.hosts)  # views may have their own connection
+            self._serf.factory.hosts = config.hosts
+            self._templates.serf.factory.hosts = config.hosts  # views may have their own connection
 
         routes = config.router.routes()
         self._router_service.handler_timeout = config.handler_timeout or None

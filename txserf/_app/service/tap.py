@@ -117,7 +117,7 @@ def _make_children(
     if options.owns_process:
         notifier = SystemdNotifier(serf, lambda: router_service.why_not_ready)
         if hasattr(signal, "SIGHUP"):
-            children.append(Reloader(options, router_service, templates, notifier.reloading))
+            children.append(Reloader(options, serf, router_service, templates, notifier.reloading))
         children.append(notifier)
     return children
 
@@ -139,7 +139,7 @@ def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
     else:  # scripts then receive an address that they can use
         ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
         serf = Serf([Host("127.0.0.1", port, "") for port in ports])
-    serf._set_backoff(MAX_RECONNECT_DELAY)
+    serf.factory.maxDelay = MAX_RECONNECT_DELAY
     return serf
 
 

@@ -15,7 +15,7 @@ from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import EVENT_TYPES, Event, Gap
 from txserf._core.serf.durable_stream import DurableStream
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Snapshot, Subscriber
 from txserf._support.reactors import time_of_day
 
@@ -51,6 +51,7 @@ class ClusterMonitor(Service):
         self.version = 0
         self.event_counts: Counter[str] = Counter(dict.fromkeys(EVENT_TYPES, 0))
         self.gaps = 0
+        self._watcher = parts_of(serf).watcher
         self._isolation = enable_isolation_failover(serf)
         self._tracker = MemberTracker()
         self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
@@ -62,13 +63,13 @@ class ClusterMonitor(Service):
         self._since = self.started_at
         self.stream.follow("user,query")
         self.view.startService()  # first, so that the view has every change before the clients
-        self.serf._watcher.subscribe(self._subscriber)
+        self._watcher.subscribe(self._subscriber)
 
     def stopService(self) -> Deferred[None]:
         """Stop following the cluster."""
         super().stopService()
         self.stream.stop()
-        self.serf._watcher.unsubscribe(self._subscriber)
+        self._watcher.unsubscribe(self._subscriber)
         return self.view.stopService()
 
     # -- the state

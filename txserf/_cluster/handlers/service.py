@@ -22,7 +22,7 @@ from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Event, Gap
 from txserf._core.serf.durable_stream import DurableStream
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
 from txserf._support.callbacks import close_at_exit
 from txserf._support.log import Logger
@@ -52,6 +52,7 @@ class RouterService(Service):
         observer: Observer,
     ) -> None:
         self._serf = serf
+        self._parts = parts_of(serf)
         # Called with the reason if every agent refuses the RPC key, or an agent refuses the stream.
         # The service continues if a later connection succeeds.
         self._on_failure: Callable[[BaseException], object] = lambda reason: None
@@ -104,7 +105,7 @@ class RouterService(Service):
 
         if not self._serf.running:
             self._serf.startService()
-        self._serf._close_hooks.append(self._delay_close)
+        self._parts.close_hooks.append(self._delay_close)
 
         enable_isolation_failover(self._serf)
         self._tracker = MemberTracker()
@@ -112,7 +113,7 @@ class RouterService(Service):
 
     def _subscribe(self) -> None:
         self._stream.follow(self._dispatcher.routes.stream_filter)
-        self._serf._watcher.subscribe(self._subscriber)
+        self._parts.watcher.subscribe(self._subscriber)
 
     def _interval(self) -> Resync:
         """Return how often this service needs the members."""
@@ -177,7 +178,7 @@ class RouterService(Service):
             self._drained = Deferred()
             self._stopped = Deferred.fromCoroutine(self._drain_and_close())
 
-            self._serf._watcher.unsubscribe(self._subscriber)
+            self._parts.watcher.unsubscribe(self._subscriber)
             self._stream.stop()
             self._interrupted(Closed("the service of the router was stopped"))
             self._dispatcher.process_queues()
@@ -190,7 +191,7 @@ class RouterService(Service):
         if timer.active():
             timer.cancel()
 
-        self._serf._close_hooks.remove(self._delay_close)
+        self._parts.close_hooks.remove(self._delay_close)
         if self.running:  # the service was started again in the meantime
             return
 
@@ -338,4 +339,4 @@ class RouterService(Service):
                 await self._stream.current.when_active(math.inf)
 
         waiting = Deferred.fromCoroutine(wait())
-        return self._serf._add_timeout(waiting, timeout, f"{self!r}: not subscribed")
+        return self._parts.session.add_timeout(waiting, timeout, f"{self!r}: not subscribed")

@@ -9,9 +9,9 @@ import attrs
 from twisted.python.failure import Failure
 
 from txserf import constant
+from txserf._core.connection.session import Session
 from txserf._core.rpc.model import Member
 from txserf._core.serf.feed import EndlessFeed
-from txserf._core.serf.serf import Serf
 from txserf._support.callbacks import CallbackChain, close_at_exit
 from txserf._support.log import Logger
 from txserf.errors import Closed, RequestTimeout, SerfError
@@ -52,14 +52,14 @@ class Changes(EndlessFeed[Change]):
 
     def __init__(
         self,
-        serf: Serf,
+        session: Session,
         buffer: int | None,
         count_members: Callable[[], int],
         was_read: Callable[[], bool],
         unsubscribe: Callable[[Changes], None],
     ) -> None:
         super().__init__(buffer or constant.STREAM_BUFFER)
-        self._serf = serf
+        self._session = session
         self._buffer_grows = buffer is None
         self._count_members = count_members
         self._was_read = was_read
@@ -78,7 +78,7 @@ class Changes(EndlessFeed[Change]):
         if not self._was_read() and not self._ended:
             what = "ClusterView: the members were not read"
             try:
-                await self._serf._add_timeout(self._readers.wait(), None, what)
+                await self._session.add_timeout(self._readers.wait(), None, what)
             except RequestTimeout:
                 if not self._was_read():  # otherwise, the view's filter has matched no member
                     raise

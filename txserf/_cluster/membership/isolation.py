@@ -15,7 +15,8 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.rpc.model import Member, MemberStatus
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.other_agents import stats_of_other_agents
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Snapshot, Stats
 from txserf._support.log import Logger
 from txserf.errors import ConnectionLost
@@ -52,9 +53,10 @@ def enable_isolation_failover(serf: Serf) -> IsolationDetector:
 
     :returns: the detector that checks every snapshot from now on. A `Serf` has only one.
     """
-    if not isinstance(serf._watcher.checker, IsolationDetector):
-        serf._watcher.checker = IsolationDetector(serf)
-    return serf._watcher.checker
+    watcher = parts_of(serf).watcher
+    if not isinstance(watcher.checker, IsolationDetector):
+        watcher.checker = IsolationDetector(serf)
+    return watcher.checker
 
 
 @attrs.define
@@ -77,6 +79,7 @@ class IsolationDetector:
         self.isolated = False
         self.periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._serf = serf
+        self._parts = parts_of(serf)
         self._alive_count = 0  # includes the agent's own node
         self._failed: set[str] = set()
         self._unconfirmed: set[str] = set()  # reported as failed during an isolation
@@ -210,18 +213,18 @@ class IsolationDetector:
             return
 
         connection._multiplexer.isolated_since = self._healthy_at
-        if self.isolated and self._serf._pinned_by:
+        if self.isolated and self._parts.pinned_by:
             return  # A stream would lose the events that this agent catches up on later.
         if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
             return
 
-        others = await self._serf._stats_of_other_agents()
+        others = await stats_of_other_agents(self._parts.session)
         self._searched_at = self._serf.clock.seconds()
         better_hosts = [host for host, stats in others if _reaches_cluster(stats)]
         if not better_hosts:
             return
 
-        await self._serf._when_safe_to_switch()
+        await self._parts.script_guard.when_safe()
         if self._standalone and connection.is_open:
             members = await self._serf.members()
             if len(_names_with(MemberStatus.ALIVE, members)) > 1:
@@ -229,7 +232,7 @@ class IsolationDetector:
         if connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
-            self._serf._switch_to(better_hosts[0], reason)
+            self._parts.session.switch_to(better_hosts[0], reason)
 
 
 def _reaches_cluster(stats: Stats) -> bool:

@@ -23,7 +23,7 @@ from txserf._cluster.membership.trust import Trust, trust_in
 from txserf._core.connection.state import NotStarted, SerfState
 from txserf._core.rpc import commands
 from txserf._core.rpc.model import Member
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Snapshot, Subscriber
 from txserf._support.callbacks import check_callables, close_at_exit
 from txserf._support.checks import check_positive_int, check_positive_seconds, check_seconds
@@ -89,6 +89,7 @@ class ClusterView(Service):
             resync = check_positive_seconds(resync, "ClusterView: resync")
 
         self.serf = serf
+        self._parts = parts_of(serf)
         self._stopped = False
         self._ready = False  # whether the members were read since the last start or error
         self._predicate_error_logged = False
@@ -130,7 +131,7 @@ class ClusterView(Service):
         return shield(Deferred.fromCoroutine(self._stop_after_routers(self.parent)))
 
     async def _stop_after_routers(self, parent: Service) -> None:
-        for hook in list(self.serf._close_hooks):
+        for hook in list(self._parts.close_hooks):
             await hook()
         if not parent.running:  # the parent may have been started again
             await self._stop()
@@ -141,7 +142,7 @@ class ClusterView(Service):
             return succeed(None)
         self._stopped = True
 
-        self.serf._watcher.unsubscribe(self._subscriber)
+        self._parts.watcher.unsubscribe(self._subscriber)
         return self._interrupted(Closed("this ClusterView was stopped"))
 
     def close(self) -> Deferred[None]:
@@ -227,7 +228,7 @@ class ClusterView(Service):
         """How far the members can be trusted now."""
         if not self._ready:
             return Trust.STALE
-        return trust_in(self.serf._watcher.current, self._isolation)
+        return trust_in(self._parts.watcher.current, self._isolation)
 
     @property
     def isolated(self) -> bool:
@@ -285,7 +286,7 @@ class ClusterView(Service):
         self._ensure_started()
 
         changes = Changes(
-            self.serf,
+            self._parts.session,
             buffer,
             count_members=lambda: len(self._members),
             was_read=lambda: bool(self._tracker.members),
@@ -317,7 +318,8 @@ class ClusterView(Service):
             return self
 
         waiting = Deferred.fromCoroutine(ready())
-        return self.serf._add_timeout(waiting, timeout, "ClusterView: the members were not read")
+        what = "ClusterView: the members were not read"
+        return self._parts.session.add_timeout(waiting, timeout, what)
 
     def _when_trusted(self, level: Trust) -> Deferred[None]:
         """Wait until `_trust` has at least this level, even if the view is stopped meanwhile."""
@@ -395,7 +397,7 @@ class ClusterView(Service):
             if not callable(count):
                 progress += f" of {count}"
             message = f"wait_for: {progress} members matched within {timeout} s"
-            raise self.serf._timeout_error(message)
+            raise self._parts.session.timeout_error(message)
 
         if timeout is None:
             return Deferred.fromCoroutine(wait(ready_timeout=None))
@@ -465,7 +467,7 @@ class ClusterView(Service):
         """Start the view if it is not running."""
         self._check_open()
         if not self._ready:
-            self.serf._watcher.subscribe(self._subscriber)
+            self._parts.watcher.subscribe(self._subscriber)
             self._notifier.flush_soon()  # there may be changes from before the last stop
         super().startService()
 

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, QueryEvent, UserEvent
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.streams import EventStream
 from txserf.errors import RpcError, SerfError
 
@@ -84,7 +84,7 @@ class DurableStream:
     def _open(self) -> None:
         stream = self.current = self._serf.stream(self._filter, gaps=True)
         if not self._pins_agent:
-            self._serf._pinned_by.discard(stream)
+            parts_of(self._serf).pinned_by.discard(stream)
 
         self._replacing.cancel()
         if self._streams:

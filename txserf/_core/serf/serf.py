@@ -6,6 +6,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Literal, Protocol, TypeVar, overload
 
+import attrs
 from msgspec import UNSET, UnsetType
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, fail, gatherResults
@@ -31,10 +32,9 @@ from txserf._core.serf.advertise import Advertisement, Advertiser
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call, Ping
 from txserf._core.serf.logs import LogStream
-from txserf._core.serf.other_agents import stats_of_other_agents
 from txserf._core.serf.query import Query, member_filters
 from txserf._core.serf.streams import EventStream
-from txserf._core.serf.watcher import MemberWatcher, Stats
+from txserf._core.serf.watcher import MemberWatcher
 from txserf._support.callbacks import Callback, close_at_exit
 from txserf._support.checks import check_positive_int, check_seconds
 from txserf._support.reactors import ReactorLike
@@ -46,12 +46,9 @@ from txserf.errors import (
     InvalidRequest,
     JoinError,
     Overloaded,
-    RequestTimeout,
     RpcError,
-    SerfError,
 )
 
-_T = TypeVar("_T")
 _Service = TypeVar("_Service", covariant=True)
 
 
@@ -59,6 +56,24 @@ class _Router(Protocol[_Service]):
     """A `txserf.Router`, which this layer cannot import."""
 
     def bind(self, serf: Serf) -> _Service: ...
+
+
+@attrs.frozen
+class SerfParts:
+    """
+    The parts of a `Serf` that views, routers and the service use, too.
+
+    :ivar close_hooks: routers add a function that waits for their last handlers, which can still
+        make calls.
+    :ivar pinned_by: while these streams are open, we stay with an isolated agent. When an isolation
+        ends, the agent catches up on missed events, which a switch to another agent would lose.
+    """
+
+    session: Session
+    script_guard: ScriptGuard
+    watcher: MemberWatcher
+    close_hooks: list[Callable[[], Awaitable[None]]] = attrs.Factory(list)
+    pinned_by: set[EventStream] = attrs.Factory(set)
 
 
 class Serf(Service):
@@ -117,14 +132,10 @@ class Serf(Service):
             timeout=timeout,
             report_state=self._set_state,
         )
-        # Routers add a function that waits for their last handlers, which can still make calls.
-        self._close_hooks: list[Callable[[], Awaitable[None]]] = []
-        # When an isolation ends, the agent catches up on missed events. A switch to another agent
-        # would lose those events, so we stay with an isolated agent while these streams are open.
-        self._pinned_by: set[EventStream] = set()
         self._script_guard = ScriptGuard(self._session)
-        self._watcher = MemberWatcher(self)
-        self._advertiser = Advertiser(self._session, self._watcher)
+        watcher = MemberWatcher(self)
+        self._advertiser = Advertiser(self._session, watcher)
+        self._parts = SerfParts(self._session, self._script_guard, watcher)
 
     def __repr__(self) -> str:
         return f"<Serf: {self.factory._summary}>"
@@ -148,7 +159,7 @@ class Serf(Service):
             self._set_state(SerfState.CLOSED)
             return
 
-        for hook in list(self._close_hooks):
+        for hook in list(self._parts.close_hooks):
             await hook()
         if not self.running:
             self._set_state(SerfState.CLOSED)
@@ -569,8 +580,8 @@ class Serf(Service):
         self._ensure_started()
         self._session.check_capacity()
         stream: EventStream = EventStream(self._session, self._script_guard, values, buffer, gaps)
-        self._pinned_by.add(stream)
-        stream._finished.addCallback(lambda _: self._pinned_by.discard(stream))
+        self._parts.pinned_by.add(stream)
+        stream._finished.addCallback(lambda _: self._parts.pinned_by.discard(stream))
         return stream
 
     def monitor(self, level: str = "INFO", *, buffer: int | None = None) -> LogStream:
@@ -678,39 +689,6 @@ class Serf(Service):
         seq = self._session.next_seq()
         return self._call(commands.STOP, timeout, Ping, seq=seq).result
 
-    # For the other packages of txserf
-
-    def _replace_hosts(self, hosts: tuple[Host, ...]) -> None:
-        """Use these hosts and their RPC keys from the next connection on."""
-        self.factory.hosts = hosts
-
-    def _set_backoff(self, max_delay: float, max_retries: int | None = None) -> None:
-        """Limit the seconds between two rounds over the hosts, and the number of further rounds."""
-        self.factory.maxDelay = max_delay
-        self.factory.maxRetries = max_retries
-
-    def _stats_of_other_agents(self) -> Deferred[list[tuple[Host, Stats]]]:
-        """Return the ``stats`` of the other hosts that answer, in the order of a failover."""
-        return Deferred.fromCoroutine(stats_of_other_agents(self._session))
-
-    def _switch_to(self, host: Host, reason: SerfError) -> None:
-        """Drop the connection because of *reason*, and try *host* next."""
-        self._session.switch_to(host, reason)
-
-    def _when_safe_to_switch(self) -> Deferred[None]:
-        """Wait until the agent would survive the end of all streams; see `ScriptGuard`."""
-        return self._script_guard.when_safe()
-
-    def _add_timeout(
-        self, deferred: Deferred[_T], timeout: float | None, what: str
-    ) -> Deferred[_T]:
-        """Limit a wait; see `Session.add_timeout`."""
-        return self._session.add_timeout(deferred, timeout, what)
-
-    def _timeout_error(self, message: str) -> RequestTimeout:
-        """Return an error that also says why there is no connection."""
-        return self._session.timeout_error(message)
-
     # Internals
 
     def _ensure_started(self) -> None:
@@ -747,6 +725,11 @@ class Serf(Service):
         call = call_class(self._session, command, values, timeout)
         self._session.submit([call])
         return call
+
+
+def parts_of(serf: Serf) -> SerfParts:
+    """Return the parts of a `Serf`, which programs do not see."""
+    return serf._parts
 
 
 def _check_member_filters(name: object, status: object) -> None:
