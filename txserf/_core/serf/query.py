@@ -57,12 +57,9 @@ class PendingQuery(Exchange):
     A query with the acks and answers so far.
 
     :param expect: ends the query after this many answers. If None, it ends at its timeout, or as
-        `wait_for_all` says.
+        `send` says.
     :param timeout: seconds that the agents wait for answers. None means their own timeout, and no
         limit here.
-    :param on_record: called with every `Ack` and `Answer`, without duplicates.
-    :param on_unreadable: called with the error if a record cannot be decoded.
-    :param on_done: called with the `QueryResult`, or with the error that ended the query.
     :ivar acks: the nodes that have confirmed the query, in order.
     :ivar responses: the answers by node, in order.
     :ivar errors: the failures that nodes have reported instead of an answer.
@@ -82,10 +79,6 @@ class PendingQuery(Exchange):
         values: Mapping[str, Any],
         expect: int | None,
         timeout: float | None,
-        *,
-        on_record: Callable[[Ack | Answer], None],
-        on_unreadable: Callable[[ProtocolError], None],
-        on_done: Callable[[QueryResult | BaseException], None],
     ) -> None:
         super().__init__(commands.QUERY, values)
         self.acks: dict[str, None] = {}
@@ -94,20 +87,42 @@ class PendingQuery(Exchange):
         self._session = session
         self._expect = expect
         self._timeout = timeout
+
+    def listen(
+        self,
+        on_record: Callable[[Ack | Answer], None],
+        on_unreadable: Callable[[ProtocolError], None],
+        on_done: Callable[[QueryResult | BaseException], None],
+    ) -> None:
+        """
+        Set the callbacks, before `send`.
+
+        :param on_record: called with every `Ack` and `Answer`, without duplicates.
+        :param on_unreadable: called with the error if a record cannot be decoded.
+        :param on_done: called with the `QueryResult`, or with the error that ended the query.
+        """
         self._on_record = on_record
         self._on_unreadable = on_unreadable
         self._on_done = on_done
 
-    def wait_for_all(self, lookup: Deferred[list[list[Member]]]) -> None:
-        """
-        End the query after the last answer of its members.
+    def send(self, filters: Sequence[Mapping[str, Any]]) -> None:
+        """Send the query. With `member_filters`, it ends after the last answer of those members."""
+        session = self._session
+        session.deadlines.add(session.timeout, self)  # for the agent's reply
+        if not filters:
+            session.submit([self])
+            return
 
-        :param lookup: a Deferred of the replies to `member_filters`. If it fails, the query fails
-            with that error. It is cancelled if the query ends first.
-        """
+        # These are sent together with the query, so that they return the members at that time.
+        calls = [
+            Call(session, commands.MEMBERS_FILTERED, arguments, session.timeout)
+            for arguments in filters
+        ]
+        lookup = gatherResults([call.result for call in calls], consumeErrors=True)
         self._member_lookup = lookup.addCallbacks(
             self._members_received, self._member_lookup_failed
         )
+        session.submit([*calls, self])
 
     def abandon(self) -> None:
         """Ignore all further records, and stop reading the members."""
@@ -245,45 +260,14 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
     :ivar name: the name of the query.
     """
 
-    def __init__(
-        self,
-        session: Session,
-        values: Mapping[str, Any],
-        expect: int | None,
-        timeout: float | None,
-    ) -> None:
+    def __init__(self, pending: PendingQuery) -> None:
         Feed.__init__(self, None)
         Deferred.__init__(self, self._cancel)
-        self.name: str = values["Name"]
-        self._session = session
+        self.name: str = pending.values["Name"]
         self._result: QueryResult | None = None
         self._waiters: Waiters[None] = Waiters()
-        self._pending = PendingQuery(
-            session,
-            values,
-            expect,
-            timeout,
-            on_record=self._deliver,
-            on_unreadable=self._skip_unreadable,
-            on_done=self._finish,
-        )
-
-    def _send(self, filters: Sequence[Mapping[str, Any]]) -> None:
-        """Send the query, and look up the members that it waits for; see `member_filters`."""
-        session = self._session
-        session.deadlines.add(session.timeout, self._pending)  # for the agent's reply
-        if not filters:
-            session.submit([self._pending])
-            return
-
-        # These are sent together with the query, so that they return the members at that time.
-        calls = [
-            Call(session, commands.MEMBERS_FILTERED, arguments, session.timeout)
-            for arguments in filters
-        ]
-        lookup = gatherResults([call.result for call in calls], consumeErrors=True)
-        self._pending.wait_for_all(lookup)
-        session.submit([*calls, self._pending])
+        self._pending = pending
+        pending.listen(self._deliver, self._skip_unreadable, self._finish)
 
     def __repr__(self) -> str:
         acks = len(self._pending.acks)

@@ -32,7 +32,7 @@ from txserf._core.serf.advertise import Advertisement, Advertiser
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call, Ping
 from txserf._core.serf.logs import LogStream
-from txserf._core.serf.query import Query, member_filters
+from txserf._core.serf.query import PendingQuery, Query, member_filters
 from txserf._core.serf.streams import EventStream
 from txserf._core.serf.watcher import MemberWatcher
 from txserf._support.callbacks import Callback, close_at_exit
@@ -520,14 +520,15 @@ class Serf(Service):
         if expect == "all":
             filters = member_filters(values)
 
-        query = Query(self._session, values, expected_count, timeout)
+        pending = PendingQuery(self._session, values, expected_count, timeout)
+        query = Query(pending)
         try:
             self._ensure_started()
             self._session.check_capacity(1 + len(filters))
         except (Closed, Overloaded) as error:
-            query._finish(error)
+            pending.lost(error)
         else:
-            query._send(filters)
+            pending.send(filters)
         return query
 
     def handling(self, router: _Router[_Service], **options: Any) -> _Service:
