@@ -40,7 +40,7 @@ class OptionsTests(OptionsCase):
 
     def test_handlers_keep_their_order(self) -> None:
         router = self.load_options("--handler", "user:a=one", "--handler", "two").config.router
-        self.assertEqual(router._scripts, ["one", "two"])
+        self.assertEqual(router.routes().scripts, ["one", "two"])
 
     def test_script_rpc_auth_applies_to_all_scripts(self) -> None:
         def rpc_auth_flags(*arguments: str) -> list[bool]:

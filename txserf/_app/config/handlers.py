@@ -31,7 +31,7 @@ def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_au
         except InvalidRequest as error:
             raise ConfigError(f"--{error}") from None
 
-    for command in router._scripts:
+    for command in router.routes().scripts:
         try:
             check_executable(command, rundir)
         except InvalidRequest as error:

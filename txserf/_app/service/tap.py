@@ -103,7 +103,7 @@ def _make_children(
     if options.http is not None:
         from txserf._app.web.service import WebService
 
-        app = _make_web_app(options, view_serf, router_service, metrics, templates)
+        app = _make_web_app(options, serf, view_serf, router_service, metrics, templates)
         web = WebService(options.http, app.site, on_failure)
         children += [app.monitor, web]
 
@@ -187,6 +187,7 @@ def _make_handler_metrics(config: Config) -> HandlerMetrics | None:
 
 def _make_web_app(
     options: Options,
+    serf: Serf,
     view_serf: Serf,
     router_service: RouterService,
     handler_metrics: HandlerMetrics | None,
@@ -198,7 +199,7 @@ def _make_web_app(
     if handler_metrics is not None:
         from txserf._app.web.metrics import Metrics
 
-        make_metrics = partial(Metrics, router_service, handler_metrics)
+        make_metrics = partial(Metrics, serf, router_service, handler_metrics)
     return WebApp(
         view_serf,
         resync=options.config.resync or "auto",

@@ -19,6 +19,7 @@ from txserf._app.web.cluster_monitor import ClusterMonitor
 from txserf._cluster.handlers.observer import Observer, Outcome
 from txserf._cluster.handlers.service import RouterService
 from txserf._core.rpc.model import MemberStatus
+from txserf._core.serf.serf import Serf
 
 
 @attrs.frozen
@@ -162,14 +163,20 @@ class Metrics(Collector):
     """
     All metrics of one daemon. Most of them are read when Prometheus asks.
 
+    :param serf: the connection of the router.
     :param service: the router's service.
     :param handler_metrics: the observer of that service.
     :param monitor: the members and events of the cluster.
     """
 
     def __init__(
-        self, service: RouterService, handler_metrics: HandlerMetrics, monitor: ClusterMonitor
+        self,
+        serf: Serf,
+        service: RouterService,
+        handler_metrics: HandlerMetrics,
+        monitor: ClusterMonitor,
     ) -> None:
+        self._serf = serf
         self._service = service
         self._monitor = monitor
         self._registry = handler_metrics.registry
@@ -194,7 +201,7 @@ class Metrics(Collector):
             yield self._members_by_status()
         yield self._events_by_type()
 
-        serf = self._service._serf
+        serf = self._serf
         yield _gauge_family(CONNECTED, serf.why_disconnected is None)
         yield _counter_family(CONNECTIONS, serf.connections)
         yield _counter_family(FAILOVERS, serf.failovers)

@@ -223,13 +223,6 @@ class Router(Generic[T]):
         if self._serf is not None:
             other.serf = self._serf
 
-    @property
-    def _scripts(self) -> list[str]:
-        """The shell commands of all scripts."""
-        handlers = [route.handler for route in self._routes]
-        commands = [handler.command for handler in handlers if isinstance(handler, ScriptHandler)]
-        return list(dict.fromkeys(commands))
-
     def routes(self) -> Routes:
         """Return the current handlers, for ``RouterService.replace()``."""
         return Routes(self._routes)

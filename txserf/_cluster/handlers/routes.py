@@ -79,6 +79,13 @@ class Routes:
                 elements += sorted(f"{type}:{name}" for name in names)
         return ",".join(elements)
 
+    @property
+    def scripts(self) -> list[str]:
+        """The shell commands of all scripts."""
+        handlers = [route.handler for route in self._routes]
+        commands = [handler.command for handler in handlers if isinstance(handler, ScriptHandler)]
+        return list(dict.fromkeys(commands))
+
     def require_one_node(self, hosts: Sequence[Host]) -> None:
         """Raise `InvalidRequest` if a script or query handler could run for another node."""
         if not may_switch_nodes(hosts):
