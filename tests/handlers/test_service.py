@@ -24,6 +24,7 @@ from txserf import (
     SerfState,
     UserEvent,
 )
+from txserf._cluster.handlers.service import call_on_failure
 
 
 class LifecycleTests(RouterCase):
@@ -384,7 +385,7 @@ class FailureTests(SerfCase):
         router = Router()
         router.query()(lambda event: None)
         service = router.bind(self.serf)
-        service._on_failure = lambda reason: self.reasons.append(type(reason))
+        call_on_failure(service, lambda reason: self.reasons.append(type(reason)))
         service.startService()
         self.addCleanup(service.stopService)
 

@@ -10,6 +10,7 @@ from twisted.internet.defer import succeed
 from tests.membership.view_case import ViewCase
 from txserf import Router
 from txserf._cluster.membership.trust import Trust
+from txserf._cluster.membership.view import trust_of
 from txserf._core.rpc.model import Gap
 from txserf._core.serf.durable_stream import DurableStream
 
@@ -62,10 +63,10 @@ class DetectionTests(ViewCase):
         self.run_for(10.0)
         self.nodes.fail("n1")
         self.run_for(45.0)
-        self.assertIs(view._trust, Trust.ISOLATED)
+        self.assertIs(trust_of(view), Trust.ISOLATED)
 
         self.run_for(15.0)
-        self.assertGreater(view._trust, Trust.ISOLATED)
+        self.assertGreater(trust_of(view), Trust.ISOLATED)
 
     def test_a_real_failure_is_reported_without_a_ping(self) -> None:
         isolated = self.record_isolation(size=8)

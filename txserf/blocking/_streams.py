@@ -125,8 +125,8 @@ class Feed(Generic[T]):
         self._owner = owner  # a reference, because garbage collection would close the owner
         self._repr = repr(target)
         self._callbacks = CallbackGroup(callbacks, endless=True)
-        self._workers = workers = WorkerPool()
-        target._finished.addCallback(lambda _: workers.close())
+        self._workers = WorkerPool()
+        feed.call_at_end(target, self._workers.close)
         # Items wait here, because Ctrl-C would lose them if they were the result of a call.
         self._received: deque[T] = deque()
 

@@ -23,7 +23,7 @@ from txserf._app.service.reload import Reloader
 from txserf._app.service.signals import ForcedExitService
 from txserf._app.service.systemd import SystemdNotifier
 from txserf._app.service.templates import TemplateService
-from txserf._cluster.handlers.service import RouterService
+from txserf._cluster.handlers.service import RouterService, call_on_failure
 from txserf._core.connection.hosts import Host
 from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
@@ -157,7 +157,7 @@ def _bind_router(
         state=config.state,
         observer=metrics,
     )
-    service._on_failure = on_failure
+    call_on_failure(service, on_failure)
     return service
 
 

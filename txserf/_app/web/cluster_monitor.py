@@ -95,9 +95,8 @@ class ClusterMonitor(Service):
         While the agent is connected, this is when events began to arrive. While it is unreachable,
         this is when it last answered. Before the first connection, it is the start of the service.
         """
-        stream = self.stream.current
-        if stream is not None and stream._lost_at is not None:
-            return stream._lost_at
+        if self.stream.lost_at is not None:
+            return self.stream.lost_at
         return self._since
 
     @property

@@ -53,8 +53,6 @@ class RouterService(Service):
     ) -> None:
         self._serf = serf
         self._parts = parts_of(serf)
-        # Called with the reason if every agent refuses the RPC key, or an agent refuses the stream.
-        # The service continues if a later connection succeeds.
         self._on_failure: Callable[[BaseException], object] = lambda reason: None
         self._any_node = any_node
         self._check_routes(routes)
@@ -340,3 +338,12 @@ class RouterService(Service):
 
         waiting = Deferred.fromCoroutine(wait())
         return self._parts.session.add_timeout(waiting, timeout, f"{self!r}: not subscribed")
+
+
+def call_on_failure(service: RouterService, function: Callable[[BaseException], object]) -> None:
+    """
+    Call a function with the reason if all agents refuse the RPC key, or one refuses the stream.
+
+    The service continues if a later connection succeeds.
+    """
+    service._on_failure = function

@@ -207,12 +207,12 @@ class IsolationDetector:
     async def _fail_over(self, connection: SerfProtocol) -> None:
         """Leave an isolated or standalone agent if another one reaches its cluster."""
         if not self.isolated and not self._standalone:
-            connection._multiplexer.isolated_since = None
+            self._parts.session.set_isolated_since(connection, None)
             return
         if len(self._serf.hosts) == 1:
             return
 
-        connection._multiplexer.isolated_since = self._healthy_at
+        self._parts.session.set_isolated_since(connection, self._healthy_at)
         if self.isolated and self._parts.pinned_by:
             return  # A stream would lose the events that this agent catches up on later.
         if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:

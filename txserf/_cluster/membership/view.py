@@ -221,14 +221,7 @@ class ClusterView(Service):
     @property
     def stale(self) -> bool:
         """Whether the members may be out of date, as after the loss of the agent."""
-        return self._trust is Trust.STALE
-
-    @property
-    def _trust(self) -> Trust:
-        """How far the members can be trusted now."""
-        if not self._ready:
-            return Trust.STALE
-        return trust_in(self._parts.watcher.current, self._isolation)
+        return trust_of(self) is Trust.STALE
 
     @property
     def isolated(self) -> bool:
@@ -320,16 +313,6 @@ class ClusterView(Service):
         waiting = Deferred.fromCoroutine(ready())
         what = "ClusterView: the members were not read"
         return self._parts.session.add_timeout(waiting, timeout, what)
-
-    def _when_trusted(self, level: Trust) -> Deferred[None]:
-        """Wait until `_trust` has at least this level, even if the view is stopped meanwhile."""
-
-        async def wait() -> None:
-            while self._trust < level:
-                with suppress(SerfError):  # the watcher has logged the error, and tries again
-                    await self._notifier.next_update()
-
-        return Deferred.fromCoroutine(wait())
 
     def wait_for(
         self,
@@ -505,3 +488,17 @@ class ClusterView(Service):
                     "{view!r}: a predicate failed for member {name}", view=self, name=member.name
                 )
             return False
+
+
+def trust_of(view: ClusterView) -> Trust:
+    """Return how far the members of a view can be trusted now."""
+    if not view._ready:
+        return Trust.STALE
+    return trust_in(view._parts.watcher.current, view._isolation)
+
+
+async def wait_for_trust(view: ClusterView, level: Trust) -> None:
+    """Wait until `trust_of` has at least this level, even if the view is stopped meanwhile."""
+    while trust_of(view) < level:
+        with suppress(SerfError):  # the watcher has logged the error, and tries again
+            await view._notifier.next_update()

@@ -31,7 +31,7 @@ from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf._cluster.membership.trust import Trust
-from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.membership.view import ClusterView, trust_of, wait_for_trust
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import RenderError, TemplateRenderer
 from txserf._core.rpc.model import Member
@@ -201,9 +201,9 @@ class TemplateRunner:
             required = max(runner.required_trust for runner in group)
             if busy:
                 await busy[0].when_updated()
-            elif self.view._trust < required:
+            elif trust_of(self.view) < required:
                 self._log_hold_once()
-                await self.view._when_trusted(required)
+                await wait_for_trust(self.view, required)
             else:
                 return
 

@@ -246,7 +246,7 @@ class Client(BaseClient):
         self._pending_batches: set[Batch] = set()  # the end of a ``with`` block waits for them
 
     def __repr__(self) -> str:
-        return f"<Client: {self.factory._summary}>"
+        return f"<Client: {self._session.summary}>"
 
     @property
     def factory(self) -> SerfClientFactory:

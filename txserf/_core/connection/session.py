@@ -23,6 +23,7 @@ from txserf._core.connection.deadlines import Deadlines
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts, unreachable_text
+from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc import commands
@@ -99,6 +100,17 @@ class Session:
         return self.factory.open_connection
 
     @property
+    def multiplexer(self) -> Multiplexer | None:
+        """The multiplexer of `open_connection`, or None."""
+        connection = self.open_connection
+        return None if connection is None else connection._multiplexer
+
+    @property
+    def summary(self) -> str:
+        """The hosts and the state, for a repr."""
+        return self.factory._summary
+
+    @property
     def timeout(self) -> float:
         """Seconds for every wait that has no limit of its own."""
         return constant.SERF_TIMEOUT if self._timeout is UNSET else self._timeout
@@ -115,6 +127,10 @@ class Session:
         index = self.factory._policy.next_index % len(hosts)
         current = self.factory._current_host
         return [host for host in hosts[index:] + hosts[:index] if host.label != current.label]
+
+    def set_isolated_since(self, connection: SerfProtocol, time: float | None) -> None:
+        """Record when an isolated agent last reached its cluster; None if it is not isolated."""
+        connection._multiplexer.isolated_since = time
 
     def switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""

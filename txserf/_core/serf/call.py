@@ -78,8 +78,7 @@ class Ping(Call):
         self, session: Session, command: Command, values: Mapping[str, Any], timeout: float | None
     ) -> None:
         super().__init__(session, command, values, timeout)
-        connection = session.open_connection
-        self._sent_on: Connection | None = connection._multiplexer if connection else None
+        self._sent_on: Connection | None = session.multiplexer
         self._sent_at = session.clock.seconds()
         self._round_trip = 0.0
         self.result.addCallback(lambda _: self._round_trip)

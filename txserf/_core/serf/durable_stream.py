@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, QueryEvent, UserEvent
+from txserf._core.serf.feed import call_at_end
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.streams import EventStream
 from txserf.errors import RpcError, SerfError
@@ -59,6 +60,11 @@ class DurableStream:
         """Whether events arrive, or none are wanted."""
         return not self._filter or any(stream.is_active for stream in self._streams)
 
+    @property
+    def lost_at(self) -> float | None:
+        """The start of the gap that is under way, or None."""
+        return None if self.current is None else self.current._lost_at
+
     def follow(self, event_filter: str) -> None:
         """Receive these events from now on. An empty filter selects none."""
         if not event_filter:
@@ -93,7 +99,7 @@ class DurableStream:
 
         self._streams[stream] = Counter()
         stream.add_callback(partial(self._received, stream))
-        stream._finished.addCallback(lambda _: self._ended(stream))
+        call_at_end(stream, partial(self._ended, stream))
 
     async def _replace_with(self, stream: EventStream) -> None:
         await stream.when_active(math.inf)

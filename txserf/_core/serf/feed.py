@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 from collections import deque
-from typing import Generic, TypeVar
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -39,7 +40,6 @@ class Feed(Generic[T]):
         )
         self._readers: Waiters[None] = Waiters()
         self._ended = False
-        # Fires at the end. The feed may then still have items for its readers.
         self._finished: Deferred[None] = Deferred()
         self._error: BaseException | None = None
 
@@ -145,6 +145,11 @@ class Feed(Generic[T]):
             self._stop_receiving()
         elif not interrupted_by_close:
             _log.failure("a callback of {feed!r} failed", failure, feed=self)
+
+
+def call_at_end(feed: Feed[Any], function: Callable[[], object]) -> None:
+    """Call a function when *feed* accepts no more items. It may still have some for its readers."""
+    feed._finished.addCallback(lambda _: function())
 
 
 class EndlessFeed(Feed[T]):
