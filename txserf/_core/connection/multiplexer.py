@@ -271,7 +271,7 @@ def _write_immediately(transport: Any, data: bytes) -> None:
     """
     # Writing directly to the socket under TLS would bypass the encryption.
     is_plain_socket = isinstance(transport, FileDescriptor) and not getattr(transport, "TLS", False)
-    if is_plain_socket:
+    if is_plain_socket and not transport.disconnected:  # in ``connectionLost``, it has no socket
         # If Twisted renames its private attribute, the buffer never counts as empty.
         has_buffered_data = transport.dataBuffer or getattr(transport, "_tempDataLen", 1)
         if not has_buffered_data:
