@@ -232,6 +232,11 @@ class AttributeTests(SynchronousTestCase):
             self.assertEqual(getattr(protocol, name), "mine", name)
             self.assertEqual(getattr(protocol.factory, name), "mine", name)
 
+    def test_the_counters_cannot_be_overwritten_by_accident(self) -> None:
+        for name in ("connections", "failovers"):
+            with case(name):
+                self.assertRaises(AttributeError, setattr, SerfClientFactory(), name, [])
+
     def test_settings_in_the_body_of_a_factory_count_unless_there_is_an_argument(self) -> None:
         class Watchful(SerfClientFactory):
             heartbeat = 2.0

@@ -138,10 +138,6 @@ class SerfClientFactory(ReconnectingClientFactory):
 
         #: The agents to which the factory may connect, as a tuple of `Host`.
         self.hosts = parse_hosts(hosts, auth_key=auth_key)
-        #: The number of connections so far.
-        self.connections = 0
-        #: How many of these connections went to another host than the one before.
-        self.failovers = 0
 
         self._reactor = reactor
         self._assigned_key: str | None = None  # see `auth_key`
@@ -150,6 +146,8 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._policy = FailoverPolicy(self)
         self._attempt = _Attempt()
         self._connection: SerfProtocol | None = None  # from its handshake until it is closed
+        self._connection_count = 0
+        self._failover_count = 0
         self._last_host: Host  # the host of the latest connection
         self._final_error: SerfError | None = None  # why the factory has given up
         self._waiters: Waiters[SerfProtocol] = Waiters()
@@ -259,9 +257,9 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def _connection_made(self, protocol: SerfProtocol, host: Host) -> None:
         # Compare only the labels, because an agent with a new RPC key is still the same agent.
-        if self.connections > 0 and host.label != self._last_host.label:
-            self.failovers += 1
-        self.connections += 1
+        if self._connection_count > 0 and host.label != self._last_host.label:
+            self._failover_count += 1
+        self._connection_count += 1
         self._connection = protocol
         self._final_error = None
         self._last_host = host
@@ -431,6 +429,16 @@ class SerfClientFactory(ReconnectingClientFactory):
     def connected_host(self) -> Host | None:
         """The `Host` of `open_connection`, or None."""
         return None if self.open_connection is None else self._last_host
+
+    @property
+    def connections(self) -> int:
+        """The number of connections so far."""
+        return self._connection_count
+
+    @property
+    def failovers(self) -> int:
+        """How many of these connections went to another host than the one before."""
+        return self._failover_count
 
     @property
     def auth_key(self) -> str | None:
