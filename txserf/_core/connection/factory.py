@@ -143,7 +143,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._assigned_key: str | None = None  # see `auth_key`
         self._next_seq: Callable[[], int] = itertools.count().__next__
         self._listener: _Listener | None = None
-        self._policy = FailoverPolicy(self)
+        self._policy = FailoverPolicy(self, self._hosts_in_use)
         self._attempt = _Attempt()
         self._connection: SerfProtocol | None = None  # from its handshake until it is closed
         self._connection_count = 0
@@ -207,17 +207,16 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def startedConnecting(self, connector: IConnector) -> None:
         """Remember the connector, so that `stopTrying` can stop it."""
-        if self.connector not in (None, connector):  # the program called ``connectTCP()`` again
+        if connector is self.connector:
+            return
+
+        # The program has called ``connectTCP()``, maybe after an earlier `stopTrying`.
+        if len(self.hosts) > 1:
+            _log.warn("connectTCP() uses only its own address; for a failover, call start()")
+        if self.connector is not None:
             self.continueTrying = 1
             self._policy.reset()
-        self._use_connector(connector)
-
-    def _use_connector(self, connector: IConnector) -> None:
         self.connector = connector
-        if not isinstance(connector, FailoverConnector):
-            # The connector of ``connectTCP()`` knows one address, which becomes the only host.
-            destination = Destination(peer_label(connector.getDestination()))
-            self.hosts = (Host(auth_key=self.hosts[0].auth_key, endpoint=destination),)
 
     # 2. The socket is connected
 
@@ -232,7 +231,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _add_protocol(self, protocol: SerfProtocol) -> None:
         """Give a protocol the settings of this factory, just before its ``connectionMade``."""
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
-            self._use_connector(protocol.transport.connector)
+            self.connector = protocol.transport.connector
         host = self._current_host
         if self.connector is not None:
             protocol.host = host.label
@@ -305,7 +304,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if self.numPorts > 1:  # Twisted counts the connectors that are connecting or connected
             _log.warn("not retrying {which}: its factory has another connector", which=connector)
             return
-        self._use_connector(connector)
+        self.connector = connector
         if self._is_busy:
             return
 
@@ -458,11 +457,20 @@ class SerfClientFactory(ReconnectingClientFactory):
             return reactor_or_global(self.clock)
         return reactor_or_global(self._reactor)
 
+    def _hosts_in_use(self) -> tuple[Host, ...]:
+        """Return the hosts of one round. Only after `start` can there be several."""
+        if isinstance(self.connector, FailoverConnector):
+            return self.hosts
+        if self.connector is None:  # an endpoint does not tell its address
+            return self.hosts[:1]
+        destination = Destination(peer_label(self.connector.getDestination()))
+        return (Host(auth_key=self.hosts[0].auth_key, endpoint=destination),)
+
     @property
     def _current_host(self) -> Host:
         if isinstance(self.connector, FailoverConnector):
             return self.connector.target
-        return self.hosts[0]
+        return self._hosts_in_use()[0]
 
     @property
     def _is_busy(self) -> bool:

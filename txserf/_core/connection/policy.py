@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import random
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from txserf._core.connection.hosts import Host, unreachable_text
@@ -27,24 +28,23 @@ class Settings(Protocol):
     delay: float
     retries: int
 
-    @property
-    def hosts(self) -> tuple[Host, ...]: ...
-
 
 class FailoverPolicy:
     """
     Tries all hosts without a delay, which is one round, and backs off between rounds.
 
+    :param get_hosts: returns the hosts of a round, which may change at any time.
     :ivar next_index: the next host to try, modulo the number of hosts.
     :ivar failed_rounds: the number of rounds that have failed in this outage.
     :ivar last_round: a pair (host, reason) for every host of the last of these rounds.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, get_hosts: Callable[[], Sequence[Host]]) -> None:
         self.next_index = 0
         self.failed_rounds = 0
         self.last_round: tuple[tuple[str, BaseException], ...] = ()
         self._settings = settings
+        self._get_hosts = get_hosts
         self._round: list[tuple[str, BaseException]] = []  # the failures of the current round
         self._loss: SerfError | None = None  # what began this outage
         self._flap_count = 0  # consecutive connections that were lost almost immediately
@@ -56,7 +56,7 @@ class FailoverPolicy:
 
     def next_host(self) -> Host:
         """Return the host for a new attempt."""
-        hosts = self._settings.hosts
+        hosts = self._get_hosts()
         host = hosts[self.next_index % len(hosts)]
         self.next_index += 1
         return host
@@ -64,7 +64,7 @@ class FailoverPolicy:
     def attempt_failed(self, host: Host, reason: BaseException) -> None:
         """Record that a host was unreachable, or refused the handshake or the RPC key."""
         self._round.append((host.label, reason))
-        if len(self._round) >= len(self._settings.hosts):
+        if len(self._round) >= len(self._get_hosts()):
             self.failed_rounds += 1
             self.last_round = tuple(self._round)
             self._round = []
@@ -99,10 +99,11 @@ class FailoverPolicy:
 
     def _delay_after_loss(self, reason: SerfError) -> float:
         settings = self._settings
+        host_count = len(self._get_hosts())
         self._count_retry(reason)
-        if self._flap_count > len(settings.hosts):
+        if self._flap_count > host_count:
             return self._back_off()
-        if settings.jitter and len(settings.hosts) == 1 and not self._flap_count:
+        if settings.jitter and host_count == 1 and not self._flap_count:
             spread = min(_RECONNECT_SPREAD, 10 * settings.initialDelay, settings.maxDelay)
             return random.uniform(0, spread)
         return 0

@@ -123,7 +123,7 @@ class Session:
     @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
-        hosts = self.factory.hosts
+        hosts = self.factory._hosts_in_use()
         index = self.factory._policy.next_index % len(hosts)
         current = self.factory._current_host
         return [host for host in hosts[index:] + hosts[:index] if host.label != current.label]
