@@ -21,13 +21,11 @@ import copy
 import itertools
 import typing
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any
 
 import attrs
 from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.error import NotConnectingError
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
 from twisted.internet.protocol import ReconnectingClientFactory
 from twisted.internet.task import deferLater
@@ -203,7 +201,9 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _begin_attempt(self) -> None:
         self._attempt = _Attempt()
         self._final_error = None
-        self._cancel_timer()
+        if self._callID is not None:  # a subclass has connected before the end of the delay
+            self._callID.cancel()
+            self._callID = None
 
     def startedConnecting(self, connector: IConnector) -> None:
         """Remember the connector, so that `stopTrying` can stop it."""
@@ -394,13 +394,10 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def stopTrying(self) -> None:
         """Stop connecting. An existing connection stays; otherwise `when_connected` fails."""
-        self.continueTrying = 0
-        self._cancel_timer()
-        if self._connector_is_idle:
+        was_idle = self._connector_is_idle
+        super().stopTrying()
+        if was_idle:  # otherwise, `doStop` gives up when the attempt or its connection has ended
             self._give_up(Closed("closed before a connection was made"))
-        else:  # `doStop` gives up when the attempt or its connection has ended
-            with suppress(NotConnectingError):
-                self.connector.stopConnecting()
 
     def _give_up(self, reason: SerfError) -> None:
         """Tell all who wait that there will be no connection, after failures or `stopTrying`."""
@@ -409,11 +406,6 @@ class SerfClientFactory(ReconnectingClientFactory):
         if self._listener is not None:
             self._listener.connection_failed(reason)
         waiters.fail(reason)
-
-    def _cancel_timer(self) -> None:
-        if self._callID is not None:
-            self._callID.cancel()
-            self._callID = None
 
     # State and settings
 
