@@ -192,6 +192,17 @@ class HookTests(SynchronousTestCase):
         agent.finish_closing()
         self.failureResultOf(connected, AuthenticationError)
 
+    def test_a_hook_that_only_calls_retry_still_backs_off(self) -> None:
+        reactor = Reactor()
+        factory: Any = SerfClientFactory("127.0.0.1", reactor=reactor)
+        factory.clientConnectionFailed = lambda connector, reason: factory.retry(connector)
+        factory.start()
+        reactor.connectors[-1].accept().lose()
+        reactor.advance(1)
+        reactor.connectors[-1].refuse()
+        reactor.advance(0)
+        self.assertEqual(len(reactor.connectors), 2)
+
     def test_a_factory_keeps_only_one_of_several_connectors(self) -> None:
         reactor = Reactor()
         factory = SerfClientFactory(reactor=reactor)
@@ -298,16 +309,3 @@ class MissingSuperTests(SynchronousTestCase):
                     self.failureResultOf(call, ConnectionLost)
                     self.assertIn(self.MESSAGE, log.texts, way)
                     reactor.advance(1)
-
-    def test_without_a_factory_the_next_heartbeat_finds_it(self) -> None:
-        log = Log(self)
-        reactor = Reactor()
-        protocol = Forgetful(reactor=reactor)
-        agent = Agent(protocol)
-        agent.answer_handshake()
-        call = protocol.call("members")
-        agent.lose()
-
-        reactor.pump([30, 5, 0])
-        self.failureResultOf(call, ConnectionLost)
-        self.assertIn(self.MESSAGE, log.texts)

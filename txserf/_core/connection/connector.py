@@ -217,7 +217,6 @@ class FailoverConnector:
         if was_connected:
             self.factory.clientConnectionLost(self, reason)
         else:
-            self.factory._attempt_failed(reason)  # a subclass may skip ``super()`` in the next call
             self.factory.clientConnectionFailed(self, reason)
         if self.state == "disconnected":  # the factory has not called `connect`
             self.factory.doStop()

@@ -286,11 +286,8 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         """Record why there is no connection, and call `retry`."""
-        self._attempt_failed(reason)
-        super().clientConnectionFailed(connector, reason)
-
-    def _attempt_failed(self, reason: Failure) -> None:
         self._attempt = _Attempt(error=reason.value)
+        super().clientConnectionFailed(connector, reason)
 
     # 5. The next attempt
 

@@ -332,10 +332,6 @@ class SerfProtocol(Protocol):
             self._abort_transport()
 
     def _abort_transport(self) -> None:
-        if getattr(self.transport, "disconnected", False):
-            # The socket is already gone, so Twisted will not call ``connectionLost`` again.
-            self._require_connection_lost()
-            return
         try:
             self.transport.abortConnection()
         except AttributeError:
