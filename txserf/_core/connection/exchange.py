@@ -13,7 +13,7 @@ from txserf._core.rpc import codec
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
-from txserf.errors import ProtocolError, RpcError, SerfError
+from txserf.errors import ProtocolError, RpcError, SerfError, StopReceiveData
 
 _log = Logger(namespace="txserf.connection")
 
@@ -133,7 +133,8 @@ class RawCall(Exchange):
     An exchange that returns the body of its reply unchanged, for `SerfProtocol.call`.
 
     :param on_record: the callback for every record, a dict.
-    :param on_cancel: called with this exchange if its Deferred is cancelled.
+    :param on_cancel: called with this exchange if its Deferred is cancelled, or if *on_record*
+        raises `StopReceiveData`.
     :ivar result: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses.
     """
 
@@ -148,11 +149,12 @@ class RawCall(Exchange):
     ) -> None:
         super().__init__(command, values)
         self.result: Deferred[Reply] = Deferred(lambda _: on_cancel(self))
+        self._on_cancel = on_cancel
         if on_record is not None:
             # The records of a query need no limit, because the size of the cluster limits them.
             limit = constant.STREAM_BUFFER if command.subscribes else None
             self._records = CallbackChain(
-                [on_record], self._log_failure, limit=limit, on_overflow=self._log_overflow
+                [on_record], self._callback_failed, limit=limit, on_overflow=self._log_overflow
             )
 
     def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
@@ -173,9 +175,13 @@ class RawCall(Exchange):
         if self._records is not None:
             self._records.put(*bodies)
 
-    def _log_failure(self, failure: Failure) -> None:
-        message = "on_record() failed for a record of {command}"
-        _log.failure(message, failure, command=self.command.name)
+    def _callback_failed(self, failure: Failure) -> None:
+        if failure.check(StopReceiveData):
+            self.stopped()
+            self._on_cancel(self)
+        else:
+            message = "on_record() failed for a record of {command}"
+            _log.failure(message, failure, command=self.command.name)
 
     def _log_overflow(self) -> None:
         message = "records of {command} are being discarded, because on_record() is too slow"

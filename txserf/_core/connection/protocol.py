@@ -236,12 +236,14 @@ class SerfProtocol(Protocol):
         :param on_record: called with every record (a dict) of ``stream``, ``monitor`` or ``query``.
             If it returns a Deferred or is a coroutine function, the next record waits. Beyond
             `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a
-            warning. Exceptions are logged.
+            warning. `StopReceiveData` stops the stream, or ends the records of a query. Other
+            exceptions are logged.
         :returns: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses the
             command, or with `RequestTimeout`, `AuthenticationError`, `ProtocolError`,
             `Disconnected`, `ConnectionLost` or `Overloaded`. If you cancel it before the reply, the
             connection remains usable and a stream is stopped. To end an open stream, call ``stop``
-            with the ``seq`` of its reply.
+            with the ``seq`` of its reply. Like `close`, this discards the records that still wait
+            for *on_record*.
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
         command = _find_command(command)
