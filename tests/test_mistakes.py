@@ -24,7 +24,7 @@ from txserf._core.client.client import Client
 from txserf._core.rpc.model import UserEvent
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
-from txserf.errors import AuthenticationError, InvalidRequest, KeyringError, RpcError
+from txserf.errors import AuthenticationError, KeyringError, RpcError
 
 
 class MistakeCase(OptionsCase):
@@ -151,9 +151,7 @@ class ProgramTests(MistakeCase):
         )
 
     def test_an_oversized_event_is_refused(self) -> None:
-        message = str(
-            self.assertRaises(InvalidRequest, self.make_serf().event, "deploy", b"x" * 2000)
-        )
+        message = self.failure_message(self.make_serf().event("deploy", b"x" * 2000), RpcError)
         self.assert_documented("Serf is made for short messages.", message)
 
     def test_a_missing_keyring_is_reported(self) -> None:

@@ -13,7 +13,6 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf import constant
 from txserf._app.cli import runner
 from txserf._app.cli.context import Command, CommandContext
 from txserf._app.cli.main import main
@@ -82,7 +81,6 @@ class CliCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         # Restore this limit after the test, because `txserf event` changes it.
-        self.patch(constant, "PAYLOAD_SIZE_LIMIT", constant.PAYLOAD_SIZE_LIMIT)
 
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=3, seed=1)

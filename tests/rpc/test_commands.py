@@ -14,7 +14,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import DONE, answer, case
 from tests.properties import given, settings
-from txserf import constant
 from txserf._core.client.client import Client
 from txserf._core.rpc import arguments, codec, commands
 from txserf._core.rpc.arguments import Kind
@@ -60,10 +59,6 @@ INVALID: dict[Kind, list[tuple[Any, str]]] = {
     arguments.PATTERN: [(1, "must be str, not int")],
     arguments.FILLED_TEXT: [("", "must not be empty"), (b"n", "must be str, not bytes")],
     arguments.PAYLOAD: [(7, "must be bytes or str, not int")],
-    arguments.EVENT_PAYLOAD: [
-        ([1], "must be bytes or str, not list"),
-        ("é" * 513, "has 1026 bytes, but the limit is 1024 (constant.PAYLOAD_SIZE_LIMIT)"),
-    ],
     arguments.FLAG: [(1, "must be bool, not int"), (None, "must be bool, not None")],
     arguments.TEXTS: [
         ("a:1", "must be a list of str, not str"),
@@ -234,13 +229,6 @@ class ArgumentTests(SynchronousTestCase):
                 if isinstance(plain, tuple):
                     on_wire = list(plain)
                 self.assertEqual(sent_body(command, **{name: value})[name], on_wire)
-
-    def test_the_payload_limit_is_read_on_every_call(self) -> None:
-        check_arguments(commands.EVENT, Payload=b"x" * 1024)
-        self.patch(constant, "PAYLOAD_SIZE_LIMIT", 2)
-        self.error_message(commands.EVENT, {"Name": "e", "Payload": b"xxx"})
-        self.patch(constant, "PAYLOAD_SIZE_LIMIT", None)
-        check_arguments(commands.EVENT, Payload=b"x" * 100_000)
 
     def test_a_timedelta_is_sent_as_nanoseconds_without_any_rounding(self) -> None:
         for value, nanoseconds in (

@@ -54,7 +54,6 @@ class EventTests(ActionCase):
             ("/event", {"name": "x", "nam": 1}, "`nam`; the fields are name,"),
             ("/event", {"name": "x", "payload": 1}, "$.payload"),
             ("/event", {"name": "x", "payload": "\ud800"}, "payload"),
-            ("/event", {"name": "x", "payload": "x" * 2000}, "1024"),
             ("/event", {"name": "\ud800"}, ""),
             ("/event", {"name": "x", "coalesce": "no"}, "$.coalesce"),
             ("/event", [], "object"),

@@ -16,7 +16,6 @@ from txserf._core.rpc.codec import as_bytes
 from txserf._core.rpc.commands import Command
 from txserf.embedded._errors import CloseConnection
 
-_PAYLOAD_KINDS = (arguments.PAYLOAD, arguments.EVENT_PAYLOAD)
 _TYPES: dict[Kind, Any] = {
     arguments.TEXT: str,
     arguments.FILLED_TEXT: str,
@@ -70,7 +69,7 @@ def decode_body(command: Command, value: object) -> dict[str, Any]:
         if not argument.sent:
             continue
         field = fields.get(argument.name)
-        if argument.kind in _PAYLOAD_KINDS:
+        if argument.kind is arguments.PAYLOAD:
             body[argument.name] = _decode_payload(field)
         else:
             body[argument.name] = _decode(field, _TYPES[argument.kind])

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred, DeferredList
 
+from txserf import constant
 from txserf._core.client.batch import Batch, QueuedCommand, command_names, send_batch
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.factory import SerfClientFactory
@@ -51,7 +52,10 @@ def _command(method: _Method) -> _Method:
         if kwargs and command is commands.MEMBERS:
             command = commands.MEMBERS_FILTERED
 
-        self._queued.append(QueuedCommand(command, command.arguments(kwargs)))
+        values = command.arguments(kwargs)
+        if command is commands.EVENT:
+            _check_payload_size(values["Payload"])
+        self._queued.append(QueuedCommand(command, values))
         return self
 
     wrapper: Any = enqueue
@@ -59,6 +63,16 @@ def _command(method: _Method) -> _Method:
         wrapper = hides_arguments(enqueue)
     wrapper.__signature__ = inspect.signature(method)  # inspect and Sphinx read it
     return wrapper  # type: ignore[no-any-return]  # the signature is that of *method*
+
+
+def _check_payload_size(payload: bytes) -> None:
+    """Check the size as serf-python does. The other APIs leave that to the agent."""
+    limit = constant.PAYLOAD_SIZE_LIMIT
+    if limit is not None and len(payload) > limit:
+        raise InvalidRequest(
+            f"event: Payload has {len(payload)} bytes, but the limit is {limit} "
+            "(constant.PAYLOAD_SIZE_LIMIT)"
+        )
 
 
 class BaseClient:
@@ -91,6 +105,7 @@ class BaseClient:
         Queue ``event``: send a user event to all nodes.
 
         With *Coalesce*, agents may deliver only the last of several events with this name.
+        A *Payload* beyond `constant.PAYLOAD_SIZE_LIMIT` raises `InvalidRequest`.
         """
 
     @_command

@@ -14,7 +14,6 @@ from typing import Any
 
 import attrs
 
-from txserf import constant
 from txserf._core.rpc import codec
 from txserf._support.checks import check_seconds
 from txserf.errors import InvalidRequest
@@ -79,16 +78,6 @@ def _to_payload(value: Any) -> bytes:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
     raise TypeError(f"must be bytes or str, not {_type_name(value)}")
-
-
-def _to_event_payload(value: Any) -> bytes:
-    payload = _to_payload(value)
-    limit = constant.PAYLOAD_SIZE_LIMIT
-    if limit is not None and len(payload) > limit:
-        raise ValueError(
-            f"has {len(payload)} bytes, but the limit is {limit} (constant.PAYLOAD_SIZE_LIMIT)"
-        )
-    return payload
 
 
 def _to_bool(value: Any) -> bool:
@@ -214,9 +203,6 @@ TEXT = Kind("str", _to_str)
 FILLED_TEXT = Kind("str, not empty", _to_nonempty_str)
 PATTERN = Kind("str", _to_str, for_typed_api=_anchor_unless_empty)
 PAYLOAD = Kind("bytes or str", _to_payload, _payload_to_wire)
-EVENT_PAYLOAD = Kind(
-    "bytes or str, up to constant.PAYLOAD_SIZE_LIMIT", _to_event_payload, _payload_to_wire
-)
 FLAG = Kind("bool", _to_bool)
 VERSION = Kind("1", _to_version)
 UINT8 = Kind("int, 0 to 255", _int_converter(255))

@@ -21,7 +21,6 @@ import attrs
 from txserf._core.rpc import codec, decoders
 from txserf._core.rpc.arguments import (
     DURATION,
-    EVENT_PAYLOAD,
     FILLED_TEXT,
     FLAG,
     NANOSECONDS,
@@ -315,7 +314,7 @@ EVENT = Command(
     "Send a user event to all nodes.",
     (
         Arg("Name", TEXT, "name"),
-        Arg("Payload", EVENT_PAYLOAD, "payload", b""),
+        Arg("Payload", PAYLOAD, "payload", b""),
         Arg("Coalesce", FLAG, "coalesce", False),
     ),
     mutates=True,

@@ -454,7 +454,8 @@ class Serf(Service):
             bytes by default.
         :param coalesce: whether agents may deliver only the last of several events with this name
             that are sent within a second.
-        :returns: a Deferred of None, which fires when the agent has accepted the event.
+        :returns: a Deferred of None, which fires when the agent has accepted the event. It fails
+            with `RpcError` if the event is too large.
 
         Wire: ``event``.
         """

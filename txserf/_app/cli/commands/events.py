@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from txserf import constant
 from txserf._app.cli.commands.decorator import IncompleteResult, command
 from txserf._app.cli.options import POSITIVE_INT, read_payload
 from txserf._support.text import printable
@@ -38,7 +37,6 @@ async def event(context: CommandContext, name: str, payload: str | None, coalesc
             f"an event reaches all members; to reach only those with this tag, run '{alternative}'"
         )
 
-    constant.PAYLOAD_SIZE_LIMIT = None  # the agent knows its own limit
     await context.serf.event(name, read_payload(payload), coalesce=coalesce)
     context.output.write_result({"event": name}, f"sent the event {printable(name)}")
 
