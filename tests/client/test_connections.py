@@ -336,6 +336,18 @@ class OrderTests(ClientCase):
         dedicated.reply(dedicated.expect_request("members-filtered").seq, MEMBERS)
         self.assertTrue(self.successResultOf(waiting).is_success)
 
+    def test_a_later_request_does_not_overtake_a_change_that_waits_in_its_batch(self) -> None:
+        client, shared = self.connect_client()
+        client.event(Name="e").tags(Tags={"state": "busy"}).request()
+        client.tags(Tags={"state": "idle"}).request()
+        self.assertEqual(self.hosts[0].waiting, 0)
+
+        shared.reply(shared.expect_request("event").seq)
+        agent = self.hosts[0].accept_and_handshake()
+        agent.reply(agent.expect_request("stats").seq, {"tags": {}})
+        merged = agent.expect_request("tags")
+        self.assertEqual(merged.body, {"Tags": {"state": "idle"}, "DeleteTags": []})
+
     def test_later_changes_wait_for_a_risky_filter(self) -> None:
         client, agent = self.connect_client()
         waiting = client.members(Name="[ab]").stats().force_leave(Node="b").request()
