@@ -82,6 +82,11 @@ def test_the_key_comes_from_the_url_or_a_file(auth_agent: Agent, tmp_path: Path)
     assert warning.count("\n") == 1
 
 
+def test_without_a_key_the_command_names_its_own_ways_to_pass_one(auth_agent: Agent) -> None:
+    result = txserf("members", "-a", auth_agent.rpc, exit_code=1)
+    assert "requires an RPC key; use --auth-key-file, $SERF_RPC_AUTH or serf://" in result.stderr
+
+
 def test_a_wrong_key_in_the_environment_ends_a_wait_with_one_line(auth_agent: Agent) -> None:
     environ = {"SERF_RPC_AUTH": "wr0ng"}
     result = txserf("wait", "1", "-a", auth_agent.rpc, exit_code=1, environ=environ)

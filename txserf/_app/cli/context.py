@@ -13,7 +13,7 @@ from twisted.logger import LogLevel
 
 from txserf import constant
 from txserf._app.cli.output import CommandOutput, StderrLog
-from txserf._app.config.agents import MAX_RECONNECT_DELAY
+from txserf._app.config.agents import configure_connection
 from txserf._core.connection.hosts import HostItem
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf
@@ -52,7 +52,7 @@ class CommandContext:
             timeout = constant.SERF_TIMEOUT
         connect_timeout = min(timeout, constant.CONNECT_TIMEOUT)
         self.serf = Serf(hosts, reactor=reactor, timeout=timeout, connect_timeout=connect_timeout)
-        self.serf.factory.maxDelay = MAX_RECONNECT_DELAY
+        configure_connection(self.serf)
 
     async def execute(self, command: Command) -> int:
         """Connect, run the command, and return its exit code."""

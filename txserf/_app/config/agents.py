@@ -19,6 +19,7 @@ from twisted.plugin import getPlugins
 from txserf._app.config.settings import AccessDenied, ConfigError
 from txserf._core.connection.hosts import Host, HostItem, parse_hosts
 from txserf._core.rpc.codec import as_text
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global
 from txserf._support.tracebacks import hides_arguments
@@ -29,8 +30,10 @@ _log = Logger(namespace="txserf.service")
 #: The largest size of a key file in bytes.
 MAX_KEY_SIZE = 1 << 16
 
-#: The longest backoff in seconds. It is short, so that a restarted agent is found soon.
-MAX_RECONNECT_DELAY = 2.0
+# The longest backoff in seconds. It is short, so that a restarted agent is found soon.
+_MAX_RECONNECT_DELAY = 2.0
+
+_KEY_ADVICE = "use --auth-key-file, $SERF_RPC_AUTH or serf://HOST:PORT?AuthKey=KEY"
 
 # The endpoints that are part of Twisted. All others are plugins.
 _BUILT_IN_ENDPOINTS = ("tcp", "ssl", "unix")
@@ -61,6 +64,12 @@ def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
         if agent is None:  # the message already names the environment variable
             raise ConfigError(str(error)) from None
         raise ConfigError(f"--agent: {error}") from None
+
+
+def configure_connection(serf: Serf) -> None:
+    """Give a `Serf` the settings that the command and the service share."""
+    serf.factory.maxDelay = _MAX_RECONNECT_DELAY
+    parts_of(serf).session.set_key_advice(_KEY_ADVICE)
 
 
 def _parse_endpoints(text: str) -> list[HostItem]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from twisted.application.service import IService, Service
 from twisted.internet.defer import Deferred
 
-from txserf._app.config.agents import MAX_RECONNECT_DELAY
+from txserf._app.config.agents import configure_connection
 from txserf._app.config.loader import Config
 from txserf._app.formatting.console import Console
 from txserf._app.formatting.records import line_format
@@ -139,7 +139,7 @@ def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
     else:  # scripts then receive an address that they can use
         ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
         serf = Serf([Host("127.0.0.1", port, "") for port in ports])
-    serf.factory.maxDelay = MAX_RECONNECT_DELAY
+    configure_connection(serf)
     return serf
 
 

@@ -43,6 +43,7 @@ class AdditionalConnections:
             heartbeat=None,
         )
         protocol._next_seq = factory._next_seq
+        protocol._key_advice = factory._key_advice
         self._protocols.add(protocol)
         protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
 

@@ -140,6 +140,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._reactor = reactor
         self._assigned_key: str | None = None  # see `auth_key`
         self._next_seq: Callable[[], int] = itertools.count().__next__
+        self._key_advice = "pass it as auth_key=, or set $SERF_RPC_AUTH"
         self._listener: _Listener | None = None
         self._policy = FailoverPolicy(self, self._hosts_in_use)
         self._attempt = _Attempt()
@@ -241,6 +242,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             connect_timeout=self.connect_timeout,
             heartbeat=self.heartbeat,
             next_seq=self._next_seq,
+            key_advice=self._key_advice,
         )
 
         self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`

@@ -19,11 +19,6 @@ from txserf.errors import AuthenticationError, ProtocolError, SerfError
 # A large reply that grows by this many bytes shows that the agent is still sending.
 _PROGRESS_BYTES = 65536
 
-_KEY_REQUIRED = (
-    "requires an RPC key; set $SERF_RPC_AUTH, "
-    "or use serf://HOST:PORT?AuthKey=KEY or --auth-key-file"
-)
-
 
 class Multiplexer:
     """
@@ -195,7 +190,7 @@ class Multiplexer:
         if call is not None and header.error == commands.AUTHENTICATION_REQUIRED:
             # The agent misreads all later requests. Leave them unanswered, so that they can be sent
             # to another host.
-            raise AuthenticationError(f"{self.host} {_KEY_REQUIRED}", host=self.host)
+            raise AuthenticationError(f"{self.host} requires an RPC key")
         if call is not None and not call.command.has_body(header.error):
             objects.popleft()
             self._handle_reply(call, header.error, None)

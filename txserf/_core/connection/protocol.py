@@ -104,6 +104,7 @@ class SerfProtocol(Protocol):
         self._connect_timeout = connect_timeout
         self._heartbeat_interval = heartbeat
         self._next_seq: Callable[[], int] = itertools.count().__next__
+        self._key_advice = "pass it as auth_key="  # only a factory reads $SERF_RPC_AUTH
 
         # Fires with None after the handshake, or with the reason why the connection ended first.
         self._handshake_result: Deferred[SerfError | None] = Deferred()
@@ -164,6 +165,7 @@ class SerfProtocol(Protocol):
         connect_timeout: float | UnsetType,
         heartbeat: float | UnsetType | None,
         next_seq: Callable[[], int],
+        key_advice: str,
     ) -> None:
         """Use the settings of the factory where the protocol has none of its own."""
         if self.auth_key is None:
@@ -175,6 +177,7 @@ class SerfProtocol(Protocol):
         if self._heartbeat_interval is UNSET:
             self._heartbeat_interval = heartbeat
         self._next_seq = next_seq  # a request keeps its Seq when it moves to another connection
+        self._key_advice = key_advice
 
     async def _serve(self) -> None:
         """Shake hands, then check regularly that the agent still answers."""
@@ -292,7 +295,7 @@ class SerfProtocol(Protocol):
         try:
             self._multiplexer.receive(data)
         except AuthenticationError as error:
-            self._abort(error.with_traceback(None))  # its frames would keep the calls in memory
+            self._abort(AuthenticationError(f"{error}; {self._key_advice}", host=self.host))
         except ProtocolError as error:
             self._handle_protocol_error(data, str(error))
 

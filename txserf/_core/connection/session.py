@@ -128,6 +128,10 @@ class Session:
         current = self.factory._current_host
         return [host for host in hosts[index:] + hosts[:index] if host.label != current.label]
 
+    def set_key_advice(self, advice: str) -> None:
+        """Set what the error says to do if an agent requires an RPC key, and there is none."""
+        self.factory._key_advice = advice
+
     def set_isolated_since(self, connection: SerfProtocol, time: float | None) -> None:
         """Record when an isolated agent last reached its cluster; None if it is not isolated."""
         connection._multiplexer.isolated_since = time
