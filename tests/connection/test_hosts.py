@@ -17,13 +17,12 @@ from twisted.internet.endpoints import (
 )
 from twisted.internet.interfaces import IReactorPluggableNameResolver
 from twisted.internet.task import Clock
-from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from tests.fakes import Endpoint, case
+from tests.fakes import ADDRESS, Endpoint, Reactor, case
 from tests.properties import given
-from txserf import Client, InvalidRequest, Serf, constant
+from txserf import Client, ConnectError, InvalidRequest, Serf, SerfClientFactory, constant
 from txserf._core.connection.hosts import Host, Hosts, make_endpoint, parse_hosts
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import InvalidHostURL
@@ -33,6 +32,7 @@ ENDPOINT = Endpoint()
 VALID: list[tuple[Hosts, list[Host]]] = [
     ("127.0.0.1", [Host("127.0.0.1", 7373)]),
     ("db_1.example:7374", [Host("db_1.example", 7374)]),
+    ("1.example.,7db", [Host("1.example."), Host("7db")]),
     ("[::1]", [Host("::1", 7373)]),
     ("[fe80::1%eth0]:65535", [Host("fe80::1%eth0", 65535)]),
     ("[fe80::1%251]", [Host("fe80::1%251")]),
@@ -68,6 +68,11 @@ INVALID: list[tuple[Any, str]] = [
     ),
     ("[1:2]:7373", "'1:2' is not an address"),
     ("[fe80::1%]", "'fe80***' is not an address"),
+    (("127.0.0.1", "7374"), "'7374' is not a host; use HOST, HOST:PORT"),
+    (("127.0.0.1", 7374), "int is not a host; use 'HOST:PORT'"),
+    ("serf://7374/", "'serf://7374***' is not a host"),
+    ("serf://db1?AuthKey=x,1234", "what follows 'serf://db1***' is not a host"),
+    ("db..example", "'db..example' is not an address"),
     ("[db1]", "'[db1]' is not a host"),
     ("db1:0", "the port of db1 is not valid; use a number from 1 to 65535"),
     ("serf://db1:65536", "the port of db1 is not valid"),
@@ -96,13 +101,24 @@ INVALID: list[tuple[Any, str]] = [
 
 
 @implementer(IReactorPluggableNameResolver)
-class ResolvingReactor(MemoryReactorClock):
-    """`HostnameEndpoint` warns about a reactor without this interface."""
+class ResolvingReactor(Reactor):
+    """A reactor whose lookups of names wait until the test answers them."""
 
-    nameResolver: Any = None
+    def __init__(self) -> None:
+        super().__init__()
+        self.nameResolver: Any = self
+        self.lookups: list[tuple[str, Any]] = []
 
     def installNameResolver(self, resolver: Any) -> Any:
         raise NotImplementedError
+
+    def resolveHostName(self, receiver: Any, name: str, portNumber: int) -> None:
+        self.lookups.append((name, receiver))
+
+    def answer_lookup(self) -> None:
+        _, receiver = self.lookups.pop()
+        receiver.addressResolved(ADDRESS)
+        receiver.resolutionComplete()
 
 
 def visible_text(hosts: Any) -> str:
@@ -173,7 +189,7 @@ class HostTests(SynchronousTestCase):
 
     def test_invalid_fields_are_rejected_without_showing_a_key(self) -> None:
         invalid_values: dict[str, list[Any]] = {
-            "address": ["", "a b", None, b"a", "a:1", "[::1]", "fe80::1%a;b", "a?AuthKey=s3cret"],
+            "address": ["", "a b", None, b"a", "a:1", "[::1]", "::1%a;b", "a?AuthKey=s3cret", "1"],
             "port": [0, 65536, "7373", True, None, "s3cret"],
             "auth_key": [b"s3cret", "s3cret\ud800"],
             "endpoint": ["tcp:a:s3cret"],
@@ -217,6 +233,46 @@ class HostTests(SynchronousTestCase):
         ):
             with case(address, endpoint_type):
                 self.assertIsInstance(make_endpoint(Host(address), reactor, 5.0), endpoint_type)
+
+
+class LookupTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.reactor = ResolvingReactor()
+
+    def start_factory(self, hosts: Hosts) -> SerfClientFactory:
+        factory = SerfClientFactory(hosts, reactor=self.reactor)
+        factory.maxRetries = 0
+        factory.start()
+        return factory
+
+    def test_a_name_that_idna_refuses_is_looked_up(self) -> None:
+        for name in ("shop_serf", "_serf.example", "db--1", "db-"):
+            with case(name):
+                self.start_factory(name)
+                self.assertEqual(self.reactor.lookups.pop()[0], name)
+
+    def test_a_name_is_reached_although_the_first_name_server_is_silent(self) -> None:
+        for host in ("db1", HostnameEndpoint(self.reactor, "db1", 7373)):
+            with case(host):
+                factory = self.start_factory([host])
+                self.reactor.advance(5.5)
+                self.reactor.answer_lookup()
+                self.reactor.connectors[-1].accept().answer_handshake()
+                self.successResultOf(factory.when_connected())
+
+    def test_without_a_name_server_the_next_host_follows_after_eight_seconds(self) -> None:
+        connected = self.start_factory("db1,10.0.0.2").when_connected()
+        self.reactor.advance(8)
+        (connector,) = self.reactor.connectors
+        self.assertEqual(connector.host, "10.0.0.2")
+
+        self.reactor.advance(5)
+        error = self.failureResultOf(connected, ConnectError).value
+        self.assertEqual(
+            str(error),
+            "cannot connect to db1:7373: no answer in time, to the lookup of the name or from the "
+            "agent; 10.0.0.2:7373: no answer in time",
+        )
 
 
 class AuthKeyTests(SynchronousTestCase):

@@ -5,8 +5,9 @@ from __future__ import annotations
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IProtocol
+from twisted.python.failure import Failure
 
-from txserf._core.connection.connector import connect_to
+from txserf._core.connection.connector import attempt_limit, connect_to
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host
 from txserf._core.connection.protocol import SerfProtocol
@@ -49,7 +50,8 @@ class AdditionalConnections:
 
         timeout = connect_timeout_or_default(factory.connect_timeout)
         attempt = connect_to(host, factory._reactor, timeout, lambda _: protocol)
-        attempt.addTimeout(timeout, factory._get_clock())
+        limit, timeout_error = attempt_limit(host, timeout)
+        attempt.addTimeout(limit, factory._get_clock(), lambda *_: Failure(timeout_error))
         return Deferred.fromCoroutine(_wait_until_open(protocol, attempt))
 
     def abort(self, reason: SerfError) -> None:

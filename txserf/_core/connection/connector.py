@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import attrs
 from twisted.internet import error
 from twisted.internet.abstract import isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
@@ -16,21 +15,36 @@ from twisted.internet.interfaces import (
     IConnector,
     IDelayedCall,
     IProtocol,
-    IProtocolFactory,
-    IStreamClientEndpoint,
 )
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from txserf._core.connection.hosts import Host, make_endpoint
+from txserf._core.connection.hosts import Host, make_endpoint, needs_lookup
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import connect_timeout_or_default
 from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, reactor_or_global
-from txserf.errors import ConnectError
 
 _log = Logger(namespace="txserf.connection")
+
+# Additional seconds for a host name. A resolver waits five seconds for a silent name server before
+# it asks the next one. Much more would leave no time for the next host within a call's ten seconds.
+_LOOKUP_TIME = 3.0
+
+
+class _NameTimeout(error.TimeoutError):
+    """The timeout of an attempt to connect to a host name."""
+
+    def __str__(self) -> str:
+        return "no answer in time, to the lookup of the name or from the agent"
+
+
+def attempt_limit(host: Host, timeout: float) -> tuple[float, error.TimeoutError]:
+    """Return the seconds that an attempt to connect may take, and its error after that."""
+    if needs_lookup(host):
+        return timeout + _LOOKUP_TIME, _NameTimeout()
+    return timeout, error.TimeoutError()
 
 
 def connect_to(
@@ -141,7 +155,8 @@ class FailoverConnector:
         attempt = self._attempt = Deferred()
         build = partial(self._build, attempt)
         attempt.addCallback(connect_to, self.factory._reactor, timeout, build)
-        self._abort_after(timeout, Failure(error.TimeoutError()))
+        limit, timeout_error = attempt_limit(self.target, timeout)
+        self._abort_after(limit, Failure(timeout_error))
         self.factory.startedConnecting(self)
         if attempt is self._attempt:  # the factory may have stopped the attempt
             attempt.callback(self.target)
@@ -227,17 +242,3 @@ class FailoverConnector:
     def _cancel_timer(self) -> None:
         if self._timer.active():
             self._timer.cancel()
-
-
-@implementer(IStreamClientEndpoint)
-@attrs.frozen(repr=False)
-class Destination:
-    """The address of a program's connector. Only that connector knows whether it needs TLS."""
-
-    label: str
-
-    def __repr__(self) -> str:
-        return self.label
-
-    def connect(self, factory: IProtocolFactory) -> Deferred[IProtocol]:
-        return fail(ConnectError(f"cannot open a second connection to {self!r}; use start()"))

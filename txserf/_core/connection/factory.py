@@ -31,9 +31,9 @@ from twisted.internet.protocol import ReconnectingClientFactory
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf._core.connection.connector import Destination, FailoverConnector
+from txserf._core.connection.connector import FailoverConnector
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.hosts import Host, Hosts, parse_hosts, peer_label
+from txserf._core.connection.hosts import Host, Hosts, dialled_host, parse_hosts, peer_label
 from txserf._core.connection.policy import FailoverPolicy
 from txserf._core.connection.protocol import SerfProtocol, factory_of, require_init
 from txserf._core.connection.timeouts import check_timeouts
@@ -100,7 +100,8 @@ class SerfClientFactory(ReconnectingClientFactory):
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 
-    #: Seconds to connect, and again for the handshake. If unset, `constant.CONNECT_TIMEOUT`.
+    #: Seconds to connect, and again for the handshake. A host name gets three more for its lookup.
+    #: If unset, `constant.CONNECT_TIMEOUT`.
     connect_timeout: float | UnsetType = UNSET
     #: Seconds between two checks of the connection; None to check it only after a timeout.
     #: If unset, `constant.HEARTBEAT`.
@@ -139,8 +140,8 @@ class SerfClientFactory(ReconnectingClientFactory):
 
         self._reactor = reactor
         self._assigned_key: str | None = None  # see `auth_key`
-        self._next_seq: Callable[[], int] = itertools.count().__next__
         self._key_advice = "pass it as auth_key=, or set $SERF_RPC_AUTH"
+        self._next_seq: Callable[[], int] = itertools.count().__next__
         self._listener: _Listener | None = None
         self._policy = FailoverPolicy(self, self._hosts_in_use)
         self._attempt = _Attempt()
@@ -183,7 +184,8 @@ class SerfClientFactory(ReconnectingClientFactory):
 
         :returns: a Deferred of the `SerfProtocol`, which you can cancel. It fails with
             `ConnectError`, `AuthenticationError` or `Disconnected` if the factory gives up or has
-            given up.
+            given up. It keeps waiting if a subclass neither retries nor calls `stopTrying`, or if
+            the protocol of an endpoint has no ``factory``.
         """
         if self.open_connection is not None:
             return succeed(self.open_connection)
@@ -233,8 +235,10 @@ class SerfClientFactory(ReconnectingClientFactory):
         """Give a protocol the settings of this factory, just before its ``connectionMade``."""
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
             self.connector = protocol.transport.connector
-        host = self._current_host
-        if self.connector is not None:
+        if self.connector is None:  # with an endpoint, only the transport knows the address
+            host = dialled_host(protocol.transport.getPeer(), self.hosts[0].auth_key)
+        else:
+            host = self._current_host
             protocol.host = host.label
         protocol._set_defaults(
             auth_key=self.auth_key,
@@ -454,8 +458,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             return self.hosts
         if self.connector is None:  # an endpoint does not tell its address
             return self.hosts[:1]
-        destination = Destination(peer_label(self.connector.getDestination()))
-        return (Host(auth_key=self.hosts[0].auth_key, endpoint=destination),)
+        return (dialled_host(self.connector.getDestination(), self.hosts[0].auth_key),)
 
     @property
     def _current_host(self) -> Host:

@@ -16,23 +16,34 @@ from urllib.parse import unquote
 
 import attrs
 from msgspec import UNSET, UnsetType
-from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
+from twisted.internet.abstract import isIPAddress, isIPv6Address
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import (
+    IProtocol,
+    IProtocolFactory,
+    IReactorTime,
+    IStreamClientEndpoint,
+)
 from twisted.python.reflect import safe_repr
+from zope.interface import implementer
 
 from txserf import constant
+from txserf._core.rpc.codec import as_text
 from txserf._support.reasons import failures_text
 from txserf._support.tracebacks import hides_arguments
-from txserf.errors import InvalidHostURL, InvalidRequest
+from txserf.errors import ConnectError, InvalidHostURL, InvalidRequest
 
 # An entry of a host list. Only a URL can contain an RPC key, whose special characters must be
-# percent-encoded.
+# percent-encoded. A name is never only digits, because that is a port in the wrong place.
 _ENTRY = r"""(?xs)
     (?P<scheme> (?i:serf):// )?
-    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> [\w.-]+ ) )
+    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> (?! \d+ (?![\w.-]) ) [\w.-]+ ) )
     (?: : (?P<port> [0-9]{1,5} ) )?
     /?
     (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{2} )* ) )? )
 """
+# Labels of 1 to 63 characters, with dots between them. Python cannot look up anything else.
+_NAME = r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 # The beginning of an invalid entry that cannot belong to an RPC key: its scheme, host and port.
 _SAFE_PREFIX = r"(?:\w+://)?(?:(?:\[[\w.:%-]+\]|[\w.-]+)(?=[:/?#;&\s]|$)(?::[0-9]{1,5}\b)?)?"
 
@@ -80,6 +91,8 @@ class Host:
             raise InvalidHostURL(
                 f"{_redact(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
             )
+        if isinstance(self.address, str) and self.address.isdecimal():
+            raise InvalidHostURL(f"{self.address!r} is not a host; write a port as HOST:PORT")
         if not isinstance(self.address, str) or not _is_address(self.address):
             raise InvalidHostURL(
                 f"{_redact(self.address)} is not an address; use a host name or IP address"
@@ -103,20 +116,25 @@ def make_endpoint(host: Host, reactor: IReactorTime, timeout: float) -> IStreamC
     """Return an endpoint for a host. A program's own endpoint ignores *timeout*."""
     if host.endpoint is not None:
         return host.endpoint
-    # Imported here, because it also loads everything for TLS.
-    from twisted.internet.endpoints import (
-        HostnameEndpoint,
-        TCP4ClientEndpoint,
-        TCP6ClientEndpoint,
-    )
+    # Imported here, because they also load everything for TLS.
+    from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
 
-    try:
-        version = ipaddress.ip_address(host.address).version
-    except ValueError:
-        return HostnameEndpoint(reactor, host.address, host.port, timeout)
-    if version == 4:
-        return TCP4ClientEndpoint(reactor, host.address, host.port, timeout)
-    return TCP6ClientEndpoint(reactor, host.address, host.port, timeout)
+    from txserf._core.connection.hostname_endpoint import LenientHostnameEndpoint
+
+    if needs_lookup(host):
+        return LenientHostnameEndpoint(reactor, host.address, host.port, timeout)
+    if ":" in host.address:
+        return TCP6ClientEndpoint(reactor, host.address, host.port, timeout)
+    return TCP4ClientEndpoint(reactor, host.address, host.port, timeout)
+
+
+def needs_lookup(host: Host) -> bool:
+    """Return whether a host has a name instead of an IP address, also in Twisted's endpoints."""
+    address: object = host.address
+    if host.endpoint is not None:
+        endpoint = getattr(host.endpoint, "_wrappedEndpoint", host.endpoint)
+        address = getattr(endpoint, "_hostText", getattr(endpoint, "_host", None))
+    return isinstance(address, str) and not (isIPAddress(address) or isIPv6Address(address))
 
 
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
@@ -177,8 +195,41 @@ def address_label(address: str, port: int) -> str:
 def peer_label(address: Any) -> str:
     """Return one of Twisted's address objects as text."""
     if hasattr(address, "port"):
-        return address_label(address.host, address.port)
+        return address_label(_peer_name(address), address.port)
     return str(address)
+
+
+def _peer_name(address: Any) -> str:
+    """Return the host name or IP address in an address object. Twisted also accepts bytes."""
+    name = getattr(address, "host", getattr(address, "hostname", ""))
+    return as_text(name) if isinstance(name, bytes) else str(name)
+
+
+def dialled_host(address: Any, auth_key: str | None) -> Host:
+    """Return a `Host` for the address object of a program's own connector or endpoint."""
+    name = _peer_name(address)
+    # Twisted accepts more than a host list does, such as "" and "0" for this machine.
+    is_valid = _is_address(name) and not name.isdecimal()
+    return Host(
+        name if is_valid else UNSET,
+        port_number(str(getattr(address, "port", ""))) or UNSET,
+        auth_key,
+        endpoint=_Destination(peer_label(address)),
+    )
+
+
+@implementer(IStreamClientEndpoint)
+@attrs.frozen(repr=False)
+class _Destination:
+    """The address of a program's connector. Only that connector knows whether it needs TLS."""
+
+    label: str
+
+    def __repr__(self) -> str:
+        return self.label
+
+    def connect(self, factory: IProtocolFactory) -> Deferred[IProtocol]:
+        return fail(ConnectError(f"cannot open a second connection to {self!r}; use start()"))
 
 
 def _is_encodable(value: object) -> bool:
@@ -193,7 +244,7 @@ def _is_encodable(value: object) -> bool:
 
 def _is_address(text: str) -> bool:
     if ":" not in text:
-        return re.fullmatch(r"[\w.-]+", text) is not None
+        return re.fullmatch(_NAME, text) is not None
     try:
         ipaddress.IPv6Address(text)
     except ValueError:
@@ -273,7 +324,7 @@ def _parse_items(hosts: HostItem | Iterable[HostItem]) -> Iterator[Host]:
             yield from _parse_items(item)
     else:
         raise InvalidHostURL(
-            f"{_redact(hosts)} is not a host; use a str, a Host or an IStreamClientEndpoint"
+            f"{_redact(hosts)} is not a host; use 'HOST:PORT', a Host or an IStreamClientEndpoint"
         )
 
 
