@@ -33,17 +33,18 @@ from txserf._support.reasons import failures_text
 from txserf._support.tracebacks import hides_arguments
 from txserf.errors import ConnectError, InvalidHostURL, InvalidRequest
 
+# A host name or IPv4 address: labels of 1 to 63 characters, because Python cannot look up others.
+# It is never only digits, because that is a port in the wrong place.
+_NAME = r"(?!\d+(?![\w.-]))[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 # An entry of a host list. Only a URL can contain an RPC key, whose special characters must be
-# percent-encoded. A name is never only digits, because that is a port in the wrong place.
-_ENTRY = r"""(?xs)
+# percent-encoded.
+_ENTRY = rf"""(?xs)
     (?P<scheme> (?i:serf):// )?
-    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> (?! \d+ (?![\w.-]) ) [\w.-]+ ) )
-    (?: : (?P<port> [0-9]{1,5} ) )?
+    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> {_NAME} ) )
+    (?: : (?P<port> [0-9]{{1,5}} ) )?
     /?
-    (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{2} )* ) )? )
+    (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{{2}} )* ) )? )
 """
-# Labels of 1 to 63 characters, with dots between them. Python cannot look up anything else.
-_NAME = r"[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 # The beginning of an invalid entry that cannot belong to an RPC key: its scheme, host and port.
 _SAFE_PREFIX = r"(?:\w+://)?(?:(?:\[[\w.:%-]+\]|[\w.-]+)(?=[:/?#;&\s]|$)(?::[0-9]{1,5}\b)?)?"
 
@@ -208,10 +209,8 @@ def _peer_name(address: Any) -> str:
 def dialled_host(address: Any, auth_key: str | None) -> Host:
     """Return a `Host` for the address object of a program's own connector or endpoint."""
     name = _peer_name(address)
-    # Twisted accepts more than a host list does, such as "" and "0" for this machine.
-    is_valid = _is_address(name) and not name.isdecimal()
     return Host(
-        name if is_valid else UNSET,
+        name if _is_address(name) else UNSET,  # Twisted also accepts "" and "0" for this machine
         port_number(str(getattr(address, "port", ""))) or UNSET,
         auth_key,
         endpoint=_Destination(peer_label(address)),
