@@ -236,7 +236,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
             self.connector = protocol.transport.connector
         if self.connector is None:  # with an endpoint, only the transport knows the address
-            host = dialled_host(protocol.transport.getPeer(), self.hosts[0].auth_key)
+            host = dialled_host(_peer_of(protocol), self.hosts[0].auth_key)
         else:
             host = self._current_host
             protocol.host = host.label
@@ -497,5 +497,13 @@ class SerfClientFactory(ReconnectingClientFactory):
         else:
             state = "not trying"
 
-        labels = ",".join(host.label for host in self.hosts)
+        hosts = self.hosts if self.connector is None else self._hosts_in_use()
+        labels = ",".join(host.label for host in hosts)
         return f"{labels}, {state}"
+
+
+def _peer_of(protocol: SerfProtocol) -> object:
+    try:
+        return protocol.transport.getPeer()
+    except NotImplementedError:  # the transport of a process, such as an SSH tunnel
+        return protocol.host
