@@ -80,8 +80,6 @@ class CliCase(SynchronousTestCase):
     hosts: Sequence[IStreamClientEndpoint]
 
     def setUp(self) -> None:
-        # Restore this limit after the test, because `txserf event` changes it.
-
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=3, seed=1)
         self.hosts = self.cluster.endpoints()

@@ -17,6 +17,10 @@ class TimeoutTests(CliCase):
         self.assertFalse(command.has_ended)
         self.assertEqual(command.exit_code(within=0.2), 1)
 
+    def test_a_short_timeout_leaves_time_for_the_next_agent(self) -> None:
+        self.hosts = [Endpoint(), *self.hosts]
+        self.run_command("members", "--timeout", "2", within=1.5)
+
 
 class UsageErrorTests(CliCase):
     def test_usage_errors_are_reported_without_an_agent(self) -> None:

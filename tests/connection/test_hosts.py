@@ -25,7 +25,7 @@ from tests.properties import given
 from txserf import Client, ConnectError, InvalidRequest, Serf, SerfClientFactory, constant
 from txserf._core.connection.hosts import Host, Hosts, make_endpoint, parse_hosts
 from txserf.embedded import EmbeddedCluster
-from txserf.errors import InvalidHostURL
+from txserf.errors import InvalidHostURL, RequestTimeout
 
 ENDPOINT = Endpoint()
 
@@ -260,6 +260,12 @@ class LookupTests(SynchronousTestCase):
                 self.reactor.answer_lookup()
                 self.reactor.connectors[-1].accept().answer_handshake()
                 self.successResultOf(factory.when_connected())
+
+    def test_a_call_that_times_out_during_the_lookup_says_so(self) -> None:
+        members = Serf("db1", reactor=self.reactor, timeout=6).members()
+        self.reactor.advance(7)
+        error = self.failureResultOf(members, RequestTimeout).value
+        self.assertIn("still looking up db1:7373", str(error))
 
     def test_without_a_name_server_the_next_host_follows_after_eight_seconds(self) -> None:
         connected = self.start_factory("db1,10.0.0.2").when_connected()

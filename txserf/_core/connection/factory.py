@@ -472,6 +472,10 @@ class SerfClientFactory(ReconnectingClientFactory):
         return not self._connector_is_idle or self._callID is not None
 
     @property
+    def _is_dialling(self) -> bool:
+        return getattr(self.connector, "state", None) == "connecting"
+
+    @property
     def _connector_is_idle(self) -> bool:
         # The connector may be None, or that of a ``MemoryReactor``, which has no state.
         return getattr(self.connector, "state", "disconnected") == "disconnected"

@@ -22,7 +22,7 @@ from txserf._core.connection.command_queues import CommandQueues
 from txserf._core.connection.deadlines import Deadlines
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
-from txserf._core.connection.hosts import Host, Hosts, unreachable_text
+from txserf._core.connection.hosts import Host, Hosts, needs_lookup, unreachable_text
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
@@ -153,6 +153,8 @@ class Session:
 
         if self.last_failures:
             message += f" ({unreachable_text(self.last_failures)})"
+        elif self.factory._is_dialling and needs_lookup(host := self.factory._current_host):
+            message += f" (still looking up {host.label}, or connecting to it)"
         return RequestTimeout(message)
 
     def add_timeout(self, deferred: Deferred[_T], timeout: float | None, what: str) -> Deferred[_T]:
