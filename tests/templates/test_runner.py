@@ -119,6 +119,23 @@ class SchedulingTests(TemplateCase):
         self.assertFalse(self.file.exists())
         self.assertEqual(os.listdir(self.folder), ["t.j2"])
 
+    def test_an_update_that_a_lost_connection_interrupts_is_repeated(self) -> None:
+        self.on_command = self.hold_command
+        self.serf = self.new_serf("n1")
+        self.start_template(check="check %s")
+        self.on_command = self.pass_command
+
+        agent = self.nodes.agents["n1"]
+        agent.pause()  # so that the check ends before the next connection is ready
+        agent.drop_connections()
+        self.run_for(0.3)
+        self.pending_commands[0].callback(b"")
+        self.assertFalse(self.file.exists())
+
+        agent.resume()
+        self.run_for(10.0)  # no member changes, so nothing else starts an update
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+
     def test_a_stopped_template_renders_nothing_until_it_restarts(self) -> None:
         template = self.start_template()
         self.successResultOf(template.stopService())
