@@ -15,6 +15,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is alive, but its exporter does not answer"
 
+      # An unreachable agent also makes txserf unhealthy, but has its own alert.
+      - alert: TxserfUnhealthy
+        expr: txserf_healthy == 0 unless serf_agent_up{job="txserf"} == 0
+        for: 1m
+        annotations:
+          summary: "txserf on {{ $labels.instance }} is unhealthy"
+          description: A template may have failed. See /health or systemctl status txserf.
+
       # While one of the next two fires, Prometheus does not learn about further failures.
       - alert: SerfAgentUnreachable
         expr: serf_agent_up{job="txserf"} == 0

@@ -165,3 +165,21 @@ async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
     n1.kill()
     unreachable = f"txserf on {urlsplit(site).netloc} cannot reach its agent"
     await server.wait_for_alerts("n2 has failed", unreachable)
+
+
+@in_reactor
+async def test_an_alert_fires_while_a_template_fails(
+    agent: Agent,
+    start_service: ServiceLauncher,
+    prometheus: Callable[[str], Prometheus],
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "t.j2").write_text("{{ agent.adress }}")
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT, "--template", "t.j2:out")
+    site = await wait_for_base_url(service)
+    server = prometheus(site)
+    await server.wait_for_alerts(f"txserf on {urlsplit(site).netloc} is unhealthy")
+
+    (tmp_path / "t.j2").write_text("{{ agent.address }}")
+    service.process.signalProcess("HUP")
+    await server.wait_for_alerts()

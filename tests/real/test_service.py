@@ -305,34 +305,62 @@ async def test_a_second_signal_interrupts_a_blocking_handler(
     assert service.killed_by == signal.SIGTERM
 
 
+# -- systemd
+
+
+@pytest.fixture
+def systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
+        receiver.bind(str(tmp_path / "notify"))
+        receiver.settimeout(HANG_TIMEOUT)
+        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        yield receiver
+
+
+async def wait_for_notification(systemd: socket.socket, part: str) -> str:
+    message = ""
+    while part not in message:
+        message = (await deferToThread(systemd.recv, 4096)).decode()
+    return message
+
+
 @in_reactor
 async def test_systemd_is_notified_of_start_reload_and_stop(
-    start_service: ServiceLauncher, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    start_service: ServiceLauncher, systemd: socket.socket
 ) -> None:
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.bind(str(tmp_path / "notify"))
-        systemd.settimeout(HANG_TIMEOUT)
+    service = start_service("--embedded", "1", "--handler", "true")
+    assert "STATUS=connected to " in await wait_for_notification(systemd, "READY=1")
+    await service.wait_for_log("ready: ")
+    service.process.signalProcess("HUP")
+    assert re.fullmatch(
+        r"RELOADING=1\nMONOTONIC_USEC=\d+", await wait_for_notification(systemd, "RELOADING=1")
+    )
+    await wait_for_notification(systemd, "READY=1")
+    await service.wait_for_log("reloaded: ")
 
-        async def wait_for_notification(part: str) -> str:
-            message = ""
-            while part not in message:
-                message = (await deferToThread(systemd.recv, 4096)).decode()
-            return message
+    service.process.signalProcess("TERM")
+    await wait_for_notification(systemd, "STOPPING=1")
+    await service.wait_for_exit()
 
-        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        service = start_service("--embedded", "1", "--handler", "true")
-        assert "STATUS=connected to " in await wait_for_notification("READY=1")
-        await service.wait_for_log("ready: ")
-        service.process.signalProcess("HUP")
-        assert re.fullmatch(
-            r"RELOADING=1\nMONOTONIC_USEC=\d+", await wait_for_notification("RELOADING=1")
-        )
-        await wait_for_notification("READY=1")
-        await service.wait_for_log("reloaded: ")
 
-        service.process.signalProcess("TERM")
-        await wait_for_notification("STOPPING=1")
-        await service.wait_for_exit()
+@pytest.mark.parametrize("http", [[], ["--http", ANY_PORT]], ids=["plain", "http"])
+@in_reactor
+async def test_a_broken_template_shows_in_the_status_but_does_not_delay_the_start(
+    agent: Agent,
+    start_service: ServiceLauncher,
+    systemd: socket.socket,
+    tmp_path: Path,
+    http: list[str],
+) -> None:
+    (tmp_path / "t.j2").write_text("{{ agent.adress }}")
+    service = start_service("--agent", agent.rpc, "--template", "t.j2:out", *http)
+    status = f"the template for {tmp_path / 'out'} has failed; see the log"
+    assert await wait_for_notification(systemd, "failed") == f"READY=1\nSTATUS={status}"
+
+    (tmp_path / "t.j2").write_text("{{ agent.address }}")
+    service.process.signalProcess("HUP")
+    await wait_for_notification(systemd, "STATUS=connected to ")
+    assert (tmp_path / "out").read_text() == "127.0.0.1"
 
 
 # -- as a daemon

@@ -34,7 +34,7 @@ class NotifierTests(SynchronousTestCase):
 
     def start_notifier(self, **environ: str) -> SystemdNotifier:
         self.patch(os, "environ", environ)
-        notifier = SystemdNotifier(self.serf, lambda: self.reason)
+        notifier = SystemdNotifier(self.serf, lambda: self.reason is None, lambda: self.reason)
         notifier.startService()
         self.addCleanup(notifier.stopService)
         return notifier
@@ -66,6 +66,11 @@ class NotifierTests(SynchronousTestCase):
         self.reason = "not connected: lost"
         self.clock.advance(1)
         self.assertEqual(self.read_messages(), ["STATUS=not connected: lost"])
+
+    def test_the_name_of_a_file_cannot_add_a_line(self) -> None:
+        self.reason = "a\nSTOPPING=1 \udcff"
+        self.start_notifier(NOTIFY_SOCKET=self.path)
+        self.assertEqual(self.read_messages(), [r"STATUS=a\nSTOPPING=1 \udcff"])
 
     def test_a_reload_before_readiness_is_not_reported(self) -> None:
         notifier = self.start_notifier(NOTIFY_SOCKET=self.path)

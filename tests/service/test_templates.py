@@ -98,9 +98,29 @@ class TemplateServiceTests(ViewCase):
 
     def test_the_service_is_unhealthy_while_a_file_cannot_be_written(self) -> None:
         templates = self.start_templates(self.make_config("missing/a"))
-        self.assertEqual(templates.why_not_ready, "a template has failed; see the log")
+        reason = f"the template for {self.folder}/missing/a has failed; see the log"
+        self.assertEqual(templates.why_not_ready, reason)
 
         (self.folder / "missing").mkdir()
         self.run_for(61.0)
         self.assertIsNone(templates.why_not_ready)
+        self.stop()
+
+    def test_a_reload_hides_no_failure_before_the_file_is_written(self) -> None:
+        templates = self.start_templates(self.make_config("missing/a"))
+        reason = templates.why_not_ready
+
+        (self.folder / "missing").mkdir()
+        templates.replace([self.make_config("missing/a")])
+        self.assertEqual(templates.why_not_ready, reason)
+        self.run_for(0.5)
+        self.assertIsNone(templates.why_not_ready)
+        self.stop()
+
+    def test_the_service_is_unhealthy_while_its_own_agent_is_unreachable(self) -> None:
+        templates = self.start_templates(self.make_config("a"))
+        for name in ("n1", "n2"):
+            self.nodes.fail(name)
+        self.run_for(0.5)
+        self.assertIn("not connected", str(templates.why_not_ready))
         self.stop()

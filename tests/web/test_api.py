@@ -218,7 +218,7 @@ class StateTests(WebCase):
 
     def make_app(self, **options: Any) -> WebApp:
         return super().make_app(
-            why_not_ready=lambda: self.reason, make_metrics=lambda _: FakeMetrics()
+            why_not_ready=lambda: self.reason, make_metrics=lambda *_: FakeMetrics()
         )
 
     def test_health_is_503_with_the_reason_while_the_agent_is_unreachable(self) -> None:

@@ -12,6 +12,7 @@ from twisted.application.internet import TimerService
 from twisted.application.service import MultiService
 
 from txserf._core.serf.serf import Serf
+from txserf._support.text import printable
 
 
 class SystemdNotifier(MultiService):
@@ -21,13 +22,17 @@ class SystemdNotifier(MultiService):
     It also reports to the watchdog that the reactor still runs. Without systemd, it does nothing.
 
     :param serf: the connection.
-    :param why_not_ready: returns the reason why events may be missed at the moment, or None.
+    :param is_ready: returns whether the start is complete. systemd waits for that.
+    :param why_unhealthy: returns what is wrong with the service, or None. This is the status.
     """
 
-    def __init__(self, serf: Serf, why_not_ready: Callable[[], str | None]) -> None:
+    def __init__(
+        self, serf: Serf, is_ready: Callable[[], bool], why_unhealthy: Callable[[], str | None]
+    ) -> None:
         super().__init__()
         self._serf = serf
-        self._why_not_ready = why_not_ready
+        self._is_ready = is_ready
+        self._why_unhealthy = why_unhealthy
         self._last_report = ""
         self._was_ready = False
         self._reload_failed = False
@@ -81,16 +86,18 @@ class SystemdNotifier(MultiService):
                 self._send("READY=1")
 
     def _report(self) -> None:
-        reason = self._why_not_ready()
+        status = self._why_unhealthy()
         host = self._serf.connected_host
-        if reason is None and host is not None:
-            report = f"READY=1\nSTATUS=connected to {host.label}"
-            self._was_ready = True
-        else:
-            report = f"STATUS={reason}"
+        if status is None:
+            status = "not connected" if host is None else f"connected to {host.label}"
         if self._reload_failed:
             # Without the reason, because every user of the machine can read the status.
-            report += "; the last reload failed and changed nothing, see the log"
+            status += "; the last reload failed and changed nothing, see the log"
+
+        report = f"STATUS={printable(status)}"
+        if self._is_ready():
+            report = f"READY=1\n{report}"
+            self._was_ready = True
 
         if report == self._last_report:
             return

@@ -99,11 +99,16 @@ def _make_children(
     router_service = _bind_router(config, serf, metrics, on_failure)
     templates = TemplateService(view_serf, config.template, config.resync or "auto")
 
+    def why_not_working() -> str | None:
+        return router_service.why_not_ready or templates.why_not_ready
+
+    why_unhealthy: Callable[[], str | None] = why_not_working
     web = None
     if options.http is not None:
         from txserf._app.web.service import WebService
 
-        app = _make_web_app(options, serf, view_serf, router_service, metrics, templates)
+        app = _make_web_app(options, serf, view_serf, router_service, metrics, why_not_working)
+        why_unhealthy = app.why_unhealthy  # also covers the stream of the web server
         web = WebService(options.http, app.site, on_failure)
         children += [app.monitor, web]
 
@@ -115,7 +120,8 @@ def _make_children(
         children.insert(0, _make_demo(options, cluster, write, on_failure, web))
 
     if options.owns_process:
-        notifier = SystemdNotifier(serf, lambda: router_service.why_not_ready)
+        # A template must not fail the start, because systemd would then end the handlers, too.
+        notifier = SystemdNotifier(serf, lambda: not router_service.why_not_ready, why_unhealthy)
         if hasattr(signal, "SIGHUP"):
             children.append(Reloader(options, serf, router_service, templates, notifier.reloading))
         children.append(notifier)
@@ -191,7 +197,7 @@ def _make_web_app(
     view_serf: Serf,
     router_service: RouterService,
     handler_metrics: HandlerMetrics | None,
-    templates: TemplateService,
+    why_not_ready: Callable[[], str | None],
 ) -> WebApp:
     from txserf._app.web.app import WebApp
 
@@ -203,7 +209,7 @@ def _make_web_app(
     return WebApp(
         view_serf,
         resync=options.config.resync or "auto",
-        why_not_ready=lambda: router_service.why_not_ready or templates.why_not_ready,
+        why_not_ready=why_not_ready,
         make_metrics=make_metrics,
         token=lambda: options.config.http_token,
         allowed_hosts=lambda: options.config.http_allowed_host,

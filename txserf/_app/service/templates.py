@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from txserf._app.config.templates import TemplateConfig
 from txserf._cluster.membership.view import ClusterView
-from txserf._cluster.templates.template import Template
+from txserf._cluster.templates.template import Template, inherit_error
 from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
 
@@ -35,15 +35,22 @@ class TemplateService(Service):
     ) -> None:
         self.serf = serf
         self._view = ClusterView(serf, resync=resync)
-        self._configured = [config.make_template(self._view) for config in configs]
-        self._active: list[Template] = []
+        self._configured = self._make_templates(configs)
+        self._active: dict[str, Template] = {}
         self._lock = DeferredLock()  # so that restarts do not overlap
+
+    def _make_templates(self, configs: Iterable[TemplateConfig]) -> dict[str, Template]:
+        return {config.destination: config.make_template(self._view) for config in configs}
 
     @property
     def why_not_ready(self) -> str | None:
         """The reason why a file is not kept up to date, or None."""
-        if any(template.error is not None for template in self._active):
-            return "a template has failed; see the log"  # everybody can read /health
+        for destination, template in self._active.items():
+            if template.error is not None:
+                # Without the error, because everybody can read /health and systemd's status.
+                return f"the template for {destination} has failed; see the log"
+        if self._active:
+            return self.serf.why_disconnected
         return None
 
     def startService(self) -> None:
@@ -62,7 +69,7 @@ class TemplateService(Service):
 
         :raises InvalidRequest: if a source cannot be read or compiled. Nothing changes then.
         """
-        self._configured = [config.make_template(self._view) for config in configs]
+        self._configured = self._make_templates(configs)
         if self.running:
             self._restart().addErrback(self._restart_failed)
 
@@ -74,15 +81,16 @@ class TemplateService(Service):
 
     async def _stop_and_start(self) -> None:
         """Stop all templates. If the service is running, start the current ones."""
-        stopping = [template.stopService() for template in self._active]
-        self._active.clear()
+        stopping = [template.stopService() for template in self._active.values()]
         for stopped in stopping:
             await stopped
 
-        if self.running:
-            for template in self._configured:
-                template.startService()
-                self._active.append(template)
+        previous = self._active
+        self._active = self._configured if self.running else {}
+        for destination, template in self._active.items():
+            if destination in previous:
+                inherit_error(template, previous[destination])
+            template.startService()
 
         if not self._active and self._view.running:
             await self._view.stopService()

@@ -53,7 +53,7 @@ class APIResource(Resource):
     The root resource, which routes all requests.
 
     :param monitor: the members and events.
-    :param why_not_ready: returns the reason why handlers may miss events at the moment, or None.
+    :param why_unhealthy: returns what is wrong with the service, or None.
     :param metrics: the metrics, or None if ``prometheus_client`` is missing.
     """
 
@@ -65,14 +65,14 @@ class APIResource(Resource):
         access: AccessControl,
         broadcaster: SSEBroadcaster,
         actions: Actions,
-        why_not_ready: Callable[[], str | None],
+        why_unhealthy: Callable[[], str | None],
         metrics: Metrics | None,
     ) -> None:
         super().__init__()
         self._broadcaster = broadcaster
         self._monitor = monitor
         self._access = access
-        self._why_not_ready = why_not_ready
+        self._why_unhealthy = why_unhealthy
         self._metrics = metrics
         self._started = time_of_day(monitor.serf.clock)
         self._responses: set[Deferred[None]] = set()
@@ -234,7 +234,7 @@ class APIResource(Resource):
 
     def _health(self) -> dict[str, Any]:
         monitor = self._monitor
-        reason = self._why_not_ready() or monitor.why_not_ready
+        reason = self._why_unhealthy()
         since = iso_date(time_of_day(monitor.serf.clock, monitor.since))
         return {"healthy": reason is None, "agent": monitor.agent, "since": since, "reason": reason}
 

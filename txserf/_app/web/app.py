@@ -28,7 +28,7 @@ class WebApp:
 
     :param serf: the connection. Its owner starts and stops it.
     :param resync: see `ClusterView`.
-    :param why_not_ready: returns the reason why handlers may miss events at the moment, or None.
+    :param why_not_ready: returns the reason why handlers or templates do not work, or None.
     :param make_metrics: creates the metrics. None means that ``prometheus_client`` is missing.
     :param token: see `AccessControl`.
     :param allowed_hosts: see `AccessControl`.
@@ -42,10 +42,11 @@ class WebApp:
         *,
         resync: float | Literal["auto"] = "auto",
         why_not_ready: Callable[[], str | None] = lambda: None,
-        make_metrics: Callable[[ClusterMonitor], Metrics] | None = None,
+        make_metrics: Callable[[ClusterMonitor, Callable[[], str | None]], Metrics] | None = None,
         token: Callable[[], bytes | None] = lambda: None,
         allowed_hosts: Callable[[], Iterable[str]] = lambda: (),
     ) -> None:
+        self._why_not_ready = why_not_ready
         access = AccessControl(token, allowed_hosts)
         self.broadcaster = SSEBroadcaster(access, serf.clock)
         history = History(partial(time_of_day, serf.clock), on_record=self.broadcaster.publish)
@@ -53,8 +54,14 @@ class WebApp:
 
         metrics = None
         if make_metrics is not None:
-            metrics = make_metrics(self.monitor)
+            metrics = make_metrics(self.monitor, self.why_unhealthy)
 
         actions = Actions(self.monitor, self.broadcaster)
-        root = APIResource(self.monitor, access, self.broadcaster, actions, why_not_ready, metrics)
+        root = APIResource(
+            self.monitor, access, self.broadcaster, actions, self.why_unhealthy, metrics
+        )
         self.site = LimitedSite(root, access, serf.clock, on_close=root.close)
+
+    def why_unhealthy(self) -> str | None:
+        """Return what is wrong, or None. ``/health``, the metrics and systemd all ask this."""
+        return self._why_not_ready() or self.monitor.why_not_ready

@@ -7,7 +7,7 @@ Labels never contain text from the network.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import attrs
 from prometheus_client import CollectorRegistry, Counter, Histogram
@@ -32,6 +32,7 @@ class MetricSpec:
     labels: tuple[str, ...] = ()
 
 
+HEALTHY = MetricSpec("txserf_healthy", "gauge", "Whether /health returns 200.")
 CONNECTED = MetricSpec("txserf_connected", "gauge", "Whether txserf is connected to an agent.")
 CONNECTIONS = MetricSpec(
     "txserf_connections_total",
@@ -102,6 +103,7 @@ METRICS = (
     AGENT_UP,
     MEMBERS,
     SERF_EVENTS,
+    HEALTHY,
     CONNECTED,
     CONNECTIONS,
     FAILOVERS,
@@ -167,6 +169,7 @@ class Metrics(Collector):
     :param service: the router's service.
     :param handler_metrics: the observer of that service.
     :param monitor: the members and events of the cluster.
+    :param why_unhealthy: returns what is wrong with the service, or None.
     """
 
     def __init__(
@@ -175,10 +178,12 @@ class Metrics(Collector):
         service: RouterService,
         handler_metrics: HandlerMetrics,
         monitor: ClusterMonitor,
+        why_unhealthy: Callable[[], str | None],
     ) -> None:
         self._serf = serf
         self._service = service
         self._monitor = monitor
+        self._why_unhealthy = why_unhealthy
         self._registry = handler_metrics.registry
         self._registry.register(self)
 
@@ -202,6 +207,7 @@ class Metrics(Collector):
         yield self._events_by_type()
 
         serf = self._serf
+        yield _gauge_family(HEALTHY, self._why_unhealthy() is None)
         yield _gauge_family(CONNECTED, serf.why_disconnected is None)
         yield _counter_family(CONNECTIONS, serf.connections)
         yield _counter_family(FAILOVERS, serf.failovers)

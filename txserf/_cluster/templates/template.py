@@ -146,6 +146,11 @@ class Template(Service):
         return Deferred.fromCoroutine(self._runner.update_once())
 
 
+def inherit_error(template: Template, previous: Template) -> None:
+    """Let a template report the error of the one that it replaces, until its own first update."""
+    template._runner.error = previous.error
+
+
 def _absolute_path(value: object, argument: str) -> Path:
     if isinstance(value, (str, os.PathLike)):
         name = os.fspath(value)
