@@ -237,6 +237,7 @@ async def test_answers_that_are_too_long_for_a_relay_still_arrive(
     with cluster(3) as (agent, *_):
         harness = new_harness(agent, report_status=True)
         harness.router.query("function")(lambda query: "x" * 970)
+        harness.router.query("itself")(lambda query: query.respond("y" * 970))
         await harness.start("query:script=seq 5000")
         ask = partial(
             harness.serf.query, nodes=["n1"], expect="all", relay_factor=2, timeout=HANG_TIMEOUT
@@ -244,7 +245,8 @@ async def test_answers_that_are_too_long_for_a_relay_still_arrive(
 
         assert (await ask("function")).responses == {"n1": b"x" * 970}
         assert (await ask("script")).responses["n1"].endswith(b"4999\n5000\n")
-        assert await harness.outcomes.wait_for(2) == [Outcome.OK] * 2
+        assert (await ask("itself")).responses == {"n1": b"y" * 970}
+        assert await harness.outcomes.wait_for(3) == [Outcome.OK] * 3
         await harness.service.stopService()
     assert not [line for line in log if "not answered" in line]
 

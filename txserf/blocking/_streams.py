@@ -31,7 +31,7 @@ class QueryEvent(model.QueryEvent, frozen=True):
 
     def respond(self, payload: bytes | str = b"") -> None:  # type: ignore[override]  # it waits
         """Answer, and wait until the agent has accepted it; see `txserf.QueryEvent.respond`."""
-        super().respond(payload)
+        model.send_response(self, payload)
 
 
 def make_thread_safe(item: Any) -> Any:

@@ -8,17 +8,13 @@ from collections.abc import Sequence
 import attrs
 
 from txserf._core.rpc.codec import as_bytes
-from txserf._core.rpc.model import ERROR_PREFIX, QueryEvent
+from txserf._core.rpc.model import ERROR_PREFIX, QueryEvent, is_relay_error, send_response
 from txserf._support.processes import tail
 from txserf._support.reasons import reason_text
 from txserf.errors import SerfError
 
 # The limit is a setting of the agent, which only this refusal reveals.
 _TOO_LONG = re.compile(r"response exceeds limit of (\d+) bytes")
-
-# The agent has sent this answer directly, but a relayed copy needs about 50 bytes more. It still
-# accepts a shorter answer and relays that. The node that asked keeps the first one to arrive.
-_TOO_LONG_TO_RELAY = "relayed response exceeds limit"
 
 # Bytes that each new attempt leaves free. The limit includes about 41 bytes and the node's name.
 _HEADROOM = 80
@@ -60,13 +56,14 @@ class Response:
         size = len(self.output)
         while True:
             try:
-                await query.respond(self.fixed + tail(self.output, size))
+                await send_response(query, self.fixed + tail(self.output, size))
                 return
             except SerfError as error:
-                if size == 0 and _TOO_LONG_TO_RELAY in str(error):
-                    return
                 too_long = _TOO_LONG.search(str(error))
+                # The agent also accepts a shorter answer after one that it could not relay.
                 if too_long is None or size == 0:
+                    if is_relay_error(error):
+                        return
                     raise ResponseFailed(f"not answered: {reason_text(error)}") from None
             available = int(too_long[1]) - len(self.fixed)
             size = max(min(size, available) - _HEADROOM, 0)

@@ -23,6 +23,7 @@ from txserf._core.rpc import codec
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
+    from twisted.python.failure import Failure
 
 IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -268,13 +269,31 @@ class QueryEvent(Struct, frozen=True, tag_field="Event", tag="query", dict=True)
             answered before. It fails with `ConnectionLost` if the connection that delivered the
             query is lost.
         """
-        responder = self.__dict__.get("_responder")
-        if responder is None:
-            raise AssertionError(
-                "this QueryEvent was not received from an agent, so it cannot be answered"
-            )
-        accepted: Deferred[None] = responder(self.id, payload)
-        return accepted
+        return send_response(self, payload).addErrback(_ignore_relay_error)
+
+
+def send_response(query: QueryEvent, payload: bytes | str) -> Deferred[None]:
+    """Do what `QueryEvent.respond` does, but also fail if only the relayed copies were not sent."""
+    responder = query.__dict__.get("_responder")
+    if responder is None:
+        raise AssertionError(
+            "this QueryEvent was not received from an agent, so it cannot be answered"
+        )
+    accepted: Deferred[None] = responder(query.id, payload)
+    return accepted
+
+
+def is_relay_error(error: object) -> bool:
+    """
+    Return whether the agent has sent an answer directly, and only failed to relay it.
+
+    A relayed copy needs about 50 bytes more. See ``relayResponse`` in Serf's ``serf/query.go``.
+    """
+    return re.search("relayed response exceeds limit|failed to send relay", str(error)) is not None
+
+
+def _ignore_relay_error(failure: Failure) -> Failure | None:
+    return None if is_relay_error(failure.value) else failure
 
 
 def with_responder(
