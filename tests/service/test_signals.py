@@ -10,7 +10,7 @@ from twisted.application.service import MultiService
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf._app.service import signals
+from txserf._app.service import signals, threads
 from txserf._app.service.signals import ForcedExitService
 
 
@@ -28,6 +28,7 @@ class ForcedExitTests(SynchronousTestCase):
             previous = signal.signal(number, self.reactor_handler)
             self.addCleanup(signal.signal, number, previous)
         self.patch(signals, "kill_all", lambda: self.calls.append("kills scripts"))
+        self.patch(threads, "limit_joins", lambda: None)
 
         self.reactor = FakeReactor()
         self.parent = MultiService()
@@ -60,7 +61,7 @@ class ForcedExitTests(SynchronousTestCase):
 
     def test_the_first_signal_forces_an_exit_while_stopping(self) -> None:
         self.parent.startService()
-        self.parent.running = False
+        self.parent.stopService()
         self.send(signal.SIGTERM)
         self.assertEqual(self.calls, ["kills scripts", ("ends", signal.SIGTERM)])
 
@@ -75,13 +76,6 @@ class ForcedExitTests(SynchronousTestCase):
         self.parent.startService()
         self.send(signal.SIGTERM, signal.SIGTERM)
         self.assertEqual(handlers_at_exit, [signal.SIG_DFL] * 2)
-
-    def test_stopping_restores_the_signal_handlers(self) -> None:
-        self.parent.startService()
-        self.assertNotEqual(signal.getsignal(signal.SIGINT), self.reactor_handler)
-        self.parent.stopService()
-        self.assertEqual(signal.getsignal(signal.SIGINT), self.reactor_handler)
-        self.assertEqual(signal.getsignal(signal.SIGTERM), self.reactor_handler)
 
     def test_an_ignored_signal_stays_ignored(self) -> None:
         signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -22,6 +22,7 @@ from txserf._app.cli.profiles import resolve_agent_options
 from txserf._app.config.agents import read_agents
 from txserf._app.config.settings import ConfigError
 from txserf._app.formatting.console import Console
+from txserf._app.service import threads
 from txserf._support.output import BackgroundWriter
 from txserf._support.reactors import IReactor, reactor_or_global, use_steady_clock
 
@@ -99,6 +100,7 @@ class _Runner:
     def run_until_complete(self, coroutine: Coroutine[Any, Any, int]) -> int:
         self._reactor.callWhenRunning(self._start, coroutine)
         self._reactor.run()
+        threads.abandon_threads(self.log.write)
 
         for writer in (self.stdout, self._stderr):
             while not writer.wait_until_written(_FLUSH_TIMEOUT):
@@ -152,6 +154,7 @@ class _Runner:
     def _stop(self, result: int | Failure) -> None:
         self._result = result
         self.log.flush()
+        threads.limit_joins()  # the lookup of a host name may still be running
         self._reactor.stop()
 
 

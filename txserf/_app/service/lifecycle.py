@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from twisted.application.service import MultiService, Service
@@ -12,6 +13,7 @@ from twisted.internet.error import CannotListenError
 from twisted.logger import ILogObserver
 
 from txserf._app.config.settings import ConfigError
+from txserf._app.service import threads
 from txserf._app.service.signals import exit_with_failure
 from txserf._support import output
 from txserf._support.log import Logger
@@ -108,7 +110,10 @@ class MainService(SequentialMultiService):
     def privilegedStartService(self) -> None:
         reactor = reactor_or_global()
         use_steady_clock(reactor)
-        reactor.addSystemEventTrigger("after", "shutdown", output.flush_all)
+        reactor.addSystemEventTrigger("before", "shutdown", threads.limit_joins)
+        # It is added only during the shutdown, so that it follows the application's own triggers.
+        add_finish = partial(reactor.addSystemEventTrigger, "after", "shutdown", _finish)
+        reactor.addSystemEventTrigger("during", "shutdown", add_finish)
         with _exit_on_error():
             super().privilegedStartService()
 
@@ -122,6 +127,12 @@ class MainService(SequentialMultiService):
         super().fail(reason)
         if self.running:
             exit_with_failure(reactor_or_global())
+
+
+def _finish() -> None:
+    threads.abandon_threads(lambda message: _log.warn("{warning}", warning=message))
+    threads.exit_despite_threads(0)  # `exit_with_failure` can still replace this code
+    output.flush_all()
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from twisted.python.usage import UsageError
 
 from txserf._app.config.loader import Config, ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError
+from txserf._app.service.threads import exit_despite_threads
 from txserf._support.reactors import reactor_or_global
 from txserf._support.tracebacks import hides_arguments
 
@@ -82,6 +83,9 @@ class Options:
             reason = error.format_message()
         except ConfigError as error:
             reason = str(error)
+        finally:
+            if self.owns_process:
+                exit_despite_threads(1)  # if the start fails, after --app has started a thread
 
         if self.owns_process:
             raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")

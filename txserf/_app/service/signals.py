@@ -6,7 +6,6 @@ import atexit
 import contextlib
 import os
 import signal
-import sys
 from collections.abc import Callable
 from types import FrameType
 from typing import NoReturn
@@ -14,6 +13,7 @@ from typing import NoReturn
 from twisted.application.service import Service
 from twisted.internet.error import ReactorNotRunning
 
+from txserf._app.service import threads
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.processes import kill_all
@@ -31,18 +31,14 @@ def exit_with_failure(reactor: IReactor) -> None:
     """Stop the reactor, and exit with 1, although ``twistd`` and ``twist`` always exit with 0."""
     # The function that is registered last runs first, so that no other one runs twice.
     reactor.addSystemEventTrigger("after", "shutdown", atexit.register, _replace_exit_code)
+    threads.limit_joins()
     with contextlib.suppress(ReactorNotRunning):  # it is already stopping
         reactor.stop()
 
 
 def _replace_exit_code() -> None:
     atexit.unregister(_replace_exit_code)
-    atexit._run_exitfuncs()  # os._exit() would skip the cleanup of others
-    for stream in (sys.__stdout__, sys.__stderr__):
-        if stream is not None:
-            with contextlib.suppress(OSError, ValueError):  # the stream may be closed
-                stream.flush()
-    os._exit(1)
+    threads.exit_now(1)
 
 
 class ForcedExitService(Service):
@@ -50,7 +46,7 @@ class ForcedExitService(Service):
     A service that ends the process immediately on a second SIGTERM or SIGINT.
 
     On the first signal, the reactor stops the services. Another signal kills the process, even if a
-    function blocks the reactor. Add this service before all others, so that it is stopped last.
+    function blocks the reactor. The signal handlers stay until the process has ended.
 
     :param reactor: the reactor, or None for the global one.
     :param exit: ends the process. Its argument is the signal.
@@ -69,13 +65,6 @@ class ForcedExitService(Service):
         """Install the signal handlers as soon as the reactor runs."""
         super().startService()
         self._reactor.callWhenRunning(self._install)
-
-    def stopService(self) -> None:
-        """Restore the reactor's signal handlers."""
-        super().stopService()
-        for signum, handler in self._previous_handlers.items():
-            signal.signal(signum, handler)
-        self._previous_handlers = {}
 
     def _install(self) -> None:
         if not self.running:
@@ -97,6 +86,7 @@ class ForcedExitService(Service):
 
         is_running = self.parent is not None and self.parent.running
         if is_first_signal and is_running:
+            threads.limit_joins()  # before any shutdown trigger of the application
             self._previous_handlers[signum](signum, frame)
         else:
             self._force_exit(signum)

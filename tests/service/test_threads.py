@@ -1,0 +1,108 @@
+"""No thread keeps the service or a command from ending."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.service.test_runners import TWIST, TWISTD, run_python
+
+pytestmark = pytest.mark.subprocess
+
+RUN = ["-m", "txserf", "run"]
+OPTIONS = ["--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--drain-timeout", "0.1"]
+
+# Its handler starts with the service, because the agent reports its own member.
+APP = """
+import asyncio, atexit, concurrent.futures, os, signal, threading, txserf
+from twisted.internet import reactor, threads
+from twisted.python.threadpool import ThreadPool
+from txserf._app.service.signals import exit_with_failure
+
+router = txserf.Router()
+atexit.register(lambda: open("cleaned-up", "w").close())
+pool = ThreadPool(1)
+reactor.addSystemEventTrigger("before", "shutdown", pool.stop)
+
+def terminate():
+    os.kill(os.getpid(), signal.SIGTERM)
+
+def work(forever=True):
+    reactor.callFromThread(lambda: {stop})
+    threading.Event().wait(None if forever else 0)
+
+async def in_executor():
+    with concurrent.futures.ThreadPoolExecutor() as executor:
+        await asyncio.get_running_loop().run_in_executor(executor, work)
+
+@router.member_event("join", existing=True)
+def handle(event):
+    return {start}
+"""
+
+STARTS = [
+    "threads.deferToThread(work)",
+    "pool.start() or threads.deferToThreadPool(reactor, pool, work)",
+    "threading.Thread(target=work).start()",
+    "asyncio.to_thread(work)",
+    "in_executor()",
+]
+
+SLOW_RESOLVER = """
+import socket, threading
+socket.getaddrinfo = lambda *_: threading.Event().wait()
+from txserf.__main__ import main
+raise SystemExit(main())
+"""
+
+
+@pytest.mark.parametrize("start", STARTS)
+def test_after_a_signal_a_busy_thread_is_abandoned(start: str, tmp_path: Path) -> None:
+    (tmp_path / "ops.py").write_text(APP.format(start=start, stop="terminate()"))
+    result = run_python(tmp_path, *RUN, *OPTIONS)
+    assert result.returncode == -signal.SIGTERM
+    assert result.stderr.count("abandoned the thread") == 1
+    assert "Traceback" not in result.stderr
+
+
+def test_idle_threads_are_not_reported(tmp_path: Path) -> None:
+    start = "asyncio.to_thread(work, forever=False)"
+    (tmp_path / "ops.py").write_text(APP.format(start=start, stop="terminate()"))
+    result = run_python(tmp_path, *RUN, *OPTIONS)
+    assert result.returncode == -signal.SIGTERM
+    assert "abandoned" not in result.stderr
+
+
+@pytest.mark.parametrize("runner", [RUN, [*TWISTD, "-n", "txserf"]], ids=["run", "twistd"])
+@pytest.mark.parametrize(
+    ("stop", "exit_code"), [("reactor.stop()", 0), ("exit_with_failure(reactor)", 1)]
+)
+def test_an_abandoned_thread_changes_neither_exit_code_nor_cleanup(
+    runner: list[str], stop: str, exit_code: int, tmp_path: Path
+) -> None:
+    (tmp_path / "ops.py").write_text(APP.format(start=STARTS[0], stop=stop))
+    result = run_python(tmp_path, *runner, *OPTIONS)
+    assert result.returncode == exit_code
+    assert result.stderr.count("abandoned the thread") == 1
+    assert (tmp_path / "cleaned-up").exists()
+    assert not (tmp_path / "twistd.pid").exists()
+
+
+@pytest.mark.parametrize(("runner", "exit_code"), [(RUN, 2), ([*TWIST, "txserf"], 1)])
+def test_a_thread_of_the_application_does_not_hide_a_failed_start(
+    runner: list[str], exit_code: int, tmp_path: Path
+) -> None:
+    module = "import threading; threading.Thread(target=threading.Event().wait).start()"
+    (tmp_path / "ops.py").write_text(module)
+    result = run_python(tmp_path, *runner, *OPTIONS)
+    assert result.returncode == exit_code
+    assert "does not define router" in result.stderr
+
+
+def test_a_command_does_not_wait_for_the_resolver(tmp_path: Path) -> None:
+    arguments = ["members", "--agent", "serf.invalid:7373", "--timeout", "0.5"]
+    result = run_python(tmp_path, "-c", SLOW_RESOLVER, *arguments)
+    assert result.returncode == 1
+    assert "abandoned the thread" in result.stderr
