@@ -277,6 +277,13 @@ def test_a_partial_write_gives_a_one_line_error(
     assert result.returncode == 1
 
 
+def test_an_error_of_the_input_is_not_blamed_on_the_output(tmp_path: Path) -> None:
+    with open(tmp_path / "in", "w") as file:
+        command = [sys.executable, "-m", "txserf", "event", "deploy", "-"]
+        result = subprocess.run(command, env=environment(), stdin=file, capture_output=True)
+    assert result.stderr == b"txserf: cannot read standard input: Bad file descriptor\n"
+
+
 # -- completion
 
 

@@ -118,6 +118,16 @@ class OptionsTests(OptionsCase):
             "./run.sh does not exist", self.error_message("--handler", "./run.sh", rundir="/")
         )
 
+    def test_a_working_directory_that_cannot_be_entered_is_named(self) -> None:
+        self.patch(os, "access", lambda path, mode: False)  # root may enter everything
+        self.assertIn(f"cannot enter the working directory {self.folder};", self.error_message())
+
+    def test_a_deleted_working_directory_is_reported(self) -> None:
+        os.mkdir("gone")
+        os.chdir("gone")
+        os.rmdir("../gone")
+        self.assertIn("the working directory was deleted", self.error_message())
+
     def test_an_invalid_option_is_named_in_the_error(self) -> None:
         cases = {
             "--handler nonsense=true": "--handler 'nonsense=true'",

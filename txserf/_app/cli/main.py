@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import io
+import errno
 import os
 import signal
 import sys
 from collections.abc import Mapping, Sequence
 from itertools import chain
-from typing import Any, TextIO
+from typing import Any
 
 import click
 from click import Context, HelpFormatter
@@ -27,6 +27,7 @@ from txserf._app.cli.commands.service import demo, run
 from txserf._app.cli.commands.template import template
 from txserf._app.cli.completion import COMPLETION_VARIABLE, print_completion
 from txserf._app.cli.options import ALL_FORMATS, common_options
+from txserf._app.cli.stdout import OutputError, discard_output, make_reliable
 from txserf._support.text import printable
 from txserf._support.tracebacks import hides_arguments
 from txserf._version import __version__
@@ -98,8 +99,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     if argv is None:
         argv = sys.argv[1:]
-    sys.stdout = _make_reliable(sys.stdout)
-    sys.stderr = _make_reliable(sys.stderr)
+    sys.stdout = make_reliable(sys.stdout)
+    sys.stderr = make_reliable(sys.stderr)
 
     try:
         return _dispatch(list(argv) or ["--help"])
@@ -108,14 +109,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     except click.UsageError as error:
         _print_error(_format_usage_error(error))
         return 2
-    except BrokenPipeError:
-        _discard_output()
-        return 141  # 128 + SIGPIPE, which Windows does not define
-    except OSError as error:
-        _discard_output()
+    except OutputError as error:
+        discard_output()
+        if error.errno == errno.EPIPE:
+            return 141  # 128 + SIGPIPE, which Windows does not define
         _print_error(f"cannot write the output: {error.strerror}")
         return 1
-    except ImportError as error:
+    except (ImportError, OSError) as error:
         from txserf._support.reasons import reason_text
 
         _print_error(reason_text(error))
@@ -169,31 +169,3 @@ def _print_error(message: str) -> None:
     if sys.stderr is not None:
         with contextlib.suppress(OSError, ValueError):
             sys.stderr.write(f"txserf: {printable(message)}\n")
-
-
-def _make_reliable(stream: TextIO) -> TextIO:
-    """Return a stream that writes everything or raises `OSError`."""
-    if not isinstance(stream, io.TextIOWrapper):
-        return stream
-
-    # The names of members may contain characters that the stream's encoding lacks.
-    stream.reconfigure(errors="backslashreplace")
-
-    # With PYTHONUNBUFFERED, Python does not notice that a full disk accepted only part of a text.
-    if isinstance(stream.buffer, io.RawIOBase):
-        return open(
-            stream.fileno(),
-            "w",
-            buffering=1,
-            encoding=stream.encoding,
-            errors=stream.errors,
-            closefd=False,
-        )
-    return stream
-
-
-def _discard_output() -> None:
-    """Discard the rest of the output, so that it causes no further errors at exit."""
-    with contextlib.suppress(OSError, ValueError, AttributeError):
-        devnull = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(devnull, sys.stdout.fileno())

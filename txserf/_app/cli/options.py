@@ -46,7 +46,10 @@ PORT = _number_parser(int, "a port from 1 to 65535", minimum=1, maximum=65535)
 def read_payload(argument: str | None) -> bytes:
     """Return the argument PAYLOAD as bytes. If it is ``-``, read standard input."""
     if argument == "-":
-        return sys.stdin.buffer.read()
+        try:
+            return sys.stdin.buffer.read()
+        except OSError as error:  # as under nohup
+            raise click.ClickException(f"cannot read standard input: {error.strerror}") from None
     return os.fsencode(argument or "")
 
 

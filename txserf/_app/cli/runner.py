@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 from txserf._app.cli.context import Command, CommandContext
 from txserf._app.cli.output import CommandOutput, StderrLog
 from txserf._app.cli.profiles import resolve_agent_options
+from txserf._app.cli.stdout import OutputError
 from txserf._app.config.agents import read_agents
 from txserf._app.config.settings import ConfigError
 from txserf._app.formatting.console import Console
@@ -108,7 +109,7 @@ class _Runner:
                     return self._signal_exit_code
 
         if self._output_error is not None:
-            raise self._output_error
+            raise OutputError(*self._output_error.args)
         if self._result == 0 and not self.stdout.is_complete:
             return 1  # the writer has reported how many lines are missing
         if not isinstance(self._result, Failure):

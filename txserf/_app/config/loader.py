@@ -77,7 +77,10 @@ class ConfigLoader:
     def __init__(
         self, arguments: Mapping[str, Any], rundir: str = ".", umask: int | None = None
     ) -> None:
-        self._directory = os.getcwd()
+        try:
+            self._directory = os.getcwd()
+        except FileNotFoundError:
+            raise ConfigError("the working directory was deleted; change to another one") from None
         self._rundir = os.path.abspath(rundir)
         self._umask = umask
         self._command_line: dict[str, Any] = {}

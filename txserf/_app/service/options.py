@@ -102,6 +102,9 @@ class Options:
         self._check_twistd()
         rundir = self.twistd.get("rundir", ".")
         self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
+        directory = os.path.abspath(rundir)
+        if self.twistd and not os.access(directory, os.X_OK):  # as after sudo -u
+            raise ConfigError(f"cannot enter the working directory {directory}; use another one")
         self.config: Config = self.loader.load()
         self._check_log_format()
         self.http = self._parse_http_endpoint()

@@ -155,7 +155,12 @@ def _absolute_path(value: object, argument: str) -> Path:
     if isinstance(value, (str, os.PathLike)):
         name = os.fspath(value)
         if isinstance(name, str) and name and "\0" not in name:
-            return Path(os.path.abspath(name))
+            try:
+                return Path(os.path.abspath(name))
+            except FileNotFoundError:
+                raise InvalidRequest(
+                    f"Template: cannot find {name}, because the working directory was deleted"
+                ) from None
     raise InvalidRequest(f"Template: {argument} must be a file name, not {value!r}")
 
 

@@ -70,8 +70,8 @@ def _run_twistd(values: dict[str, Any]) -> int:
     _install_asyncio_reactor()
 
     twistd_options: Any = ServerOptions()
-    twistd_options.parseOptions(["--nodaemon", "--no_save"])
     twistd_options["pidfile"] = ""  # on Windows, there is no such option
+    twistd_options.parseOptions(["--nodaemon", "--no_save"])
 
     options = Options(twistd_options, is_demo=ctx.command is demo)
     try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 import re
 from typing import TYPE_CHECKING
 
@@ -45,8 +44,8 @@ async def template(
     view = ClusterView(context.serf)
     service = Template(
         view,
-        os.path.abspath(source),
-        os.path.abspath(destination),
+        source,
+        destination,
         check=check,
         reload=reload,
         mode=permissions,
