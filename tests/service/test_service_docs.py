@@ -108,11 +108,23 @@ class DocumentationTests(SynchronousTestCase):
         self.assertEqual(unit["Service"]["ExecReload"].split(), ["/bin/kill", "-HUP", "$MAINPID"])
         self.assertGreater(int(unit["Service"]["TimeoutStopSec"]), constant.DRAIN_TIMEOUT)
 
-    def test_the_options_of_the_pod_are_accepted(self) -> None:
-        (arguments,) = re.findall(r"args: (\[.*\])", PRODUCTION)
-        key = self.write_file("key", "s3cret", 0o440)
-        options = self.parse(["txserf", *json.loads(arguments.replace("/etc/txserf/rpc.key", key))])
-        self.assertEqual(options.config.http, "tcp:9100")
+    def check_container(self, arguments: list[str], stop_timeout: int) -> None:
+        self.write_file("txserf/rpc.key", "s3cret", 0o440)
+        options = self.parse(["txserf", *(re.sub("/etc/|/var/lib/", "", a) for a in arguments)])
+        self.assertTrue(options.config.handler, "payloads would be logged")
+        self.assertGreater(options.config.drain_timeout, constant.DRAIN_TIMEOUT)
+        self.assertGreaterEqual(stop_timeout, options.config.drain_timeout + 5)
+
+    def test_the_docker_container_has_a_handler_and_time_to_finish_it(self) -> None:
+        (command,) = re.findall(r"docker run .*", PRODUCTION.replace("\\\n", ""))
+        words = shlex.split(command)
+        stop_timeout = int(words[words.index("--stop-timeout") + 1])
+        self.check_container(words[words.index("my-txserf") + 1 :], stop_timeout)
+
+    def test_the_pod_has_a_handler_and_time_to_finish_it(self) -> None:
+        (arguments,) = re.findall(r"args: (\[.*?\])", PRODUCTION, re.DOTALL)
+        (stop_timeout,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", PRODUCTION)
+        self.check_container(json.loads(arguments), int(stop_timeout))
 
     def test_the_documented_drain_timeout_is_the_default(self) -> None:
         self.assertIn(f"(for at most {constant.DRAIN_TIMEOUT:g} seconds)", " ".join(PAGE.split()))
