@@ -50,6 +50,13 @@ STARTS = [
     "in_executor()",
 ]
 
+WITHOUT_ROUTER = """
+import atexit, threading
+thread = threading.Thread(target=threading.Event().wait)
+thread.start()
+atexit.register(thread.join)
+"""
+
 SLOW_RESOLVER = """
 import socket, threading
 socket.getaddrinfo = lambda *_: threading.Event().wait()
@@ -94,8 +101,7 @@ def test_an_abandoned_thread_changes_neither_exit_code_nor_cleanup(
 def test_a_thread_of_the_application_does_not_hide_a_failed_start(
     runner: list[str], exit_code: int, tmp_path: Path
 ) -> None:
-    module = "import threading; threading.Thread(target=threading.Event().wait).start()"
-    (tmp_path / "ops.py").write_text(module)
+    (tmp_path / "ops.py").write_text(WITHOUT_ROUTER)
     result = run_python(tmp_path, *runner, *OPTIONS)
     assert result.returncode == exit_code
     assert "does not define router" in result.stderr

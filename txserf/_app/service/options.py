@@ -14,7 +14,7 @@ from twisted.python.usage import UsageError
 
 from txserf._app.config.loader import Config, ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError
-from txserf._app.service.threads import exit_despite_threads
+from txserf._app.service.threads import exit_despite_threads, replace_join
 from txserf._support.reactors import reactor_or_global
 from txserf._support.tracebacks import hides_arguments
 
@@ -105,6 +105,8 @@ class Options:
         directory = os.path.abspath(rundir)
         if self.twistd and not os.access(directory, os.X_OK):  # as after sudo -u
             raise ConfigError(f"cannot enter the working directory {directory}; use another one")
+        if self.owns_process:
+            replace_join()
         self.config: Config = self.loader.load()
         self._check_log_format()
         self.http = self._parse_http_endpoint()

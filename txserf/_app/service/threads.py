@@ -29,20 +29,28 @@ _unlimited_join = threading.Thread.join
 # Python calls these before it waits for the threads. They tell idle workers of executors to end.
 _exit_hooks: list[Callable[[], object]] = threading._threading_atexits  # type: ignore[attr-defined]
 
+_is_stopping = False
 _time_left = _JOIN_TIMEOUT
 _awaited: set[threading.Thread] = set()  # also daemons, if somebody has waited for their end
 _abandoned: set[threading.Thread] = set()
 _exit_codes: dict[int, int] = {}  # by process ID, because a forked child inherits the hooks
 
 
+def replace_join() -> None:
+    """Prepare `limit_joins`, before an application can register ``thread.join`` for its exit."""
+    threading.Thread.join = _join  # type: ignore[method-assign]
+
+
 def limit_joins() -> None:
     """From now on, let the main thread wait only briefly for other threads."""
-    threading.Thread.join = _limited_join  # type: ignore[method-assign]
+    global _is_stopping
+    replace_join()
+    _is_stopping = True
 
 
-def _limited_join(self: threading.Thread, timeout: float | None = None) -> None:
+def _join(self: threading.Thread, timeout: float | None = None) -> None:
     global _time_left
-    if threading.current_thread() is not threading.main_thread():
+    if not _is_stopping or threading.current_thread() is not threading.main_thread():
         _unlimited_join(self, timeout)
         return
 

@@ -292,8 +292,9 @@ def is_relay_error(error: object) -> bool:
     return re.search("relayed response exceeds limit|failed to send relay", str(error)) is not None
 
 
-def _ignore_relay_error(failure: Failure) -> Failure | None:
-    return None if is_relay_error(failure.value) else failure
+def _ignore_relay_error(failure: Failure) -> None:
+    if not is_relay_error(failure.value):
+        failure.raiseException()
 
 
 def with_responder(
