@@ -20,6 +20,8 @@ class FakeReactor(Clock):
     def callWhenRunning(self, function: Callable[[], object]) -> None:
         function()
 
+    callFromThread = callWhenRunning
+
 
 class ForcedExitTests(SynchronousTestCase):
     def setUp(self) -> None:

@@ -17,7 +17,7 @@ OPTIONS = ["--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--drai
 # Its handler starts with the service, because the agent reports its own member.
 APP = """
 import asyncio, atexit, concurrent.futures, os, signal, threading, txserf
-from twisted.internet import reactor, threads
+from twisted.internet import defer, reactor, threads
 from twisted.python.threadpool import ThreadPool
 from txserf._app.service.signals import exit_with_failure
 
@@ -36,6 +36,16 @@ def work(forever=True):
 async def in_executor():
     with concurrent.futures.ThreadPoolExecutor() as executor:
         await asyncio.get_running_loop().run_in_executor(executor, work)
+
+async def join_while_stopping():
+    stopping = defer.Deferred()
+    reactor.addSystemEventTrigger("before", "shutdown", reactor.callLater, 0, stopping.callback, 0)
+    terminate()
+    await stopping
+    thread = threading.Timer(2.0, open, ["finished", "w"])
+    thread.start()
+    thread.join()
+    print("joined:", os.path.exists("finished"))
 
 @router.member_event("join", existing=True)
 def handle(event):
@@ -72,6 +82,12 @@ def test_after_a_signal_a_busy_thread_is_abandoned(start: str, tmp_path: Path) -
     assert result.returncode == -signal.SIGTERM
     assert result.stderr.count("abandoned the thread") == 1
     assert "Traceback" not in result.stderr
+
+
+def test_until_the_drain_timeout_a_handler_can_wait_for_its_thread(tmp_path: Path) -> None:
+    (tmp_path / "ops.py").write_text(APP.format(start="join_while_stopping()", stop="None"))
+    result = run_python(tmp_path, *RUN, *OPTIONS, "--drain-timeout", "1000")
+    assert "joined: True" in result.stderr
 
 
 def test_idle_threads_are_not_reported(tmp_path: Path) -> None:

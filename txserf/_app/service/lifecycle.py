@@ -92,14 +92,19 @@ class MainService(SequentialMultiService):
 
     :param make_observer: returns the log observer. None keeps the observer of ``twistd``.
     :param check_access: called after ``twistd`` has changed the user. It may raise `ConfigError`.
+    :param drain_timeout: seconds after which a stop cancels the handlers.
     """
 
     def __init__(
-        self, make_observer: Callable[[], ILogObserver] | None, check_access: Callable[[], None]
+        self,
+        make_observer: Callable[[], ILogObserver] | None,
+        check_access: Callable[[], None],
+        drain_timeout: float,
     ) -> None:
         super().__init__()
         self._make_observer = make_observer
         self._check_access = check_access
+        self._drain_timeout = drain_timeout
 
     def setServiceParent(self, parent: Any) -> None:
         """Add this service to an application, and set the application's log observer."""
@@ -110,7 +115,6 @@ class MainService(SequentialMultiService):
     def privilegedStartService(self) -> None:
         reactor = reactor_or_global()
         use_steady_clock(reactor)
-        reactor.addSystemEventTrigger("before", "shutdown", threads.limit_joins)
         # It is added only during the shutdown, so that it follows the application's own triggers.
         add_finish = partial(reactor.addSystemEventTrigger, "after", "shutdown", _finish)
         reactor.addSystemEventTrigger("during", "shutdown", add_finish)
@@ -121,6 +125,26 @@ class MainService(SequentialMultiService):
         with _exit_on_error():
             self._check_access()
             super().startService()
+
+    def stopService(self) -> Deferred[None]:
+        """Stop the children. Only handlers may wait for threads, and only until their timeout."""
+        if not self.running:  # the start has failed
+            return super().stopService()
+
+        reactor = reactor_or_global()
+        threads.limit_joins()  # for the shutdown triggers that follow in this turn
+        timers = [
+            reactor.callLater(0, threads.limit_joins, False),
+            reactor.callLater(self._drain_timeout, threads.limit_joins),
+        ]
+
+        def stopped(_: None) -> None:
+            for timer in timers:
+                if timer.active():
+                    timer.cancel()
+            threads.limit_joins()
+
+        return super().stopService().addCallback(stopped)
 
     def fail(self, reason: BaseException) -> None:
         """End the process with exit code 1."""

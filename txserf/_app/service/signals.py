@@ -86,7 +86,8 @@ class ForcedExitService(Service):
 
         is_running = self.parent is not None and self.parent.running
         if is_first_signal and is_running:
-            threads.limit_joins()  # before any shutdown trigger of the application
+            # The application's shutdown triggers may wait for threads before any service stops.
+            self._reactor.callFromThread(threads.limit_joins)
             self._previous_handlers[signum](signum, frame)
         else:
             self._force_exit(signum)

@@ -66,7 +66,8 @@ def makeService(options: Options) -> IService:
     stdout = BackgroundWriter(sys.__stdout__)
     service: SequentialMultiService
     if options.owns_process:
-        service = MainService(log_observer_factory(options, stdout), options.check_access)
+        make_observer = log_observer_factory(options, stdout)
+        service = MainService(make_observer, options.check_access, options.config.drain_timeout)
     else:
         service = SequentialMultiService()
 

@@ -29,7 +29,7 @@ _unlimited_join = threading.Thread.join
 # Python calls these before it waits for the threads. They tell idle workers of executors to end.
 _exit_hooks: list[Callable[[], object]] = threading._threading_atexits  # type: ignore[attr-defined]
 
-_is_stopping = False
+_is_limited = False
 _time_left = _JOIN_TIMEOUT
 _awaited: set[threading.Thread] = set()  # also daemons, if somebody has waited for their end
 _abandoned: set[threading.Thread] = set()
@@ -41,16 +41,16 @@ def replace_join() -> None:
     threading.Thread.join = _join  # type: ignore[method-assign]
 
 
-def limit_joins() -> None:
-    """From now on, let the main thread wait only briefly for other threads."""
-    global _is_stopping
+def limit_joins(is_limited: bool = True) -> None:
+    """From now on, let the main thread wait only briefly for other threads, or as usual again."""
+    global _is_limited
     replace_join()
-    _is_stopping = True
+    _is_limited = is_limited
 
 
 def _join(self: threading.Thread, timeout: float | None = None) -> None:
     global _time_left
-    if not _is_stopping or threading.current_thread() is not threading.main_thread():
+    if not _is_limited or threading.current_thread() is not threading.main_thread():
         _unlimited_join(self, timeout)
         return
 
