@@ -19,9 +19,11 @@ from twisted.python.failure import Failure
 from txserf._app.cli.context import Command, CommandContext
 from txserf._app.cli.output import CommandOutput, StderrLog
 from txserf._app.cli.profiles import resolve_agent_options
+from txserf._app.cli.stdout import OutputError
 from txserf._app.config.agents import read_agents
 from txserf._app.config.settings import ConfigError
 from txserf._app.formatting.console import Console
+from txserf._app.service import threads
 from txserf._support.output import BackgroundWriter
 from txserf._support.reactors import IReactor, reactor_or_global, use_steady_clock
 
@@ -99,6 +101,7 @@ class _Runner:
     def run_until_complete(self, coroutine: Coroutine[Any, Any, int]) -> int:
         self._reactor.callWhenRunning(self._start, coroutine)
         self._reactor.run()
+        threads.abandon_threads(self.log.write)
 
         for writer in (self.stdout, self._stderr):
             while not writer.wait_until_written(_FLUSH_TIMEOUT):
@@ -106,7 +109,7 @@ class _Runner:
                     return self._signal_exit_code
 
         if self._output_error is not None:
-            raise self._output_error
+            raise OutputError(*self._output_error.args)
         if self._result == 0 and not self.stdout.is_complete:
             return 1  # the writer has reported how many lines are missing
         if not isinstance(self._result, Failure):
@@ -152,6 +155,7 @@ class _Runner:
     def _stop(self, result: int | Failure) -> None:
         self._result = result
         self.log.flush()
+        threads.limit_joins()  # the lookup of a host name may still be running
         self._reactor.stop()
 
 

@@ -14,6 +14,7 @@ from twisted.python.usage import UsageError
 
 from txserf._app.config.loader import Config, ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError
+from txserf._app.service.threads import exit_despite_threads, replace_join
 from txserf._support.reactors import reactor_or_global
 from txserf._support.tracebacks import hides_arguments
 
@@ -82,6 +83,9 @@ class Options:
             reason = error.format_message()
         except ConfigError as error:
             reason = str(error)
+        finally:
+            if self.owns_process:
+                exit_despite_threads(1)  # if the start fails, after --app has started a thread
 
         if self.owns_process:
             raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")
@@ -98,6 +102,11 @@ class Options:
         self._check_twistd()
         rundir = self.twistd.get("rundir", ".")
         self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
+        directory = os.path.abspath(rundir)
+        if self.twistd and not os.access(directory, os.X_OK):  # as after sudo -u
+            raise ConfigError(f"cannot enter the working directory {directory}; use another one")
+        if self.owns_process:
+            replace_join()
         self.config: Config = self.loader.load()
         self._check_log_format()
         self.http = self._parse_http_endpoint()
