@@ -7,6 +7,7 @@ from unittest import mock
 
 from twisted.internet.defer import succeed
 
+from tests.fakes import Log
 from tests.membership.view_case import ViewCase
 from txserf import Router
 from txserf._cluster.membership.trust import Trust
@@ -107,6 +108,14 @@ class FailoverTests(ViewCase):
 
         (gap,) = [item for item in items if isinstance(item, Gap)]
         self.assertTrue(cut_at - 15 <= gap.lost_at <= cut_at + 0.5, gap)
+
+    def test_leaving_an_isolated_agent_logs_nothing_about_the_pings(self) -> None:
+        log = Log(self)
+        self.ready_view()
+        self.nodes.partition(["n1"])
+        self.run_for(30.0)
+        self.assertEqual(self.serf.failovers, 1)
+        self.assertNotIn("_serf_ping", "".join(log.texts))
 
     def test_another_stream_keeps_the_events_of_an_isolation(self) -> None:
         events: list[Any] = []

@@ -188,7 +188,7 @@ class IsolationDetector:
         for pause in pauses:
             ping = self._serf.query("_serf_ping", timeout=timeout)
             ping.on_item(lambda ack: nodes.add(ack.node))
-            ping.addErrback(failures.append)
+            ping.when_done().addErrback(failures.append)  # with a waiter, it logs no failure
             await deferLater(self._serf.clock, pause)
             if failures:
                 failures[0].raiseException()
