@@ -146,13 +146,6 @@ class FakeAgentTests(SerfCase):
     def statuses(self) -> dict[str, str]:
         return {name: str(member.status) for name, member in self.view.members.items()}
 
-    def test_a_large_cluster_is_read_less_often(self) -> None:
-        self.send_members(*(self.member(f"n{number}") for number in range(2000)))
-        self.clock.advance(1.0)
-        self.assertEqual(self.agent.read_requests(), [])
-        self.clock.advance(1.0)
-        self.expect_request("members")
-
     def test_listeners_are_notified_in_a_later_turn(self) -> None:
         ready = self.view.when_ready()
         waiting = self.view.wait_for(1)

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextvars import ContextVar
+from typing import Any
 from unittest import mock
 
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import case
+from tests.serf.large_agent import LargeAgentCase
 from txserf import ClusterView, Host, MemberEvent, Router, Serf
+from txserf._core.serf.serf import parts_of
+from txserf._core.serf.watcher import Subscriber
 from txserf.embedded import EmbeddedCluster
 
 
@@ -44,6 +49,27 @@ class SharedPollTests(SynchronousTestCase):
         self.assertNotIn("stream", self.requests_within(seconds=2))
         self.assertEqual(self.requests_within(seconds=10), {"members": 10, "stats": 10})
 
+    def test_an_advertisement_reads_stats_every_second_and_never_the_list(self) -> None:
+        self.serf.advertise({"role": "web"})
+        self.assertNotIn("members", self.requests_within(seconds=2))
+        self.assertEqual(self.requests_within(seconds=10), {"stats": 10})
+
+        ClusterView(self.serf, resync=5).startService()
+        self.requests_within(seconds=1)
+        self.assertEqual(self.requests_within(seconds=10), {"members": 2, "stats": 10})
+
+    def test_a_handler_does_not_see_the_context_of_whoever_started_the_polls(self) -> None:
+        request = ContextVar("request", default="none")
+        token = request.set("first")
+        ClusterView(self.serf).startService()
+        request.reset(token)
+
+        seen: list[str] = []
+        self.router.member_event(existing=True)(lambda event: seen.append(request.get()))
+        self.router.bind(self.serf).startService()
+        self.requests_within(seconds=1)
+        self.assertEqual(seen, ["none"])
+
     def test_the_shortest_interval_counts(self) -> None:
         ClusterView(self.serf, resync=10).startService()
         fast = ClusterView(self.serf, resync=2)
@@ -69,6 +95,15 @@ class SharedPollTests(SynchronousTestCase):
 
         self.requests_within(seconds=0)
         self.assertEqual(self.requests_within(seconds=20), {})
+
+    def test_settle_also_updates_a_view_beside_an_advertisement(self) -> None:
+        view = ClusterView(self.serf, resync=3600)
+        view.startService()
+        self.serf.advertise({"role": "web"})
+        self.cluster.settle(self.clock)
+        self.cluster.fail("n2")
+        self.cluster.settle(self.clock)
+        self.assertEqual(view.members["n2"].status, "failed")
 
     def test_nothing_is_polled_if_nobody_needs_the_members(self) -> None:
         view = ClusterView(self.serf)
@@ -105,3 +140,62 @@ class SharedPollTests(SynchronousTestCase):
                 query = self.serf.query("load")
                 self.cluster.settle(self.clock)
                 self.assertEqual(self.successResultOf(query).responses, {"n1": b"answer"})
+
+
+class LargeClusterTests(LargeAgentCase):
+    def start_view(self, size: int, **options: Any) -> ClusterView:
+        self.grow_to(size)
+        view = ClusterView(self.serf, **options)
+        view.startService()
+        self.requests_within(0)
+        return view
+
+    def test_an_idle_view_reads_stats_every_second_and_the_list_when_it_is_due(self) -> None:
+        self.start_view(5000)
+        self.assertEqual(self.requests_within(10), {"members": 2, "stats": 10})
+
+    def test_a_join_a_failure_or_a_leave_is_read_within_a_second(self) -> None:
+        view = self.start_view(4000)
+        for name, status in (("new", "alive"), ("n1", "failed"), ("n2", "left")):
+            with case(status):
+                self.statuses[name] = status
+                self.assertEqual(self.requests_within(1)["members"], 1)
+                self.assertEqual(view.members[name].status, status)
+                self.assertEqual(self.requests_within(1), {"stats": 1})
+
+    def test_a_change_between_the_list_and_its_stats_is_not_missed(self) -> None:
+        self.added_per_answer = 1
+        view = self.start_view(4000)
+        self.added_per_answer = 0
+        del self.statuses["n4001"]  # it was added after the stats
+        self.requests_within(1)
+        self.assertEqual(len(view.members), 4001)
+
+    def test_constant_failures_cause_one_list_for_every_4000_members_a_second(self) -> None:
+        self.start_view(8000)
+        lists = 0
+        for number in range(1, 7):
+            self.statuses[f"n{number}"] = "failed"
+            lists += self.requests_within(1)["members"]
+        self.assertEqual(lists, 3)
+
+    def test_an_explicit_resync_is_exact(self) -> None:
+        self.start_view(2000, resync=5)
+        parts_of(self.serf).watcher.subscribe(Subscriber(on_stats=lambda stats: None))
+        self.requests_within(0)
+        self.statuses["n1"] = "failed"
+        self.assertNotIn("members", self.requests_within(4.75))
+        self.assertIn("members", self.requests_within(0.25))
+
+    def test_views_share_the_objects_of_unchanged_members(self) -> None:
+        """Comparing them is then fast, so that several views do not stall the reactor."""
+        first = self.start_view(3)
+        self.statuses["n1"] = "failed"
+        second = self.start_view(3)
+        third = self.start_view(3)
+        self.assertIs(first.members["n2"], second.members["n2"])
+        self.assertIs(first.members["n2"], third.members["n2"])
+
+    def test_a_view_that_starts_during_a_request_for_stats_gets_the_list(self) -> None:
+        parts_of(self.serf).watcher.subscribe(Subscriber(on_stats=lambda stats: None))
+        self.assertFalse(self.start_view(3, resync=3600).stale)

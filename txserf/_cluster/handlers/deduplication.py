@@ -151,13 +151,15 @@ class Deduplicator:
         if in_sync or is_single_node:
             self._set_members(self._members & _checksums(members))
         self._update_members(members)
+        if not self._unconfirmed:
+            return
 
         alive = _checksums(member for member in members if member.status == MemberStatus.ALIVE)
         if not self._members.issubset(alive):
             self._all_alive_since = None
         elif self._all_alive_since is None:
             self._all_alive_since = now
-        elif self._unconfirmed and now >= self._all_alive_since + _SYNC_PERIOD:
+        elif now >= self._all_alive_since + _SYNC_PERIOD:
             _log.warn(
                 "all agents were restarted: events from LTime {ltime} on count as new again",
                 ltime=event_clock,

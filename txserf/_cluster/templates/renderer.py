@@ -87,10 +87,8 @@ class TemplateRenderer:
 def _is_safe(member: Member) -> bool:
     if not _SAFE_NAME.fullmatch(member.name):
         return False
-    for tag, value in member.tags.items():
-        if _CONTROL_CHARACTER.search(tag) or _CONTROL_CHARACTER.search(value):
-            return False
-    return True
+    tags = member.tags
+    return not _CONTROL_CHARACTER.search("".join([*tags, *tags.values()]))
 
 
 def _compile(source: Path) -> jinja2.Template:

@@ -12,7 +12,7 @@ from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
 from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.serf.call import Call
-from txserf._core.serf.watcher import MemberWatcher, Snapshot, Subscriber
+from txserf._core.serf.watcher import MemberWatcher, Stats, Subscriber
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text
@@ -129,7 +129,7 @@ class Advertiser:
     def __init__(self, session: Session, watcher: MemberWatcher) -> None:
         self._session = session
         self._watcher = watcher
-        self._subscriber = Subscriber(self._snapshot_received, self._notify_all)
+        self._subscriber = Subscriber(on_stats=self._stats_received, on_error=self._notify_all)
         self._advertisements: list[AdvertisementState] = []
         self._closing: Deferred[None] = succeed(None)  # fires when `close` has deleted the tags
         self._shutdown_trigger = ShutdownTrigger(self.close)
@@ -185,9 +185,9 @@ class Advertiser:
         if not self._advertisements:
             self._shutdown_trigger.remove()
 
-    def _snapshot_received(self, snapshot: Snapshot) -> None:
+    def _stats_received(self, stats: Stats) -> None:
         """Check the tags after every reconnect, and whenever those of the node have changed."""
-        current = (snapshot.connection, snapshot.stats.get("tags", {}))
+        current = (self._session.open_connection, stats.get("tags", {}))
         for advertisement in self._advertisements:
             if advertisement.checked != current and advertisement.checking.called:
                 self._check(advertisement)
@@ -215,7 +215,7 @@ class Advertiser:
         try:
             await self._change_tags(compute_values)
         except (CancelledError, ConnectionLost, RequestTimeout):
-            return  # the next snapshot causes another check
+            return  # the next stats cause another check
         except SerfError as error:
             if isinstance(error, RpcError):
                 message = "the agent refused {what!r}: {why}"

@@ -3,36 +3,47 @@
 
 It does not subscribe to member events. They are late and incomplete, and the end of such a stream
 can crash an agent that has scripts of its own.
+
+A list of 10,000 members takes up to 0.1 s here, and as much in the agent. So at that size, the list
+is due only every ten seconds. In between, the watcher reads ``stats``, which costs the same at any
+size. If a member fails, ``stats`` counts one more failed member, and the list is due immediately.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from typing import Literal, Protocol
+from contextvars import Context
+from typing import Any, Literal, Protocol
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
-from txserf._core.rpc.model import Member
+from txserf._core.rpc.model import Member, MemberStatus
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
 from txserf._support.reactors import MayRunEarly
 from txserf._support.reasons import reason_text
+from txserf._support.waiters import Waiters
 from txserf.errors import Closed, ConnectionLost, SerfError
 
 _log = Logger(namespace="txserf.serf")
 
-#: Seconds between two polls. With ``math.inf``, there is one poll for every connection.
+#: Seconds between two member lists. With ``math.inf``, there is one list for every connection.
 Resync = float | Literal["auto"]
 
-# "auto" means one poll a second up to this many members, and fewer in proportion above.
+# "auto" means one list a second up to this many members, and fewer in proportion above.
 _MEMBERS_PER_SECOND = 1000
+
+# The same limit for the additional lists, while members keep joining or failing.
+_MEMBERS_PER_SECOND_AFTER_CHANGES = 4000
+
+_STATS_INTERVAL = 1.0
 
 # Seconds until a failed poll is tried again. The delay doubles with every failure.
 _MIN_BACKOFF = 1.0
@@ -58,7 +69,7 @@ class SerfLike(Protocol):
 @attrs.frozen
 class Snapshot:
     """
-    The result of one poll.
+    A member list, and the ``stats`` that were read directly after it.
 
     :ivar members: the members, sorted by name.
     :ivar stats: the agent's reply to ``stats``.
@@ -83,20 +94,22 @@ class Subscriber:
     """
     A user of a `MemberWatcher`.
 
-    :ivar on_snapshot: called after every poll.
+    :ivar on_snapshot: called with every member list. None if this subscriber needs no list.
     :ivar on_error: called when the `Serf` is closed or has given up. Snapshots follow if it
         connects again.
-    :ivar resync: returns the interval that this subscriber needs now. The shortest one counts.
+    :ivar resync: returns the interval that `on_snapshot` needs now. The shortest one counts.
+    :ivar on_stats: called with the agent's ``stats`` every second.
     """
 
-    on_snapshot: Callable[[Snapshot], object]
+    on_snapshot: Callable[[Snapshot], object] | None = None
     on_error: Callable[[SerfError], object] = lambda reason: None
     resync: Callable[[], Resync] = lambda: "auto"
+    on_stats: Callable[[Stats], object] | None = None
 
 
 class MemberWatcher:
     """
-    Polls the members while it has subscribers. Its polls also reconnect a `Serf` that has given up.
+    Polls the agent while it has subscribers. Its polls also reconnect a `Serf` that has given up.
 
     :ivar checker: the `IsolationDetector`, as soon as a view or router has asked for one.
     """
@@ -108,9 +121,14 @@ class MemberWatcher:
         self._stop_listening: Callable[[], None] = lambda: None
         self._snapshot: Snapshot | None = None
         self._first_snapshot_at = 0.0  # of the last snapshot's connection
+        self._counts: dict[str, str] = {}  # of its list, because its stats may already be newer
+        self._counts_changed_at = -math.inf
         self._backoff = 0.0  # zero unless the last poll has failed
-        self._polling: Deferred[Snapshot] | Deferred[None] = succeed(None)
-        self._timer: IDelayedCall | None = None
+        self._is_running = False
+        self._is_due = False
+        self._due_timer: IDelayedCall | None = None
+        self._reading: Deferred[Any] = succeed(None)
+        self._wakeup: Waiters[None] = Waiters()
 
     @property
     def current(self) -> Snapshot | None:
@@ -137,21 +155,57 @@ class MemberWatcher:
             self._stop_polling()
 
     def poll(self) -> None:
-        """Read the members now, unless that is already under way."""
-        if not self._polling.called:
-            return
-        self._cancel_timer()
-        started_at = self._serf.clock.seconds()
-        self._polling = Deferred.fromCoroutine(self._read())
-        self._polling.addCallbacks(self._publish, self._poll_failed, callbackArgs=(started_at,))
+        """Read the members now, unless that is already under way or nobody needs them."""
+        self._is_due = True
+        if self._is_running:
+            self._wakeup.fire(None)
+        else:
+            # The loop serves all subscribers, so it must not inherit the first one's context.
+            Context().run(Deferred.fromCoroutine, self._run())
 
-    async def _read(self) -> Snapshot:
+    async def _run(self) -> None:
+        """Read the list whenever it is due, and ``stats`` in between."""
+        self._is_running = True
+        while self._is_needed():
+            started_at = self._serf.clock.seconds()
+            reads_list = self._is_due and bool(self._resyncs())
+            self._is_due = False
+
+            try:
+                if reads_list:
+                    self._reading = Deferred.fromCoroutine(self._read_snapshot())
+                    self._snapshot_received(await self._reading, started_at)
+                else:
+                    self._reading = self._serf.stats()
+                    self._stats_received(await self._reading)
+            except Exception:
+                if self._is_needed():
+                    self._poll_failed(Failure())
+
+            if self._is_needed() and not self._is_due:
+                await self._sleep(started_at + _STATS_INTERVAL)
+
+        self._is_running = False
+        self._poll_at(math.inf)
+        self._snapshot = None
+        self._backoff = 0.0
+
+    def _is_needed(self) -> bool:
+        return bool(self._subscribers) and self._serf.state is not SerfState.CLOSED
+
+    def _resyncs(self) -> list[Resync]:
+        """Return the interval of every subscriber that needs the list."""
+        return [each.resync() for each in self._subscribers if each.on_snapshot is not None]
+
+    async def _read_snapshot(self) -> Snapshot:
         members = await self._serf.members()
         connection = self._serf.factory.open_connection
         stats = await self._serf.stats()
         if connection is None or not connection.is_open:
             raise ConnectionLost("the two answers may come from different agents")
 
+        if self._snapshot is not None:
+            members = _reuse_unchanged(self._snapshot.members, members)
         now = self._serf.clock.seconds()
         if self._snapshot is None or self._snapshot.connection is not connection:
             self._first_snapshot_at = now
@@ -160,35 +214,57 @@ class MemberWatcher:
             await self.checker.check(snapshot)
         return snapshot
 
-    def _publish(self, snapshot: Snapshot, started_at: float) -> None:
+    def _snapshot_received(self, snapshot: Snapshot, started_at: float) -> None:
         self._snapshot = snapshot
+        self._counts = _count(snapshot.members)
         self._backoff = 0.0
-        self._notify(lambda subscriber: subscriber.on_snapshot(snapshot))
+        self._is_due = False  # this list also serves those who have asked in the meantime
+        self._notify(lambda each: each.on_snapshot and each.on_snapshot(snapshot))
+        self._notify(lambda each: each.on_stats and each.on_stats(snapshot.stats))
 
-        elapsed = self._serf.clock.seconds() - started_at
-        self._poll_later(self._interval(len(snapshot.members)) - elapsed)
+        auto = max(1.0, len(snapshot.members) / _MEMBERS_PER_SECOND)
+        intervals = [auto if resync == "auto" else resync for resync in self._resyncs()]
+        self._poll_at(started_at + min(intervals, default=math.inf))
 
-    def _interval(self, cluster_size: int) -> float:
-        """Return the shortest interval that a subscriber needs."""
-        intervals = [math.inf]
-        for subscriber in self._subscribers:
-            resync = subscriber.resync()
-            if isinstance(resync, str):
-                intervals.append(max(1.0, cluster_size / _MEMBERS_PER_SECOND))
-            else:
-                intervals.append(resync)
-        return min(intervals)
+    def _stats_received(self, stats: Stats) -> None:
+        self._backoff = 0.0
+        self._notify(lambda each: each.on_stats and each.on_stats(stats))
+        if self._snapshot is None or "auto" not in self._resyncs():
+            return
+
+        counts = stats.get("serf", {})
+        has_changed = any(counts.get(name, old) != old for name, old in self._counts.items())
+        pause = len(self._snapshot.members) / _MEMBERS_PER_SECOND_AFTER_CHANGES
+        now = self._serf.clock.seconds()
+        if has_changed and now >= self._counts_changed_at + pause:
+            self._counts_changed_at = now
+            self.poll()
+
+    async def _sleep(self, stats_at: float) -> None:
+        """Sleep until the list is due, or until *stats_at* if somebody needs ``stats`` then."""
+        needs_stats = "auto" in self._resyncs() or any(each.on_stats for each in self._subscribers)
+        due = self._due_timer
+        list_is_sooner = due is not None and due.active() and due.getTime() <= stats_at
+        if not needs_stats or list_is_sooner or self._backoff:
+            await self._wakeup.wait()
+            return
+
+        delay = max(0.0, stats_at - self._serf.clock.seconds())
+        timer = self._serf.clock.callLater(delay, self._wakeup.fire, None)
+        await self._wakeup.wait()
+        if timer.active():
+            timer.cancel()
 
     def _poll_failed(self, failure: Failure) -> None:
         state = self._serf.state
-        if failure.check(CancelledError) or state is SerfState.CLOSED:
-            return
+        now = self._serf.clock.seconds()
+        self._is_due = False
         if failure.check(ConnectionLost) and state is not SerfState.FAILED:
-            self._poll_later(0)  # the new poll waits for the next connection
+            self._poll_at(now)  # the new poll waits for the next connection
             return
 
         self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), _MAX_BACKOFF)
-        self._poll_later(self._backoff)
+        self._poll_at(now + self._backoff)
 
         reason = failure.value
         if not isinstance(reason, SerfError):
@@ -217,17 +293,38 @@ class MemberWatcher:
             except Exception:
                 _log.failure("cannot follow the members")
 
-    def _poll_later(self, delay: float) -> None:
-        self._cancel_timer()
-        if delay != math.inf:
-            self._timer = self._serf.clock.callLater(max(0.0, delay), MayRunEarly(self.poll))
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+    def _poll_at(self, time: float) -> None:
+        """Set the time at which the list is due."""
+        if self._due_timer is not None and self._due_timer.active():
+            self._due_timer.cancel()
+        self._due_timer = None
+        if time != math.inf:
+            delay = max(0.0, time - self._serf.clock.seconds())
+            self._due_timer = self._serf.clock.callLater(delay, MayRunEarly(self.poll))
 
     def _stop_polling(self) -> None:
-        self._polling.cancel()
-        self._cancel_timer()
-        self._snapshot = None
-        self._backoff = 0.0
+        """Interrupt `_run`, which then sees that it is no longer needed."""
+        self._reading.cancel()
+        self._wakeup.fire(None)
+
+
+def _count(members: list[Member]) -> dict[str, str]:
+    """Count the members as ``stats`` does."""
+    statuses = [member.status for member in members]
+    return {
+        "members": str(len(members)),
+        "failed": str(statuses.count(MemberStatus.FAILED)),
+        "left": str(statuses.count(MemberStatus.LEFT)),
+    }
+
+
+def _reuse_unchanged(old: list[Member], new: list[Member]) -> list[Member]:
+    """
+    Return *new* with the old object of every unchanged member.
+
+    Every subscriber compares the lists again, which is fast for identical objects.
+    """
+    if new == old:
+        return old
+    previous = {member.name: member for member in old}
+    return [previous[each.name] if previous.get(each.name) == each else each for each in new]
