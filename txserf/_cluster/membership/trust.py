@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import math
 
 from txserf._cluster.membership.isolation import IsolationDetector
 from txserf._core.serf.watcher import Snapshot
@@ -10,20 +11,74 @@ from txserf._core.serf.watcher import Snapshot
 # Seconds that an agent has to join its cluster, for example after a restart of the machine.
 _JOIN_TIMEOUT = 60.0
 
+# An agent is still joining while its list grows by this factor within this many seconds.
+_GROWTH = 1.1
+_GROWTH_PERIOD = 1.0
+
 
 class Trust(enum.IntEnum):
     """How far the members can be trusted, from the worst to the best."""
 
     STALE = enum.auto()  # the agent is unreachable, or the last poll has failed
+    JOINING = enum.auto()  # the agent is adding its peers, and has listed only some of them
     ISOLATED = enum.auto()  # members may be listed as failed only because the agent was cut off
     NOT_JOINED = enum.auto()  # the agent knows only itself, but may still join its cluster
     FULL = enum.auto()
 
 
-def trust_in(snapshot: Snapshot | None, isolation: IsolationDetector) -> Trust:
+class JoinDetector:
+    """
+    Notices that an agent is still learning its cluster.
+
+    A joining agent adds its peers one by one, about 10,000 a second, and answers in the meantime.
+    For example, it lists 1 member, then 700, and then all 5,000. Nothing marks the last list as
+    complete, so the join is over only when the growth has stopped. Slow growth does not count,
+    because new members may keep arriving for hours.
+
+    :ivar is_joining: whether the last list may be only a part of the cluster.
+    """
+
+    def __init__(self) -> None:
+        self.is_joining = False
+        self._connection: object = None
+        self._size = 0  # at the last growth, or in the first list
+        self._grew_at = -math.inf  # these two are values of `Snapshot.uptime`
+        self._growing_since: float | None = None
+
+    def update(self, snapshot: Snapshot) -> None:
+        """Update `is_joining` from the next snapshot."""
+        now = snapshot.uptime
+        listed = len(snapshot.members)
+        counted = int(snapshot.stats.get("serf", {}).get("members", listed))  # a moment later
+
+        if snapshot.connection is not self._connection:
+            self._connection = snapshot.connection
+            self._size = listed
+            self._grew_at = -math.inf
+            self._growing_since = None
+            has_grown = counted > listed
+        elif self.is_joining or self._size == 1:
+            has_grown = counted > _GROWTH * min(listed, self._size)
+        else:  # the agent knows a cluster, so new members since the last list are normal
+            has_grown = counted > _GROWTH * listed
+
+        if has_grown:
+            self._size = counted
+            self._grew_at = now
+        if now >= self._grew_at + _GROWTH_PERIOD:
+            self._growing_since = None
+        elif self._growing_since is None:
+            self._growing_since = now
+        since = self._growing_since
+        self.is_joining = since is not None and now < since + _JOIN_TIMEOUT
+
+
+def trust_in(snapshot: Snapshot | None, join: JoinDetector, isolation: IsolationDetector) -> Trust:
     """Return how far the current snapshot of a `MemberWatcher` can be trusted."""
     if snapshot is None:
         return Trust.STALE
+    if join.is_joining:
+        return Trust.JOINING
     if isolation.has_unconfirmed_failures:
         return Trust.ISOLATED
     if len(snapshot.members) == 1 and snapshot.uptime < _JOIN_TIMEOUT:

@@ -10,6 +10,7 @@ from typing import Literal, NoReturn
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import deferLater
 
 from txserf._cluster.membership.changes import Change, ChangeCallback, Changes
 from txserf._cluster.membership.coordinates import CoordinateCache
@@ -19,7 +20,7 @@ from txserf._cluster.membership.members import Members
 from txserf._cluster.membership.notifier import ChangeNotifier
 from txserf._cluster.membership.ring import Ring
 from txserf._cluster.membership.tracker import DEFAULT_GRACE, MemberTracker
-from txserf._cluster.membership.trust import Trust, trust_in
+from txserf._cluster.membership.trust import JoinDetector, Trust, trust_in
 from txserf._core.connection.state import NotStarted, SerfState
 from txserf._core.rpc import commands
 from txserf._core.rpc.model import Member
@@ -32,6 +33,9 @@ from txserf._support.waiters import shield
 from txserf.errors import Closed, InvalidRequest, SerfError
 
 _log = Logger(namespace="txserf.cluster")
+
+# Seconds between two member lists while somebody waits for the end of a join.
+_JOIN_POLL_INTERVAL = 0.5
 
 
 class ViewClosed(Closed, AttributeError):
@@ -61,8 +65,9 @@ class ClusterView(Service):
     :param tags: include only members with these tags, as for `select`. An exception in a predicate
         leaves the member out. The first exception is logged.
     :param resync: seconds after which all members are read again. ``"auto"``: one second, or one
-        for every 1,000 members in larger clusters. The views and routers of a `Serf` share these
-        requests, and the shortest interval counts.
+        for every 1,000 members in larger clusters, including those that have failed or left. A
+        join, failure or leave is then read sooner, but a change of tags is not. The views and
+        routers of a `Serf` share these requests, and the shortest interval counts.
     :param grace: for this many seconds after a reconnect, the view keeps members that the agent
         does not list. An agent that was restarted knows only itself until it has rejoined its
         cluster.
@@ -94,6 +99,7 @@ class ClusterView(Service):
         self._ready = False  # whether the members were read since the last start or error
         self._predicate_error_logged = False
         self._isolation = enable_isolation_failover(serf)
+        self._join = JoinDetector()
         self._members = Members({})
         self._coordinates = CoordinateCache(serf)
         self._notifier = ChangeNotifier(serf, is_paused=lambda: self._stopped)
@@ -456,6 +462,7 @@ class ClusterView(Service):
 
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         """Apply the changes of a snapshot. Users are notified later."""
+        self._join.update(snapshot)
         if changes := self._tracker.update(snapshot):
             self._apply(changes)
         self._ready = True  # only now, because the threads of a blocking view read the members
@@ -494,11 +501,21 @@ def trust_of(view: ClusterView) -> Trust:
     """Return how far the members of a view can be trusted now."""
     if not view._ready:
         return Trust.STALE
-    return trust_in(view._parts.watcher.current, view._isolation)
+    return trust_in(view._parts.watcher.current, view._join, view._isolation)
 
 
 async def wait_for_trust(view: ClusterView, level: Trust) -> None:
     """Wait until `trust_of` has at least this level, even if the view is stopped meanwhile."""
     while trust_of(view) < level:
+        if trust_of(view) is Trust.JOINING:
+            await wait_while_joining(view)
+            continue
         with suppress(SerfError):  # the watcher has logged the error, and tries again
             await view._notifier.next_update()
+
+
+async def wait_while_joining(view: ClusterView) -> None:
+    """Wait until the agent has learned its cluster, or the view is stale."""
+    while trust_of(view) is Trust.JOINING:
+        await deferLater(view.serf.clock, _JOIN_POLL_INTERVAL)
+        view._parts.watcher.poll()  # the next list may not be due for a long time

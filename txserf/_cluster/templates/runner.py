@@ -31,7 +31,12 @@ from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf._cluster.membership.trust import Trust
-from txserf._cluster.membership.view import ClusterView, trust_of, wait_for_trust
+from txserf._cluster.membership.view import (
+    ClusterView,
+    trust_of,
+    wait_for_trust,
+    wait_while_joining,
+)
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import RenderError, TemplateRenderer
 from txserf._core.rpc.model import Member
@@ -213,7 +218,7 @@ class TemplateRunner:
                 runner.start_update()
 
     def _log_hold_once(self) -> None:
-        if not self._hold_logged and not self.view.stale:
+        if not self._hold_logged and trust_of(self.view) > Trust.JOINING:
             self._hold_logged = True
             _log.warn(
                 "{file}: the old file stays, because the agent reaches no other member",
@@ -249,6 +254,7 @@ class TemplateRunner:
         """Render, check and write the file, and run the reload. Raise if a step fails."""
         async with self._write_lock:
             agent = await self.view.serf.me()
+            await wait_while_joining(self.view)
             content = self._renderer.render(agent)
             try:
                 await self.output.write(content, self._validate)
