@@ -160,7 +160,7 @@ class CommandQueues:
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
                 try:
-                    await change_tags(multiplexer, list(job.exchanges), self._factory._get_clock())
+                    await change_tags(connection, list(job.exchanges), self._factory._get_clock())
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # frames would keep failed calls
                     connection._abort(error)

@@ -14,10 +14,9 @@ from weakref import WeakValueDictionary
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 
 from txserf._core.connection.exchange import Exchange, RawCall
-from txserf._core.connection.multiplexer import Multiplexer
+from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.rpc import codec, commands
 from txserf._core.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
 from txserf.errors import ConnectionLost, RpcError, SerfError
@@ -39,7 +38,7 @@ _turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValu
 
 
 def change_tags(
-    connection: Multiplexer, changes: Sequence[Exchange], reactor: IReactorTime
+    connection: SerfProtocol, changes: Sequence[Exchange], reactor: IReactorTime
 ) -> Deferred[None]:
     """Give every change the effect and the answer that it would have if sent alone, in order."""
     sent: Deferred[None] = Deferred()
@@ -53,7 +52,7 @@ def change_tags(
 
 
 async def _send_changes(
-    connection: Multiplexer, changes: Sequence[Exchange], reactor: IReactorTime
+    connection: SerfProtocol, changes: Sequence[Exchange], reactor: IReactorTime
 ) -> None:
     if not connection.is_open:  # the connection has ended while we waited for our turn
         return
@@ -71,7 +70,7 @@ async def _send_changes(
     error = ""
     if is_plain or values != _NO_CHANGE:
         for change in changes:
-            change.connection = connection
+            change.connection = connection._multiplexer
         error = await _send_tags(connection, values, changes[0].seq)
     if error == TAGS_TOO_LARGE:
         # The agent has already written the refused tags to its -tags-file, and could not restart.
@@ -87,7 +86,7 @@ async def _send_changes(
 
 
 async def _repeat_lost_withdrawal(
-    connection: Multiplexer, withdrawn: Mapping[str, str], reactor: IReactorTime
+    connection: SerfProtocol, withdrawn: Mapping[str, str], reactor: IReactorTime
 ) -> None:
     """
     Delete tags again if a concurrent request of another process has brought them back.
@@ -95,7 +94,8 @@ async def _repeat_lost_withdrawal(
     This belongs to the turn of the withdrawal, because a later change may set the same tags.
     """
     for _ in range(_MAX_REPETITIONS):
-        await deferLater(reactor, _READ_BACK_DELAY)
+        # This pause ends with the connection, so that closing leaves no timer behind.
+        await connection.when_closed().addTimeout(_READ_BACK_DELAY, reactor, lambda *_: None)
         if not connection.is_open:
             raise ConnectionLost("the tags could not be read back", host=connection.host)
 
@@ -106,9 +106,9 @@ async def _repeat_lost_withdrawal(
         await _send_tags(connection, {"Tags": {}, "DeleteTags": remaining})
 
 
-async def _read_tags(connection: Multiplexer) -> Mapping[str, str]:
+async def _read_tags(connection: SerfProtocol) -> Mapping[str, str]:
     call = RawCall(commands.STATS, {})
-    connection.send([call])
+    connection._multiplexer.send([call])
     reply = await call.result
     stats: Mapping[str, Mapping[str, str]] = commands.STATS.decode(codec.pack(reply.body))
     return stats.get("tags", {})
@@ -137,12 +137,12 @@ def _merge(
 
 
 async def _send_tags(
-    connection: Multiplexer, values: Mapping[str, Any], seq: int | None = None
+    connection: SerfProtocol, values: Mapping[str, Any], seq: int | None = None
 ) -> str:
     """Send ``tags``, and return the agent's error or an empty string."""
     call = RawCall(commands.TAGS, values)
     call.seq = seq
-    connection.send([call])
+    connection._multiplexer.send([call])
     try:
         await call.result
     except RpcError as refusal:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import copy
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
@@ -21,6 +23,9 @@ from txserf._support.waiters import Waiters, shield
 from txserf.errors import Closed, ConnectionLost, Disconnected, RequestTimeout, RpcError, SerfError
 
 _log = Logger(namespace="txserf.serf")
+
+# Seconds between two looks at the node's tags, while `Advertiser.close` waits for withdrawals.
+_CLOSE_POLL_INTERVAL = 0.05
 
 
 class Advertisement:
@@ -65,7 +70,8 @@ class Advertisement:
 
         :returns: a Deferred of None, which fires when the agent has deleted the tags. If it fails
             with `RequestTimeout` or `Disconnected`, the node may still have them. Call this method
-            again to repeat it.
+            again to repeat it. The withdrawal continues if you cancel the Deferred, and
+            `Serf.close` waits up to a second for it.
         """
         return self._advertiser.withdraw(self._state)
 
@@ -131,7 +137,7 @@ class Advertiser:
         self._watcher = watcher
         self._subscriber = Subscriber(on_stats=self._stats_received, on_error=self._notify_all)
         self._advertisements: list[AdvertisementState] = []
-        self._closing: Deferred[None] = succeed(None)  # fires when `close` has deleted the tags
+        self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._shutdown_trigger = ShutdownTrigger(self.close)
 
     def add(self, tags: Mapping[str, str]) -> Advertisement:
@@ -153,7 +159,7 @@ class Advertiser:
                 advertisement.connection = None
                 advertisement.notify(Closed("the advertisement was withdrawn"))
 
-        deleted = Deferred.fromCoroutine(self._delete_tags(advertisements))
+        deleted = self._delete_tags({item for each in advertisements for item in each.tags.items()})
         for other in self._advertisements:
             other.checked = None  # a value that was overridden may apply again
         if self._advertisements:
@@ -165,21 +171,41 @@ class Advertiser:
     def close(self) -> Deferred[None]:
         """Withdraw all advertisements. Wait at most a second, because the agent may be down."""
         if self._advertisements:
-            self._closing = self._withdraw_all()
+            self.withdraw(*self._advertisements).addErrback(_log_deletion_failure)
+        closed = Deferred.fromCoroutine(self._end_withdrawals())
+        return closed.addCallback(self._remove_shutdown_trigger)
 
-        # A second close() waits for the first.
-        self._closing.addCallback(self._remove_shutdown_trigger)
-        return shield(self._closing)
+    async def _end_withdrawals(self) -> None:
+        """
+        Give the pending withdrawals a second, and then judge them by the node's tags.
 
-    def _withdraw_all(self) -> Deferred[None]:
-        connection = self._session.open_connection
-        deleted = self.withdraw(*self._advertisements)
-        self._session.add_timeout(deleted, CLOSE_TIMEOUT, "no answer")
-        if connection is None:
-            deleted.cancel()
-        else:
-            connection.when_closed().addCallback(lambda _: deleted.cancel())
-        return deleted.addErrback(_log_deletion_failure)
+        An agent deletes tags immediately, but answers only when it has gossiped the change. From
+        1,000 members, that takes more than a second.
+        """
+        node_tags: Mapping[str, str] | None = None
+
+        async def follow_tags() -> None:
+            nonlocal node_tags
+            while self._withdrawals:
+                if self._session.open_connection is None:
+                    raise Disconnected("the agent is unreachable")
+                stats = Call(self._session, commands.STATS, {}, None)
+                self._session.submit([stats])
+                node_tags = (await stats.result).get("tags", {})
+                await deferLater(self._session.clock, _CLOSE_POLL_INTERVAL)
+
+        if not self._withdrawals:
+            return
+        following = Deferred.fromCoroutine(follow_tags())
+        try:
+            await self._session.add_timeout(following, CLOSE_TIMEOUT, "no answer")
+        except SerfError as error:
+            for call, tags in list(self._withdrawals.items()):
+                self._session.abandon(call)
+                if node_tags is not None and tags.isdisjoint(node_tags.items()):
+                    call.result.callback(None)
+                else:
+                    call.result.errback(copy.copy(error))
 
     def _remove_shutdown_trigger(self, _: None) -> None:
         if not self._advertisements:
@@ -213,7 +239,7 @@ class Advertiser:
             return {"Tags": missing, "DeleteTags": ()}
 
         try:
-            await self._change_tags(compute_values)
+            await self._change_tags(compute_values).result
         except (CancelledError, ConnectionLost, RequestTimeout):
             return  # the next stats cause another check
         except SerfError as error:
@@ -239,28 +265,36 @@ class Advertiser:
         overridden = {tag for later in self._advertisements[index + 1 :] for tag in later.tags}
         return {tag: value for tag, value in advertisement.tags.items() if tag not in overridden}
 
-    async def _delete_tags(self, advertisements: Sequence[AdvertisementState]) -> None:
-        """Delete the tags that still have the advertised value."""
+    def _delete_tags(self, tags: set[tuple[str, str]]) -> Deferred[None]:
+        """Delete the tags that still have these values, even if the Deferred is cancelled."""
         if not self._session.factory.continueTrying:
-            raise Closed("this Serf is closed")  # a request would connect again
+            return fail(Closed("this Serf is closed"))  # a request would connect again
 
         def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
-            advertised = {item for each in advertisements for item in each.tags.items()}
-            return {"Tags": {}, "DeleteTags": [tag for tag, _ in advertised & node_tags.items()]}
+            return {"Tags": {}, "DeleteTags": [tag for tag, _ in tags & node_tags.items()]}
 
-        await self._change_tags(compute_values)
+        def forget(result: object) -> object:
+            del self._withdrawals[call]
+            return result
+
+        call = self._change_tags(compute_values)
+        self._withdrawals[call] = tags
+        call.result.addBoth(forget)
+        deleted: Deferred[None] = shield(call.result)
+        call.result.addErrback(_log_deletion_failure)  # only if `deleted` was cancelled
+        return deleted
 
     def _change_tags(
         self, compute_values: Callable[[Mapping[str, str]], Mapping[str, Any]]
-    ) -> Deferred[None]:
+    ) -> Call:
         """Queue a change now, but compute it from the tags that earlier changes leave."""
         values = commands.TAGS.arguments({})
         call = Call(self._session, commands.TAGS, values, self._session.timeout)
         call.compute_values = compute_values
         self._session.submit([call])
-        return call.result
+        return call
 
 
 def _log_deletion_failure(failure: Failure) -> None:
-    if not failure.check(Disconnected, CancelledError):
+    if not failure.check(Disconnected):
         _log.warn("the advertised tags may still be set: {reason}", reason=reason_text(failure))

@@ -174,7 +174,7 @@ class Serf(Service):
         Close the connection. Pending calls fail with `Closed`, and streams end.
 
         Routers that are being stopped finish their handlers before that.
-        If you advertise tags, they are deleted first, which takes up to a second.
+        Advertised tags are deleted first. This and pending withdrawals take up to a second.
         Streams wait 50 ms after your last event or query, and up to ten seconds for the agent's own
         scripts, :ref:`so that the agent does not crash <agent-handlers>`.
 
