@@ -81,6 +81,19 @@ class AdvertiseTests(CliCase):
         self.advance(15)
         self.assertEqual(self.agent.tags, {})
 
+    def test_after_an_outage_it_says_that_the_tags_are_back(self) -> None:
+        command = self.start("advertise", "http=80")
+        self.advance(2)
+        self.cluster.fail("n1")
+        self.advance(20)
+        self.cluster.recover("n1")
+        self.advance(30)
+        changes = [line.split(" ", 1)[1] for line in command.lines]
+        self.assertEqual(changes, ["advertised http=80"] * 2)
+        result = command.cancel()
+        self.advance(1)
+        self.failureResultOf(result, CancelledError)
+
     def test_it_says_that_the_tags_stay_if_it_ends_while_the_agent_is_down(self) -> None:
         command = self.start("advertise", "http=80")
         self.advance(2)

@@ -38,6 +38,7 @@ async def advertise_while_healthy(
 
     advertisement = None
     confirmed = None  # the last change, once the agent has made it
+    confirmed_on = 0  # the number of the connection at that time
     failures = 0
     try:
         while True:
@@ -46,6 +47,8 @@ async def advertise_while_healthy(
             if check is not None:
                 problem = await run_command(reactor, check, interval, background="kill")
             failures = failures + 1 if problem else 0
+            if serf.connections != confirmed_on:
+                confirmed = None  # after an outage, say again what has become of the tags
 
             # The Serf logs why its agent is unreachable, and the next round tries again.
             with suppress(RequestTimeout, ConnectionLost):
@@ -53,7 +56,7 @@ async def advertise_while_healthy(
                     confirmed = None
                     advertisement = advertisement or serf.advertise(tags)
                     await advertisement.when_set(interval)
-                    confirmed = "advertised"
+                    confirmed, confirmed_on = "advertised", serf.connections
                     _print_change(context, confirmed, tags)
                 elif failures >= _MAX_FAILURES and confirmed != "withdrawn":
                     confirmed = None
@@ -61,7 +64,7 @@ async def advertise_while_healthy(
                     withdrawn = (advertisement or serf.advertise(tags)).withdraw()
                     advertisement = None
                     await withdrawn
-                    confirmed = "withdrawn"
+                    confirmed, confirmed_on = "withdrawn", serf.connections
                     _print_change(context, confirmed, tags, f"the check failed: {problem}")
                 else:
                     await serf.when_connected(interval)  # fails if the agent has another RPC key
