@@ -64,13 +64,23 @@ class WaitTests(SerfCase):
                 self.assertNoResult(wait)
                 wait.addErrback(lambda _: None)
 
-    def test_reading_times_out_only_if_the_stream_was_never_open(self) -> None:
-        stream = self.serf.stream("user")
-        event = self.read_next(stream)
+    def test_an_iterator_that_never_had_an_agent_ends_with_its_timeout(self) -> None:
+        view = ClusterView(self.serf)
+        feeds: list[Any] = [self.serf.stream("user"), self.serf.monitor(), view.changes()]
+        items = [self.read_next(feed) for feed in feeds]
         self.refuse_for(10.1)
-        self.failureResultOf(event, RequestTimeout)
+        for feed, item in zip(feeds, items, strict=True):
+            with case(feed):
+                self.failureResultOf(item, RequestTimeout)
+                self.assertIsInstance(feed.error, RequestTimeout)
 
-        event = self.read_next(stream)
+        self.clock.advance(5)
+        self.agent = self.endpoint.accept_and_handshake()
+        self.assertEqual(self.agent.read_commands(), ["members"])
+        view.stopService()
+
+    def test_reading_a_stream_that_was_open_never_times_out(self) -> None:
+        event = self.read_next(self.serf.stream("user"))
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_handshake()
         seq = self.accept_stream()

@@ -79,9 +79,9 @@ class Changes(EndlessFeed[Change]):
             what = "ClusterView: the members were not read"
             try:
                 await self._session.add_timeout(self._readers.wait(), None, what)
-            except RequestTimeout:
+            except RequestTimeout as error:
                 if not self._was_read():  # otherwise, the view's filter has matched no member
-                    raise
+                    self._finish(error)
         await super()._wait_for_item()
 
     def stop(self) -> None:

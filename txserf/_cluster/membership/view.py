@@ -276,7 +276,7 @@ class ClusterView(Service):
             number of members if that is more.
         :returns: an async iterator of `Change`, with a method ``stop()``. It ends when the view is
             stopped. If every agent refuses the RPC key, it raises the error. If the view has never
-            read the members, it raises `RequestTimeout` after the timeout of the `Serf`.
+            read the members, it ends with `RequestTimeout` after the timeout of the `Serf`.
         :raises InvalidRequest: for an invalid argument. If the view or its `Serf` is stopped, it
             raises `Disconnected`.
         """

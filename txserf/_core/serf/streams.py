@@ -23,7 +23,14 @@ from txserf._support.callbacks import Callback, close_at_exit
 from txserf._support.log import Logger
 from txserf._support.reasons import reason_text
 from txserf._support.waiters import Waiters
-from txserf.errors import Closed, ConnectionLost, Overloaded, ProtocolError, SerfError
+from txserf.errors import (
+    Closed,
+    ConnectionLost,
+    Overloaded,
+    ProtocolError,
+    RequestTimeout,
+    SerfError,
+)
 
 _log = Logger(namespace="txserf.serf")
 
@@ -191,6 +198,10 @@ class Stream(EndlessFeed[T], Generic[T]):
             await super()._wait_for_item()
         except Closed:
             raise StopAsyncIteration from None
+        except RequestTimeout as error:  # the loop is over, so nobody would read this stream
+            self._subscription.stop()
+            self._finish(error)
+            raise
 
     def when_active(self, timeout: float | None = None) -> Deferred[None]:
         """
