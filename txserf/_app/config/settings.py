@@ -197,7 +197,7 @@ SETTINGS = (
         "resync",
         _INTERVAL,
         "Read all members at this interval, to find their changes. "
-        "The default is 1 second, and more in clusters above 1,000 members.",
+        "The default is 1 second; above 1,000 members, changes of tags take longer.",
     ),
     Setting(
         "concurrency",

@@ -142,8 +142,8 @@ class Router(Generic[T]):
         Decorate a function that handles member events.
 
         The function returns None or an awaitable, as for `user_event`. The events are the
-        differences between two member lists, which the router reads every second. So a join and an
-        update within that time are one join.
+        differences between two member lists, see *resync* in `bind`. So a join and an update
+        between two lists are one join.
 
         :param kinds: ``join``, ``leave``, ``failed``, ``update`` or ``reap``. Without kinds, the
             function handles all.

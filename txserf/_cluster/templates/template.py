@@ -32,9 +32,9 @@ class Template(Service):
 
     It renders the file when the view is ready, and again when members change. If the content is
     different, it writes a new file, checks it, and replaces the old file with it. While the agent
-    is unreachable, it writes nothing. If the agent reaches no other member, the old file stays
-    until a minute after the last peer was failed. If anything fails, it logs the reason and keeps
-    the old file.
+    is unreachable or :ref:`still learning its cluster <partial-lists>`, it writes nothing. If the
+    agent reaches no other member, the old file stays until a minute after the last peer was failed.
+    If anything fails, it logs the reason and keeps the old file.
 
     Templates of one view first write all their files, and then run each distinct *reload* once.
     Those with the same *reload* are always rendered together, after the shortest *settle*.
@@ -131,6 +131,7 @@ class Template(Service):
         """
         Update the file once, without following the view. The view must be ready.
 
+        It waits while the agent is learning its cluster, but not if the agent knows only itself.
         If the last *reload* of this file failed, even in another process, it runs again.
 
         :returns: a Deferred that fires when the file is up to date. If the file was written,
