@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from contextvars import Context
 from typing import Any, Literal, Protocol
 
 import attrs
@@ -160,8 +159,7 @@ class MemberWatcher:
         if self._is_running:
             self._wakeup.fire(None)
         else:
-            # The loop serves all subscribers, so it must not inherit the first one's context.
-            Context().run(Deferred.fromCoroutine, self._run())
+            Deferred.fromCoroutine(self._run())
 
     async def _run(self) -> None:
         """Read the list whenever it is due, and ``stats`` in between."""
@@ -171,13 +169,15 @@ class MemberWatcher:
             reads_list = self._is_due and bool(self._resyncs())
             self._is_due = False
 
+            # Subscribers run in callbacks, because this loop has the first one's context variables.
+            if reads_list:
+                self._reading = Deferred.fromCoroutine(self._read_snapshot())
+                self._reading.addCallback(self._snapshot_received, started_at)
+            else:
+                self._reading = self._serf.stats()
+                self._reading.addCallback(self._stats_received)
             try:
-                if reads_list:
-                    self._reading = Deferred.fromCoroutine(self._read_snapshot())
-                    self._snapshot_received(await self._reading, started_at)
-                else:
-                    self._reading = self._serf.stats()
-                    self._stats_received(await self._reading)
+                await self._reading
             except Exception:
                 if self._is_needed():
                     self._poll_failed(Failure())
