@@ -67,11 +67,11 @@ class Advertisement:
 
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
         If another program advertises the same tag, that program sets it again within two seconds.
+        The withdrawal continues if you stop waiting, and `Serf.close` gives it up to a second.
 
         :returns: a Deferred of None, which fires when the agent has deleted the tags. If it fails
             with `RequestTimeout` or `Disconnected`, the node may still have them. Call this method
-            again to repeat it. The withdrawal continues if you cancel the Deferred, and
-            `Serf.close` waits up to a second for it.
+            again to repeat it.
         """
         return self._advertiser.withdraw(self._state)
 
