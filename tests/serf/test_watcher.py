@@ -154,6 +154,10 @@ class LargeClusterTests(LargeAgentCase):
         self.start_view(5000)
         self.assertEqual(self.requests_within(10), {"members": 2, "stats": 10})
 
+    def test_stats_are_not_read_a_moment_before_the_list(self) -> None:
+        self.start_view(1050)
+        self.assertEqual(self.requests_within(1.25), {"members": 1, "stats": 1})
+
     def test_a_join_a_failure_or_a_leave_is_read_within_a_second(self) -> None:
         view = self.start_view(4000)
         for name, status in (("new", "alive"), ("n1", "failed"), ("n2", "left")):

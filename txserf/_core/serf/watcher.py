@@ -42,7 +42,9 @@ _MEMBERS_PER_SECOND = 1000
 # The same limit for the additional lists, while members keep joining or failing.
 _MEMBERS_PER_SECOND_AFTER_CHANGES = 4000
 
+# Seconds between two ``stats``, and how much longer we wait for those that come with a list.
 _STATS_INTERVAL = 1.0
+_STATS_SLACK = 0.1
 
 # Seconds until a failed poll is tried again. The delay doubles with every failure.
 _MIN_BACKOFF = 1.0
@@ -244,8 +246,8 @@ class MemberWatcher:
         """Sleep until the list is due, or until *stats_at* if somebody needs ``stats`` then."""
         needs_stats = "auto" in self._resyncs() or any(each.on_stats for each in self._subscribers)
         due = self._due_timer
-        list_is_sooner = due is not None and due.active() and due.getTime() <= stats_at
-        if not needs_stats or list_is_sooner or self._backoff:
+        list_is_near = due is not None and due.active() and due.getTime() < stats_at + _STATS_SLACK
+        if not needs_stats or list_is_near or self._backoff:
             await self._wakeup.wait()
             return
 
