@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 from tests.fakes import new_folder
 from tests.serf.large_agent import LargeAgentCase
 from txserf import ClusterView, Template
 from txserf._cluster.membership import trust
+from txserf._support import processes
+from txserf.errors import SerfError
 
 
 class JoiningTests(LargeAgentCase):
@@ -99,3 +102,16 @@ class JoiningTests(LargeAgentCase):
         self.assertEqual(self.file.read_text(), "old")
         self.requests_within(2)
         self.assertNotEqual(self.file.read_text(), "old")
+
+    def test_write_once_fails_if_the_agent_is_lost_during_its_join(self) -> None:
+        run_shell = mock.Mock()
+        self.patch(processes, "run_shell", run_shell)
+        view = ClusterView(self.serf)
+        view.startService()
+        self.added_per_answer = 10
+        written = Template(view, self.source, self.file, check="check %s").write_once()
+        self.requests_within(0)
+        self.reconnect()
+        self.clock.advance(0.5)
+        self.failureResultOf(written, SerfError)
+        run_shell.assert_not_called()

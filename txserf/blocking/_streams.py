@@ -106,7 +106,7 @@ class Feed(Generic[T]):
 
     :ivar timeout: seconds to wait for the next item; None for no limit. After that, the iteration
         raises `RequestTimeout`, and you can continue it. You can change this attribute. If no agent
-        has ever answered, the timeout of the `Serf` ends the feed, and sets `error`.
+        has ever answered, the timeout of the `Serf` ends the feed, and sets ``error``.
     """
 
     dropped = ForwardedAttribute[int]()

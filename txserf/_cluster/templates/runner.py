@@ -255,6 +255,8 @@ class TemplateRunner:
         async with self._write_lock:
             agent = await self.view.serf.me()
             await wait_while_joining(self.view)
+            if self.view.stale:  # the last list may have been a partial one
+                raise Disconnected("the agent is unreachable")
             content = self._renderer.render(agent)
             try:
                 await self.output.write(content, self._validate)

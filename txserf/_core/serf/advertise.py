@@ -201,6 +201,8 @@ class Advertiser:
             await self._session.add_timeout(following, CLOSE_TIMEOUT, "no answer")
         except SerfError as error:
             for call, tags in list(self._withdrawals.items()):
+                if call.done:
+                    continue  # a callback has called `close` again
                 self._session.abandon(call)
                 if node_tags is not None and tags.isdisjoint(node_tags.items()):
                     call.result.callback(None)
