@@ -1,7 +1,8 @@
 """
 `IsolationDetector` notices that an agent is cut off from its cluster, and looks for a better one.
 
-Such an agent reports that its peers fail, one by one. ``docs/developing.rst`` has measurements.
+Such an agent reports that its peers fail, one by one. In a cluster of 8, we measured the first
+failure after 25 s, with a health score of 7. When four of them really died, the score was 1 to 3.
 """
 
 from __future__ import annotations

@@ -72,7 +72,7 @@ class Feed(Generic[T]):
                 raise StopAsyncIteration
             await self._readers.wait()
 
-    # For subclasses
+    # For subclasses, including ``Changes`` in _cluster/membership/
 
     def _add_functions(self, functions: tuple[Callback[T], ...]) -> None:
         check_callables(functions)
