@@ -283,7 +283,6 @@ class EventsTests(EventCase):
         self.assertEqual(self.subscribe().response.status, 200)
 
     def test_a_slow_subscriber_is_disconnected_and_others_miss_nothing(self) -> None:
-        self.patch(sse, "BACKLOG_LIMIT", 300)  # smaller than a single event
         log = Log(self)
         slow = self.subscribe()
         fast = self.subscribe()
@@ -291,13 +290,15 @@ class EventsTests(EventCase):
         assert producer is not None
         for _ in range(5):  # a client that catches up may stay
             producer.pauseProducing()
-            self.send("deploy", b"x" * 300)
+            self.send("deploy")
+            self.run_for(sse.CATCH_UP_TIMEOUT / 2)
             producer.resumeProducing()
         self.assertFalse(slow.transport.aborted)
 
         for _ in range(5):
             producer.pauseProducing()  # as Twisted does at every write
-            self.send("deploy", b"x" * 300)
+            self.send("deploy")
+            self.run_for(sse.CATCH_UP_TIMEOUT / 2)
         self.assertTrue(slow.transport.aborted)
 
         self.assertEqual(len(fast.events), 10)
@@ -310,3 +311,35 @@ class EventsTests(EventCase):
         self.assertEqual(state["readers"], 1)
 
         self.assertEqual(state["cut_off"], 1)
+
+    def test_many_fast_subscribers_receive_a_burst_of_large_events(self) -> None:
+        clients = [self.subscribe_with_buffer() for _ in range(20)]
+        for _ in range(3):
+            self.publish_megabyte()
+
+        for client in clients:
+            while client.protocol.stalled_since is not None:
+                client.protocol.resumeProducing()
+            self.assertFalse(client.transport.aborted)
+            self.assertEqual([len(data["payload"]) for _, data in client.events], [1 << 20] * 3)
+
+    def test_a_flood_disconnects_a_slow_subscriber_without_a_delay(self) -> None:
+        client = self.subscribe_with_buffer()
+        for _ in range(18):
+            self.publish_megabyte()
+        self.assertTrue(client.transport.aborted)
+
+    def subscribe_with_buffer(self) -> MemoryClient:
+        """Return a client whose connection is full after every write, as after a large one."""
+        client = self.subscribe()
+        write = client.transport.writeSequence
+
+        def write_and_pause(data: list[bytes]) -> None:
+            write(data)
+            client.protocol.pauseProducing()
+
+        self.patch(client.transport, "writeSequence", write_and_pause)
+        return client
+
+    def publish_megabyte(self) -> None:
+        self.app.broadcaster.publish({"id": 0, "type": "user", "payload": "x" * (1 << 20)})

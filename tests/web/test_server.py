@@ -97,8 +97,7 @@ class OutputTests(ActionCase):
     def stalled_subscriber(self) -> MemoryClient:
         client = self.subscribe()
         client.protocol.pauseProducing()
-        self.serf.event("deploy", "x" * 300)
-        self.run_for(0.5)
+        client.protocol.write(b"x" * 300)
         return client
 
     def test_pipelined_requests_wait_until_the_client_reads(self) -> None:

@@ -9,16 +9,17 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 import attrs
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IPushProducer, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.web import http
 from twisted.web.server import Request
+from zope.interface import implementer
 
 from txserf._app.formatting.records import record_fields
 from txserf._app.web.history import Record, without_answers
 from txserf._app.web.messages import HTTPError, client_address
 from txserf._app.web.security import AccessControl
-from txserf._app.web.server import LimitedChannel
+from txserf._app.web.server import OUTPUT_LIMIT, LimitedChannel
 from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import Gap
 from txserf._support.log import Logger
@@ -29,8 +30,14 @@ _log = Logger(namespace="txserf.service")
 #: The highest number of clients that read events.
 SUBSCRIBERS_LIMIT = 500
 
-#: The most bytes of events that wait for a slow client, or for clients that reconnect.
+#: The most bytes of events that are kept for clients that reconnect.
 BACKLOG_LIMIT = 1 << 20
+
+#: Seconds in which a client must catch up, once events are waiting for it.
+CATCH_UP_TIMEOUT = 10.0
+
+# The most bytes that are written at a time. One chunk for every client fits into OUTPUT_LIMIT.
+_CHUNK_SIZE = 32_768
 
 # Seconds between two comments, which tell a client that the connection is alive.
 _KEEPALIVE_INTERVAL = 15.0
@@ -71,9 +78,13 @@ class _EncodedEvent:
         return len(self.public) + len(self.private)
 
 
+@implementer(IPushProducer)
 class SSESubscriber:
     """
     A client that reads server-sent events, and is disconnected if it is too slow.
+
+    If 10,000 members fail, the event has 4 MB. A transport would copy it, so events wait in a
+    queue instead, where all subscribers share the same bytes.
 
     :param filters: select the events of the cluster that it receives.
     """
@@ -88,31 +99,67 @@ class SSESubscriber:
         self.request = request
         self._channel = request.channel
         self._filters = {(event_filter.type, event_filter.name) for event_filter in filters}
+        self._clock = clock
+        self._queue: deque[bytes] = deque()
+        self._offset = 0  # how much of the first event in the queue has been written
+        self._queued_size = 0
+        self._behind_since = clock.seconds()
+        request.registerProducer(self, streaming=True)
         request.setHeader("content-type", "text/event-stream; charset=utf-8")
         request.setHeader("x-accel-buffering", "no")  # otherwise nginx delays events
         # The first comment tells the client that it will receive all later events.
-        self._keepalive = LoopingCall(self.write, b":\n\n")
+        self._keepalive = LoopingCall(self.send, b":\n\n")
         self._keepalive.clock = clock
         self._keepalive.start(_KEEPALIVE_INTERVAL)
 
     @property
     def is_cut_off(self) -> bool:
         """Whether the client was disconnected because it was too slow."""
-        return self._channel.is_aborted and self._channel.buffered > 0
+        return self._channel.is_aborted and self._channel.stalled_since is not None
 
     def matches(self, event_type: str, name: str | None) -> bool:
         # A lookup, so that a client cannot make every event expensive by sending many filters.
         matching_filters = [("*", None), (event_type, None), (event_type, name)]
         return not self._filters.isdisjoint(matching_filters)
 
-    def write(self, data: bytes) -> None:
-        """Write an event, unless the client is too slow. A single event may exceed the limit."""
+    def send(self, event: bytes) -> None:
+        """Add an event to the queue, unless the client is too slow."""
         if self._channel.is_aborted:
             return
-        if self._channel.buffered > BACKLOG_LIMIT:
+
+        now = self._clock.seconds()
+        if not self._queue:
+            self._behind_since = now
+        if now - self._behind_since > CATCH_UP_TIMEOUT or self._queued_size > OUTPUT_LIMIT:
             self._channel.abort()
-        else:
-            self.request.write(data)
+            return
+
+        self._queue.append(event)
+        self._queued_size += len(event)
+        self.resumeProducing()
+
+    def write(self, event: bytes) -> None:
+        """Write an answer to the client's own query. Unlike the queue, it outlasts `finish`."""
+        if not self._channel.is_aborted:
+            self.request.write(event)
+
+    def resumeProducing(self) -> None:
+        """Write from the queue until the connection's buffer is full."""
+        while self._queue and self._channel.stalled_since is None:
+            event = self._queue[0]
+            chunk = event[self._offset : self._offset + _CHUNK_SIZE]
+            self._offset += len(chunk)
+            self._queued_size -= len(chunk)
+            if self._offset == len(event):
+                self._queue.popleft()
+                self._offset = 0
+            self.request.write(chunk)
+
+    def pauseProducing(self) -> None:
+        """Do nothing, because the channel knows that it is stalled."""
+
+    def stopProducing(self) -> None:
+        self._queue.clear()
 
     def finish(self) -> None:
         """End the response if the client is still connected."""
@@ -121,6 +168,7 @@ class SSESubscriber:
             address = client_address(self.request)
             _log.warn("disconnected {address}, because it reads events too slowly", address=address)
         if self.request.channel is not None:
+            self.request.unregisterProducer()
             self.request.finish()
 
 
@@ -183,9 +231,7 @@ class SSEBroadcaster:
             self._last_discarded_id = discarded.id
 
         for subscriber in list(self.subscribers):
-            data = self._data_for(subscriber, event)
-            if data:
-                subscriber.write(data)
+            self._send(subscriber, event)
 
     def replay(self, subscriber: SSESubscriber) -> None:
         """Send the events after a client's ``Last-Event-ID``, or a gap if some were discarded."""
@@ -195,18 +241,20 @@ class SSEBroadcaster:
 
         seen_id = int(header)
         if self._last_discarded_id <= seen_id <= self._last_id:
-            missed = [event for event in self._backlog if event.id > seen_id]
-            subscriber.write(b"".join(self._data_for(subscriber, event) for event in missed))
+            for event in self._backlog:
+                if event.id > seen_id:
+                    self._send(subscriber, event)
         else:
             now = time_of_day(self._clock)
             gap = Gap(min(seen_id / 1000, now), now)
             record = {**record_fields(gap, now), "id": self._last_id}
-            subscriber.write(_encode_record(record, self._last_id))
+            subscriber.send(_encode_record(record, self._last_id))
 
-    def _data_for(self, subscriber: SSESubscriber, event: _EncodedEvent) -> bytes:
+    def _send(self, subscriber: SSESubscriber, event: _EncodedEvent) -> None:
         if not subscriber.matches(event.type, event.name):
-            return b""
+            return
         # The token is checked for every event, because a reload can revoke it.
         if event.private and self._access.is_authorized(subscriber.request):
-            return event.private
-        return event.public
+            subscriber.send(event.private)
+        else:
+            subscriber.send(event.public)
