@@ -322,4 +322,7 @@ def test_the_demo_tells_its_story_and_serves_the_page() -> None:
         assert page is not None, output
         with urlopen(page[1]) as response:
             assert b"<html" in response.read()
+        process.terminate()
+        _, log = process.communicate()
+    assert "#info" not in log
     assert "Version 2.4.1 is deployed" in output.splitlines()[3]

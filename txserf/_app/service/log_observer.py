@@ -52,14 +52,14 @@ def log_observer_factory(
     if console is None or twistd.get("syslog") or twistd.get("logger"):
         return None
 
-    is_demo = options.config.embedded is not None and not options.config.embedded_quiet
-    if is_demo and console is not stdout and is_terminal(sys.stderr):
+    is_simulating = options.config.embedded is not None and not options.config.embedded_quiet
+    if is_simulating and console is not stdout and (options.is_demo or is_terminal(sys.stderr)):
         return partial(_make_warning_observer, console)
     return partial(textFileLogObserver, console)
 
 
 def _make_warning_observer(console: Any) -> ILogObserver:
-    # The demo and the log share one terminal, where ordinary log lines would hide the events.
+    # People read the simulated events and the log together, and ordinary lines would bury them.
     predicate = LogLevelFilterPredicate(LogLevel.warn)
     observer: ILogObserver = FilteringLogObserver(textFileLogObserver(console), [predicate])
     return observer
