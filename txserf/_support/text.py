@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 
 def printable(text: str) -> str:
@@ -15,6 +15,13 @@ def printable(text: str) -> str:
 def encodable(text: str) -> str:
     """Return *text* with escapes for surrogates, which would disable a log observer."""
     return text.encode("utf-8", "backslashreplace").decode("utf-8")
+
+
+def shorten(items: Sequence[str], limit: int = 10) -> list[str]:
+    """Return the first items for a message, followed by one such as ``"990 more"``."""
+    if len(items) <= limit:
+        return list(items)
+    return [*items[:limit], f"{len(items) - limit} more"]
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:

@@ -9,6 +9,7 @@ from txserf._core.rpc import codec
 from txserf._core.rpc.model import Ack, Answer
 from txserf._core.serf.query import Query
 from txserf._core.serf.serf import Serf
+from txserf._support.text import shorten
 from txserf.errors import QueryError
 
 
@@ -119,8 +120,10 @@ class QueryReport:
         problems = []
         if self.errors:
             problems.append(f"{_join_names(sorted(self.errors))} failed")
-        for name, status in self._down.items():
-            problems.append(f"no answer from {name} (the member has {status})")
+        for status in ("failed", "left"):
+            if down := [name for name in self._down if self._down[name] == status]:
+                subject = "the member has" if len(down) == 1 else "the members have"
+                problems.append(f"no answer from {_join_names(down)} ({subject} {status})")
         if silent:
             problems.append(f"no answer from {_join_names(silent)} (acknowledged)")
         if unreached:
@@ -131,8 +134,8 @@ class QueryReport:
 
 
 def _join_names(names: Sequence[str]) -> str:
-    """Return names as in "a, b and c"."""
-    *others, last = names
+    """Return names as in "a, b and c", or "a, b and 990 more"."""
+    *others, last = shorten(names)
     if not others:
         return last
     return f"{', '.join(others)} and {last}"

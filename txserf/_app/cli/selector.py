@@ -10,10 +10,7 @@ import click
 from txserf._app.formatting.members import name_order
 from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Member, MemberStatus
-from txserf._support.text import did_you_mean, printable
-
-# A message lists at most this many values.
-_MAX_LISTED_VALUES = 10
+from txserf._support.text import did_you_mean, printable, shorten
 
 # As a pattern, the rest of "drain!=yes,role=web" or "drain!==yes" would exclude nobody.
 _SECOND_OPERATOR = re.compile(r"^=|[,\s][\w./-]+!?=")
@@ -161,8 +158,4 @@ def _describe_tag(tag: str, members: Sequence[Member]) -> str:
 
 def _list_values(values: Iterable[str]) -> str:
     distinct = sorted(set(values))
-    listed = [printable(value) for value in distinct[:_MAX_LISTED_VALUES]]
-    omitted = len(distinct) - len(listed)
-    if omitted:
-        listed.append(f"{omitted} more")
-    return ", ".join(listed)
+    return printable(", ".join(shorten(distinct)))

@@ -27,6 +27,7 @@ from txserf._support.callbacks import as_deferred
 from txserf._support.log import Logger
 from txserf._support.processes import ScriptCancelled, ScriptFailed, with_last_output
 from txserf._support.reasons import reason_text
+from txserf._support.text import shorten
 from txserf.errors import SerfError
 
 _log = Logger(namespace="txserf.handlers")
@@ -45,11 +46,8 @@ class HandlerFailed(SerfError):
 def describe(event: Event) -> str:
     """Return text that identifies an event in the log, without its payload."""
     if isinstance(event, MemberEvent):
-        names = [repr(member.name) for member in event.members[:_MAX_LOGGED_MEMBERS]]
-        omitted = len(event.members) - len(names)
-        if omitted:
-            names.append(f"{omitted} more")
-        return f"{event.type} of {', '.join(names)}"
+        names = [repr(member.name) for member in event.members]
+        return f"{event.type} of {', '.join(shorten(names, _MAX_LOGGED_MEMBERS))}"
     return f"{event.type} {event.name!r} (LTime {event.ltime})"
 
 

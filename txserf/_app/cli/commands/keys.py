@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf._app.cli.commands.decorator import command
-from txserf._support.text import printable
+from txserf._support.text import printable, shorten
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -45,7 +45,7 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
     except KeyringError as error:
         messages = [f"{error.command}: {error.message}"]
         if error.reply is not None:
-            messages += _node_messages(error.reply)
+            messages += shorten(_node_messages(error.reply))
             if error.reply.responses < error.reply.nodes:
                 messages.append("run 'txserf reachability' to see who does not answer")
         raise SerfError("; ".join(messages)) from None
@@ -67,7 +67,7 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
     failed = sorted(member.name for member in await context.serf.members(status="failed"))
     if failed and action != "install" and not force:
         raise SerfError(
-            f"keys {action} could lock out failed members: {', '.join(failed)}; "
+            f"keys {action} could lock out failed members: {', '.join(shorten(failed))}; "
             "start them, remove them with force-leave, or add --yes"
         )
     if action == "use" and not force:
@@ -89,7 +89,7 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
     summary = f"{action}: done on {reply.responses} of {reply.nodes} nodes"
     context.output.write_result(result, summary, *_node_messages(reply))
     if failed:
-        message = f"failed members missed this change: {', '.join(failed)}"
+        message = f"failed members missed this change: {', '.join(shorten(failed))}"
         if action == "install":
             message += "; repeat it when they are back"
         context.log.write(message)
@@ -120,6 +120,6 @@ def _node_messages(reply: KeyReply) -> list[str]:
         if len(nodes) > 1 and len(nodes) == reply.nodes:
             senders = f"all {reply.nodes} nodes"
         else:
-            senders = ", ".join(nodes)
+            senders = ", ".join(shorten(nodes))
         lines.append(printable(f"{senders}: {message}"))
     return lines

@@ -11,6 +11,7 @@ import click
 
 from txserf._app.cli.commands.decorator import IncompleteResult, command
 from txserf._app.cli.options import BASIC_FORMATS, POSITIVE_INT, read_payload, select_argument
+from txserf._support.text import shorten
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -177,6 +178,6 @@ async def _ask_in_batches(
         groups = {**report.by_outcome(names), "skipped": skipped}
         for outcome, group in groups.items():
             if group:
-                context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(group)}")
+                context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(shorten(group))}")
         if context.output.is_json:
             context.output.write_json({"type": "summary", **report.as_dict(), **groups})
