@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import time
 from collections.abc import Callable, Iterator
@@ -91,6 +92,45 @@ async def test_the_accessible_name_of_a_tile_contains_its_visible_text(
 
 
 @in_reactor
+async def test_long_numbers_do_not_cut_off_the_name_of_a_tile(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for name in ("worker-1", "worker-2"):
+        cluster.add(name, {"role": "worker"})
+    cluster.fail("worker-2")
+    page = await serve().open()
+    await page.wait_for_text("#tiles .failed-count", "1")
+
+    assert await page.evaluate("""{
+        const tile = document.querySelector(".tile[data-value=worker]");
+        tile.querySelector(".total").textContent = "3,000";
+        tile.querySelector(".failed-count span").textContent = "1,650";
+        const name = tile.querySelector("b");
+        name.scrollWidth === name.clientWidth;
+    }""")
+
+
+@in_reactor
+async def test_no_label_of_the_timeline_touches_another_mark(serve: Serve) -> None:
+    server = serve()
+    server.backdate_events(3000)
+    page = await server.open()
+    await page.wait_for_text("#headline", "All 3 alive")
+    for age, payload in ((2900, "first"), (1500, "W" * 17), (600, "third"), (300, "fourth"), (0, "last")):
+        server.backdate_events(age)
+        await server.serf.event("deploy", payload)
+        await page.wait_for_text("#feed", payload)
+    await page.wait_until("document.querySelectorAll('#timeline .mark').length === 5")
+
+    labels, marks = await page.evaluate("""[".label", ".mark"].map((selector) =>
+        [...document.querySelectorAll(`#timeline ${selector}`)].map((element) =>
+            element.getBoundingClientRect().toJSON()))""")
+    assert labels
+    for label, mark in itertools.product(labels, marks):
+        assert label["right"] < mark["left"] or mark["right"] < label["left"]
+
+
+@in_reactor
 async def test_a_hidden_tab_shows_a_failure_by_polling(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:
@@ -118,7 +158,7 @@ async def test_the_page_recovers_from_a_stalled_stream(
     page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
     for subscriber in server.broadcaster.subscribers:
-        monkeypatch.setattr(subscriber, "write", lambda data: None)  # like a proxy that hangs
+        monkeypatch.setattr(subscriber, "send", lambda data: None)  # like a proxy that hangs
 
     cluster.fail("n3")
     await page.wait_for_text("#headline", "1 failed")

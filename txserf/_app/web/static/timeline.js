@@ -16,7 +16,7 @@ const MAX_DESCRIBED_EVENTS = 5; // for screen readers
 const TOP_PX = 17; // above the chart, for the marks
 const BOTTOM_PX = 16; // below the chart, for the axis
 const LABEL_OFFSET_PX = 9; // between a mark and its label
-const LETTER_WIDTH_PX = 6.6; // approximately
+const LABEL_MARGIN_PX = 24; // between a label and other marks or labels
 
 export class Timeline {
   #urlState;
@@ -181,6 +181,7 @@ class Plot {
   elements = [];
   #start;
   #duration;
+  #canvas = new OffscreenCanvas(0, 0).getContext("2d");
 
   constructor(svg, { start, end }) {
     this.width = svg.clientWidth;
@@ -188,6 +189,8 @@ class Plot {
     this.baseline = this.height - BOTTOM_PX;
     this.#start = start;
     this.#duration = end - start;
+    const { fontSize, fontFamily } = getComputedStyle(svg);
+    this.#canvas.font = `${fontSize} ${fontFamily}`;
   }
 
   x(time) {
@@ -196,6 +199,10 @@ class Plot {
 
   timeAt(x) {
     return this.#start + (x / this.width) * this.#duration;
+  }
+
+  textWidth(text) {
+    return this.#canvas.measureText(text).width;
   }
 
   add(tag, attributes, text = "") {
@@ -255,16 +262,20 @@ function drawUserEvents(plot, events) {
     plot.add("path", { class: "mark", d: line + diamond });
   }
 
-  // Labels are placed from right to left, wherever there is room. The latest always gets one.
-  let freeWidth = plot.width;
+  // A label near another mark would seem to be its label, so it is left out.
+  // Only the latest label may move to the left of its mark.
+  let right = plot.width;
   for (const [index, { x, label }] of marks.reverse().entries()) {
-    const width = LABEL_OFFSET_PX + LETTER_WIDTH_PX * label.length;
-    if (x + width <= freeWidth) {
+    const width = LABEL_OFFSET_PX + plot.textWidth(label);
+    const previous = marks[index + 1];
+    const left = previous ? previous.x + LABEL_MARGIN_PX : 0;
+    const fitsRight = x + width <= right;
+    right = x - LABEL_MARGIN_PX;
+    if (fitsRight) {
       plot.add("text", { class: "label", x: x + LABEL_OFFSET_PX, y: 12 }, label);
-      freeWidth = x - 6;
-    } else if (index === 0) {
+    } else if (index === 0 && x - width >= left) {
       plot.add("text", { class: "label left", x: x - LABEL_OFFSET_PX, y: 12 }, label);
-      freeWidth = x - width;
+      right -= width;
     }
   }
 }
