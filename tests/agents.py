@@ -184,6 +184,7 @@ class Agent:
         folder: Path,
         *,
         rpc_auth: str | None = None,
+        flags: Sequence[str] = (),
         **config: Any,
     ) -> None:
         self.name = name
@@ -192,6 +193,7 @@ class Agent:
         self.rpc = ""
         self.bind = ""
         self._config = {"profile": "local", "log_level": "debug"} | config
+        self._flags = flags  # for what the configuration file cannot set
         self._config_file = folder / f"{name}.json"
         self._log_file = folder / f"{name}.log"
         self._serf = str(serf_binary())
@@ -245,7 +247,7 @@ class Agent:
         earlier_starts = self.log.count(_READY_MESSAGE)
         self._config_file.touch(mode=0o600)
         self._config_file.write_text(json.dumps(config))
-        command = [self._serf, "agent", f"-config-file={self._config_file}"]
+        command = [self._serf, "agent", f"-config-file={self._config_file}", *self._flags]
         with self._log_file.open("ab") as log:
             self.process = subprocess.Popen(
                 _with_parent_death_signal(command, signal.SIGKILL),

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks import large_cluster
+
 pytestmark = pytest.mark.subprocess
 
 
@@ -16,3 +18,12 @@ def test_the_benchmarks_compare_the_events_of_txserf_with_msgpack() -> None:
     argv = [sys.executable, "-m", "benchmarks", *options]
     output = subprocess.check_output(argv, cwd=Path(__file__).parents[1], text=True)
     assert output.count(" times as fast as msgpack alone") == 3, output
+
+
+@pytest.mark.ci
+@pytest.mark.real
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_a_real_agent_accepts_the_fake_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_cluster, "SECONDS", 0.3)
+    monkeypatch.setattr(large_cluster, "SAMPLES", 1)
+    assert "failure to file: median" in large_cluster.measure(100)
