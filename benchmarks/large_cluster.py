@@ -121,7 +121,7 @@ class Benchmark:
             yield "template, failures: the agent's CPU", agents
 
     def _delay_to_file(self, server: FakeMember) -> float:
-        time.sleep(random.uniform(1, 2))  # so that failures are not in step with txserf's polls
+        time.sleep(random.uniform(3, 4))  # well after the last failure, and out of step with polls
         assert self._is_file_current()
         start = time.time()
         self._peers.fail(server)
