@@ -116,7 +116,8 @@ async def test_no_label_of_the_timeline_touches_another_mark(serve: Serve) -> No
     server.backdate_events(3000)
     page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
-    for age, payload in ((2900, "first"), (1500, "W" * 17), (600, "third"), (300, "fourth"), (0, "last")):
+    payload_by_age = {2900: "first", 1500: "W" * 17, 600: "third", 300: "fourth", 0: "last"}
+    for age, payload in payload_by_age.items():
         server.backdate_events(age)
         await server.serf.event("deploy", payload)
         await page.wait_for_text("#feed", payload)
