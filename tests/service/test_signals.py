@@ -10,8 +10,9 @@ from twisted.application.service import MultiService
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf._app.service import signals, threads
+from txserf._app.service import signals
 from txserf._app.service.signals import ForcedExitService
+from txserf._app.service.watchdog import ThreadWatchdog
 
 
 class FakeReactor(Clock):
@@ -19,8 +20,6 @@ class FakeReactor(Clock):
 
     def callWhenRunning(self, function: Callable[[], object]) -> None:
         function()
-
-    callFromThread = callWhenRunning
 
 
 class ForcedExitTests(SynchronousTestCase):
@@ -30,11 +29,12 @@ class ForcedExitTests(SynchronousTestCase):
             previous = signal.signal(number, self.reactor_handler)
             self.addCleanup(signal.signal, number, previous)
         self.patch(signals, "kill_all", lambda: self.calls.append("kills scripts"))
-        self.patch(threads, "limit_joins", lambda: None)
 
         self.reactor = FakeReactor()
         self.parent = MultiService()
-        ForcedExitService(self.reactor, exit=self.exit).setServiceParent(self.parent)
+        ForcedExitService(ThreadWatchdog(""), self.reactor, exit=self.exit).setServiceParent(
+            self.parent
+        )
 
     def reactor_handler(self, number: int, frame: object) -> None:
         self.calls.append(number)

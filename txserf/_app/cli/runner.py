@@ -9,7 +9,8 @@ import signal
 import sys
 import threading
 from collections.abc import Coroutine, Mapping
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 import click
 from twisted.internet.defer import CancelledError, Deferred
@@ -23,9 +24,11 @@ from txserf._app.cli.stdout import OutputError
 from txserf._app.config.agents import read_agents
 from txserf._app.config.settings import ConfigError
 from txserf._app.formatting.console import Console
-from txserf._app.service import threads
+from txserf._support.log import Logger
 from txserf._support.output import BackgroundWriter
 from txserf._support.reactors import IReactor, reactor_or_global, use_steady_clock
+
+_log = Logger(namespace="txserf.cli")
 
 # Seconds that the reactor has to react to a signal. It is blocked while it reads standard input.
 _WATCHDOG_TIMEOUT = 1.0
@@ -88,6 +91,9 @@ class _Runner:
         self._signal_exit_code: int | None = None
         self._signal_received_at = 0.0
         self._output_error: OSError | None = None
+        # The lookup of a host name cannot be cancelled, and must not delay the exit.
+        self._pool: Any = cast(Any, reactor).getThreadPool()
+        self._pool.threadFactory = partial(threading.Thread, daemon=True)
 
         self.log = StderrLog(reactor, self._write_message)
         self.stdout = BackgroundWriter(
@@ -101,7 +107,6 @@ class _Runner:
     def run_until_complete(self, coroutine: Coroutine[Any, Any, int]) -> int:
         self._reactor.callWhenRunning(self._start, coroutine)
         self._reactor.run()
-        threads.abandon_threads(self.log.write)
 
         for writer in (self.stdout, self._stderr):
             while not writer.wait_until_written(_FLUSH_TIMEOUT):
@@ -154,9 +159,12 @@ class _Runner:
 
     def _stop(self, result: int | Failure) -> None:
         self._result = result
+        if self._pool.working:
+            _log.warn("abandoned the thread that looks up a host name")
+            self._reactor.crash()  # stop() would wait for the thread
+        else:
+            self._reactor.stop()
         self.log.flush()
-        threads.limit_joins()  # the lookup of a host name may still be running
-        self._reactor.stop()
 
 
 def _stderr_is_stdout() -> bool:

@@ -13,8 +13,8 @@ from twisted.internet.error import CannotListenError
 from twisted.logger import ILogObserver
 
 from txserf._app.config.settings import ConfigError
-from txserf._app.service import threads
 from txserf._app.service.signals import exit_with_failure
+from txserf._app.service.watchdog import ThreadWatchdog, wait_for_threads
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global, use_steady_clock
@@ -93,6 +93,7 @@ class MainService(SequentialMultiService):
     :param make_observer: returns the log observer. None keeps the observer of ``twistd``.
     :param check_access: called after ``twistd`` has changed the user. It may raise `ConfigError`.
     :param drain_timeout: seconds after which a stop cancels the handlers.
+    :param watchdog: limits the wait for threads at the end.
     """
 
     def __init__(
@@ -100,11 +101,13 @@ class MainService(SequentialMultiService):
         make_observer: Callable[[], ILogObserver] | None,
         check_access: Callable[[], None],
         drain_timeout: float,
+        watchdog: ThreadWatchdog,
     ) -> None:
         super().__init__()
         self._make_observer = make_observer
         self._check_access = check_access
         self._drain_timeout = drain_timeout
+        self._watchdog = watchdog
 
     def setServiceParent(self, parent: Any) -> None:
         """Add this service to an application, and set the application's log observer."""
@@ -115,53 +118,40 @@ class MainService(SequentialMultiService):
     def privilegedStartService(self) -> None:
         reactor = reactor_or_global()
         use_steady_clock(reactor)
-        # It is added only during the shutdown, so that it follows the application's own triggers.
+        # Added only during the shutdown, `_finish` follows the application's own triggers.
         add_finish = partial(reactor.addSystemEventTrigger, "after", "shutdown", _finish)
         reactor.addSystemEventTrigger("during", "shutdown", add_finish)
-        with _exit_on_error():
+        with self._exit_on_error():
             super().privilegedStartService()
 
     def startService(self) -> None:
-        with _exit_on_error():
+        with self._exit_on_error():
             self._check_access()
             super().startService()
 
+    @contextmanager
+    def _exit_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except (CannotListenError, ConfigError, OSError, SerfError) as error:
+            self._watchdog.start_failed(1)
+            raise StartError(reason_text(error)) from None
+
     def stopService(self) -> Deferred[None]:
-        """Stop the children. Only handlers may wait for threads, and only until their timeout."""
-        if not self.running:  # the start has failed
-            return super().stopService()
-
-        reactor = reactor_or_global()
-        threads.limit_joins()  # for the shutdown triggers that follow in this turn
-        timers = [
-            reactor.callLater(0, threads.limit_joins, False),
-            reactor.callLater(self._drain_timeout, threads.limit_joins),
-        ]
-
-        def stopped(_: None) -> None:
-            for timer in timers:
-                if timer.active():
-                    timer.cancel()
-            threads.limit_joins()
-
-        return super().stopService().addCallback(stopped)
+        """Stop the children. Handlers may wait for threads until the drain timeout."""
+        reactor: Any = reactor_or_global()
+        self._watchdog.pause(self._drain_timeout)
+        stopped = super().stopService()
+        return stopped.addCallback(lambda _: self._watchdog.resume(reactor.threadpool))
 
     def fail(self, reason: BaseException) -> None:
         """End the process with exit code 1."""
         super().fail(reason)
         if self.running:
+            self._watchdog.exit_code = 1
             exit_with_failure(reactor_or_global())
 
 
 def _finish() -> None:
-    threads.abandon_threads(lambda message: _log.warn("{warning}", warning=message))
-    threads.exit_despite_threads(0)  # `exit_with_failure` can still replace this code
+    wait_for_threads()
     output.flush_all()
-
-
-@contextmanager
-def _exit_on_error() -> Iterator[None]:
-    try:
-        yield
-    except (CannotListenError, ConfigError, OSError, SerfError) as error:
-        raise StartError(reason_text(error)) from None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Any
 
 import click
@@ -14,7 +15,7 @@ from twisted.python.usage import UsageError
 
 from txserf._app.config.loader import Config, ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError
-from txserf._app.service.threads import exit_despite_threads, replace_join
+from txserf._app.service.watchdog import ThreadWatchdog
 from txserf._support.reactors import reactor_or_global
 from txserf._support.tracebacks import hides_arguments
 
@@ -64,6 +65,11 @@ class Options:
         is_twist = self.parent is not None and "fileLogObserverFactory" in self.parent
         return is_twist or bool(self.twistd)
 
+    @cached_property
+    def watchdog(self) -> ThreadWatchdog:
+        """Limits the wait for threads at the end, if txserf owns the process."""
+        return ThreadWatchdog(self.twistd.get("pidfile", ""))
+
     @hides_arguments
     def parseOptions(self, arguments: Sequence[str]) -> None:
         """
@@ -83,11 +89,9 @@ class Options:
             reason = error.format_message()
         except ConfigError as error:
             reason = str(error)
-        finally:
-            if self.owns_process:
-                exit_despite_threads(1)  # if the start fails, after --app has started a thread
 
         if self.owns_process:
+            self.watchdog.start_failed(1)
             raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")
         raise UsageError(reason)
 
@@ -102,11 +106,12 @@ class Options:
         self._check_twistd()
         rundir = self.twistd.get("rundir", ".")
         self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
-        directory = os.path.abspath(rundir)
-        if self.twistd and not os.access(directory, os.X_OK):  # as after sudo -u
+        if self.twistd and not os.access(rundir, os.X_OK):  # as after sudo -u
+            directory = os.path.abspath(rundir)
             raise ConfigError(f"cannot enter the working directory {directory}; use another one")
         if self.owns_process:
-            replace_join()
+            # This trigger precedes those of --app, which may already wait for a thread.
+            reactor_or_global().addSystemEventTrigger("before", "shutdown", self.watchdog.start)
         self.config: Config = self.loader.load()
         self._check_log_format()
         self.http = self._parse_http_endpoint()

@@ -6,6 +6,7 @@ import atexit
 import contextlib
 import os
 import signal
+import sys
 from collections.abc import Callable
 from types import FrameType
 from typing import NoReturn
@@ -13,7 +14,7 @@ from typing import NoReturn
 from twisted.application.service import Service
 from twisted.internet.error import ReactorNotRunning
 
-from txserf._app.service import threads
+from txserf._app.service.watchdog import ThreadWatchdog
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.processes import kill_all
@@ -31,14 +32,18 @@ def exit_with_failure(reactor: IReactor) -> None:
     """Stop the reactor, and exit with 1, although ``twistd`` and ``twist`` always exit with 0."""
     # The function that is registered last runs first, so that no other one runs twice.
     reactor.addSystemEventTrigger("after", "shutdown", atexit.register, _replace_exit_code)
-    threads.limit_joins()
     with contextlib.suppress(ReactorNotRunning):  # it is already stopping
         reactor.stop()
 
 
 def _replace_exit_code() -> None:
     atexit.unregister(_replace_exit_code)
-    threads.exit_now(1)
+    atexit._run_exitfuncs()  # os._exit() would skip the cleanup of others
+    for stream in (sys.__stdout__, sys.__stderr__):
+        if stream is not None:
+            with contextlib.suppress(OSError, ValueError):  # the stream may be closed
+                stream.flush()
+    os._exit(1)
 
 
 class ForcedExitService(Service):
@@ -48,13 +53,18 @@ class ForcedExitService(Service):
     On the first signal, the reactor stops the services. Another signal kills the process, even if a
     function blocks the reactor. The signal handlers stay until the process has ended.
 
+    :param watchdog: sends the first signal again if it ends the process.
     :param reactor: the reactor, or None for the global one.
     :param exit: ends the process. Its argument is the signal.
     """
 
     def __init__(
-        self, reactor: ReactorLike | None = None, exit: Callable[[int], object] | None = None
+        self,
+        watchdog: ThreadWatchdog,
+        reactor: ReactorLike | None = None,
+        exit: Callable[[int], object] | None = None,
     ) -> None:
+        self._watchdog = watchdog
         self._reactor = reactor_or_global(reactor)
         self._exit_process = exit or _exit_by_signal
         self._previous_handlers: dict[int, Callable[[int, FrameType | None], object]] = {}
@@ -76,6 +86,10 @@ class ForcedExitService(Service):
                 signal.signal(signum, self._signal_received)
 
     def _signal_received(self, signum: int, frame: FrameType | None) -> None:
+        if self._watchdog.has_expired:
+            self._exit_process(signum)
+            return
+
         now = self._reactor.seconds()
         if signum == self._last_signal and now < self._last_signal_at + _DEBOUNCE_INTERVAL:
             return
@@ -86,8 +100,7 @@ class ForcedExitService(Service):
 
         is_running = self.parent is not None and self.parent.running
         if is_first_signal and is_running:
-            # The application's shutdown triggers may wait for threads before any service stops.
-            self._reactor.callFromThread(threads.limit_joins)
+            self._watchdog.exit_code = -signum
             self._previous_handlers[signum](signum, frame)
         else:
             self._force_exit(signum)

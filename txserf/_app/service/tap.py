@@ -67,13 +67,15 @@ def makeService(options: Options) -> IService:
     service: SequentialMultiService
     if options.owns_process:
         make_observer = log_observer_factory(options, stdout)
-        service = MainService(make_observer, options.check_access, options.config.drain_timeout)
+        service = MainService(
+            make_observer, options.check_access, options.config.drain_timeout, options.watchdog
+        )
     else:
         service = SequentialMultiService()
 
     uses_debugger = options.twistd.get("debug")  # Ctrl-C then opens the debugger
     if options.owns_process and not uses_debugger:
-        ForcedExitService().setServiceParent(service)
+        ForcedExitService(options.watchdog).setServiceParent(service)
 
     write = partial(_write_line, stdout, service.fail)
     for child in _make_children(options, write, service.fail):

@@ -78,6 +78,7 @@ def _run_twistd(values: dict[str, Any]) -> int:
         _apply_cluster_profile(values)
         options.load(values)
     except ConfigError as error:
+        options.watchdog.start_failed(2)
         raise click.UsageError(str(error)) from None
 
     plugin = ServiceMaker("txserf", "txserf.service", description="", tapname="txserf")

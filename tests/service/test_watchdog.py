@@ -16,13 +16,11 @@ OPTIONS = ["--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--drai
 
 # Its handler starts with the service, because the agent reports its own member.
 APP = """
-import asyncio, atexit, concurrent.futures, os, signal, threading, txserf
-from twisted.internet import defer, reactor, threads
+import asyncio, concurrent.futures, os, signal, threading, txserf
+from twisted.internet import defer, reactor, task, threads
 from twisted.python.threadpool import ThreadPool
-from txserf._app.service.signals import exit_with_failure
 
 router = txserf.Router()
-atexit.register(lambda: open("cleaned-up", "w").close())
 pool = ThreadPool(1)
 reactor.addSystemEventTrigger("before", "shutdown", pool.stop)
 
@@ -32,6 +30,10 @@ def terminate():
 def work(forever=True):
     reactor.callFromThread(lambda: {stop})
     threading.Event().wait(None if forever else 0)
+
+def stop_with_trigger(*call):
+    reactor.addSystemEventTrigger("before", "shutdown", *call)
+    terminate()
 
 async def in_executor():
     with concurrent.futures.ThreadPoolExecutor() as executor:
@@ -58,6 +60,7 @@ STARTS = [
     "threading.Thread(target=work).start()",
     "asyncio.to_thread(work)",
     "in_executor()",
+    "stop_with_trigger(threads.deferToThread, work)",
 ]
 
 WITHOUT_ROUTER = """
@@ -79,8 +82,8 @@ raise SystemExit(main())
 def test_after_a_signal_a_busy_thread_is_abandoned(start: str, tmp_path: Path) -> None:
     (tmp_path / "ops.py").write_text(APP.format(start=start, stop="terminate()"))
     result = run_python(tmp_path, *RUN, *OPTIONS)
-    assert result.returncode == -signal.SIGTERM
-    assert result.stderr.count("abandoned the thread") == 1
+    assert result.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM)
+    assert result.stderr.count("abandoned threads") == 1
     assert "Traceback" not in result.stderr
 
 
@@ -88,6 +91,13 @@ def test_until_the_drain_timeout_a_handler_can_wait_for_its_thread(tmp_path: Pat
     (tmp_path / "ops.py").write_text(APP.format(start="join_while_stopping()", stop="None"))
     result = run_python(tmp_path, *RUN, *OPTIONS, "--drain-timeout", "1000")
     assert "joined: True" in result.stderr
+
+
+def test_a_slow_shutdown_trigger_without_a_thread_can_finish(tmp_path: Path) -> None:
+    trigger = "stop_with_trigger(task.deferLater, reactor, 2.0, print, 'slept')"
+    (tmp_path / "ops.py").write_text(APP.format(start=trigger, stop="None"))
+    result = run_python(tmp_path, *RUN, *OPTIONS)
+    assert "slept" in result.stderr
 
 
 def test_idle_threads_are_not_reported(tmp_path: Path) -> None:
@@ -100,16 +110,19 @@ def test_idle_threads_are_not_reported(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("runner", [RUN, [*TWISTD, "-n", "txserf"]], ids=["run", "twistd"])
 @pytest.mark.parametrize(
-    ("stop", "exit_code"), [("reactor.stop()", 0), ("exit_with_failure(reactor)", 1)]
+    ("start", "stop", "exit_code"),
+    [
+        ("threading.Thread(target=work).start()", "reactor.stop()", 0),
+        ("threads.deferToThread(work)", "router.serf.parent.fail(OSError())", 1),
+    ],
 )
-def test_an_abandoned_thread_changes_neither_exit_code_nor_cleanup(
-    runner: list[str], stop: str, exit_code: int, tmp_path: Path
+def test_an_abandoned_thread_keeps_the_exit_code_and_leaves_no_pid_file(
+    runner: list[str], start: str, stop: str, exit_code: int, tmp_path: Path
 ) -> None:
-    (tmp_path / "ops.py").write_text(APP.format(start=STARTS[0], stop=stop))
+    (tmp_path / "ops.py").write_text(APP.format(start=start, stop=stop))
     result = run_python(tmp_path, *runner, *OPTIONS)
     assert result.returncode == exit_code
-    assert result.stderr.count("abandoned the thread") == 1
-    assert (tmp_path / "cleaned-up").exists()
+    assert (result.stdout + result.stderr).count("abandoned threads") == 1
     assert not (tmp_path / "twistd.pid").exists()
 
 
@@ -127,4 +140,4 @@ def test_a_command_does_not_wait_for_the_resolver(tmp_path: Path) -> None:
     arguments = ["members", "--agent", "serf.invalid:7373", "--timeout", "0.5"]
     result = run_python(tmp_path, "-c", SLOW_RESOLVER, *arguments)
     assert result.returncode == 1
-    assert "abandoned the thread" in result.stderr
+    assert "still looking up serf.invalid:7373" in result.stderr

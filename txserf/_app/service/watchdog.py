@@ -1,0 +1,114 @@
+"""
+End the process although a thread is still running.
+
+A thread cannot be cancelled, and the reactor, thread pools, executors and Python itself all wait
+for their threads without a limit. So while the service stops, a daemon thread watches these waits.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Collection
+
+from twisted.python.threadpool import ThreadPool
+
+from txserf._support import output
+from txserf._support.log import Logger
+from txserf._support.processes import kill_all
+from txserf._support.text import shorten
+
+_log = Logger(namespace="txserf.service")
+
+# Seconds for all waits together. With the rest of the exit, that is less than two.
+_TIMEOUT = 1.5
+_CHECK_INTERVAL = 0.1
+
+# The functions of ``threading`` that wait for threads.
+_JOIN = "join"
+_PYTHON_EXIT = "_shutdown"
+
+
+class ThreadWatchdog:
+    """
+    Ends a stopping process that waits too long for threads. The rest of its cleanup is skipped.
+
+    :param pid_file: the pid file of ``twistd``, or an empty string.
+    :ivar exit_code: the exit code that the process would have. Negative for a signal.
+    :ivar has_expired: whether the watchdog is ending the process.
+    """
+
+    def __init__(self, pid_file: str) -> None:
+        self.exit_code = 0
+        self.has_expired = False
+        self._pid_file = pid_file
+        self._paused_until = 0.0
+        self._pool: ThreadPool | None = None
+
+    def start(self, waits: Collection[str] = (_JOIN, _PYTHON_EXIT)) -> None:
+        """Count the time that the main thread spends in these functions of ``threading``."""
+        threading.Thread(target=self._watch, args=(waits,), daemon=True).start()
+
+    def start_failed(self, exit_code: int) -> None:
+        """Watch the exit after a failed start, because ``--app`` may have started threads."""
+        self.exit_code = exit_code
+        if _thread_names():
+            self.start([_PYTHON_EXIT])
+
+    def pause(self, seconds: float) -> None:
+        """Allow all waits for this many seconds, or until `resume`."""
+        self._paused_until = time.monotonic() + seconds
+
+    def resume(self, pool: ThreadPool | None) -> None:
+        """Count again. Work in *pool* now counts too, because a shutdown trigger may await it."""
+        self._paused_until = 0.0
+        self._pool = pool
+
+    def _watch(self, waits: Collection[str]) -> None:
+        waited = 0.0
+        while waited < _TIMEOUT:
+            time.sleep(_CHECK_INTERVAL)
+            if time.monotonic() < self._paused_until:
+                continue
+            if _main_thread_is_in(waits) or (self._pool is not None and self._pool.working):
+                waited += _CHECK_INTERVAL
+
+        self.has_expired = True
+        names = ", ".join(shorten(_thread_names())) or "a daemon thread"
+        _log.warn("abandoned threads that did not end in time: {names}", names=names)
+        self._exit()
+
+    def _exit(self) -> None:
+        kill_all()
+        with contextlib.suppress(OSError):  # there is no pid file, or twistd has removed it
+            os.unlink(self._pid_file)
+        output.flush_all()
+
+        if self.exit_code >= 0:
+            os._exit(self.exit_code)
+        # Only the main thread can restore the default action; see `ForcedExitService`.
+        os.kill(os.getpid(), -self.exit_code)
+        time.sleep(2 * _CHECK_INTERVAL)
+        os._exit(128 - self.exit_code)
+
+
+def wait_for_threads() -> None:
+    """Wait as Python does at exit. By then the log is closed, or a signal has ended the process."""
+    threading._shutdown()  # type: ignore[attr-defined]  # it also ends idle workers of executors
+
+
+def _main_thread_is_in(functions: Collection[str]) -> bool:
+    top = sys._current_frames().get(threading.main_thread().ident or 0)
+    return top is not None and any(
+        frame.f_globals is vars(threading) and frame.f_code.co_name in functions
+        for frame, _ in traceback.walk_stack(top)
+    )
+
+
+def _thread_names() -> list[str]:
+    others = [thread for thread in threading.enumerate() if thread is not threading.main_thread()]
+    return [thread.name for thread in others if not thread.daemon]
