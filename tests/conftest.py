@@ -74,7 +74,7 @@ def check_shared_agents() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def keep_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a service that believes it owns this process from ending pytest."""
-    monkeypatch.setattr(ThreadWatchdog, "start", lambda *_: None)
+    monkeypatch.setattr(ThreadWatchdog, "_start", lambda *_: None)
 
 
 @pytest.fixture

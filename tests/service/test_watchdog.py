@@ -35,6 +35,11 @@ def stop_with_trigger(*call):
     reactor.addSystemEventTrigger("before", "shutdown", *call)
     terminate()
 
+def block_the_reactor():
+    terminate()
+    with concurrent.futures.ThreadPoolExecutor() as executor:
+        executor.submit(threading.Event().wait)
+
 async def in_executor():
     with concurrent.futures.ThreadPoolExecutor() as executor:
         await asyncio.get_running_loop().run_in_executor(executor, work)
@@ -60,6 +65,7 @@ STARTS = [
     "threading.Thread(target=work).start()",
     "asyncio.to_thread(work)",
     "in_executor()",
+    "block_the_reactor()",
     "stop_with_trigger(threads.deferToThread, work)",
 ]
 
@@ -134,6 +140,7 @@ def test_a_thread_of_the_application_does_not_hide_a_failed_start(
     result = run_python(tmp_path, *runner, *OPTIONS)
     assert result.returncode == exit_code
     assert "does not define router" in result.stderr
+    assert "abandoned threads" in result.stderr
 
 
 def test_a_command_does_not_wait_for_the_resolver(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from twisted.logger import ILogObserver
 
 from txserf._app.config.settings import ConfigError
 from txserf._app.service.signals import exit_with_failure
-from txserf._app.service.watchdog import ThreadWatchdog, wait_for_threads
+from txserf._app.service.watchdog import ThreadWatchdog
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global, use_steady_clock
@@ -92,7 +92,6 @@ class MainService(SequentialMultiService):
 
     :param make_observer: returns the log observer. None keeps the observer of ``twistd``.
     :param check_access: called after ``twistd`` has changed the user. It may raise `ConfigError`.
-    :param drain_timeout: seconds after which a stop cancels the handlers.
     :param watchdog: limits the wait for threads at the end.
     """
 
@@ -100,13 +99,11 @@ class MainService(SequentialMultiService):
         self,
         make_observer: Callable[[], ILogObserver] | None,
         check_access: Callable[[], None],
-        drain_timeout: float,
         watchdog: ThreadWatchdog,
     ) -> None:
         super().__init__()
         self._make_observer = make_observer
         self._check_access = check_access
-        self._drain_timeout = drain_timeout
         self._watchdog = watchdog
 
     def setServiceParent(self, parent: Any) -> None:
@@ -119,7 +116,7 @@ class MainService(SequentialMultiService):
         reactor = reactor_or_global()
         use_steady_clock(reactor)
         # Added only during the shutdown, `_finish` follows the application's own triggers.
-        add_finish = partial(reactor.addSystemEventTrigger, "after", "shutdown", _finish)
+        add_finish = partial(reactor.addSystemEventTrigger, "after", "shutdown", self._finish)
         reactor.addSystemEventTrigger("during", "shutdown", add_finish)
         with self._exit_on_error():
             super().privilegedStartService()
@@ -140,9 +137,9 @@ class MainService(SequentialMultiService):
     def stopService(self) -> Deferred[None]:
         """Stop the children. Handlers may wait for threads until the drain timeout."""
         reactor: Any = reactor_or_global()
-        self._watchdog.pause(self._drain_timeout)
+        self._watchdog.drain_began()
         stopped = super().stopService()
-        return stopped.addCallback(lambda _: self._watchdog.resume(reactor.threadpool))
+        return stopped.addCallback(lambda _: self._watchdog.service_stopped(reactor.threadpool))
 
     def fail(self, reason: BaseException) -> None:
         """End the process with exit code 1."""
@@ -151,7 +148,6 @@ class MainService(SequentialMultiService):
             self._watchdog.exit_code = 1
             exit_with_failure(reactor_or_global())
 
-
-def _finish() -> None:
-    wait_for_threads()
-    output.flush_all()
+    def _finish(self) -> None:
+        self._watchdog.wait_for_threads()
+        output.flush_all()

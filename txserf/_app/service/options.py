@@ -111,8 +111,11 @@ class Options:
             raise ConfigError(f"cannot enter the working directory {directory}; use another one")
         if self.owns_process:
             # This trigger precedes those of --app, which may already wait for a thread.
-            reactor_or_global().addSystemEventTrigger("before", "shutdown", self.watchdog.start)
+            reactor_or_global().addSystemEventTrigger(
+                "before", "shutdown", self.watchdog.shutdown_began
+            )
         self.config: Config = self.loader.load()
+        self.watchdog.drain_timeout = self.config.drain_timeout
         self._check_log_format()
         self.http = self._parse_http_endpoint()
         if self.owns_process and self.config.app is not None:

@@ -67,9 +67,7 @@ def makeService(options: Options) -> IService:
     service: SequentialMultiService
     if options.owns_process:
         make_observer = log_observer_factory(options, stdout)
-        service = MainService(
-            make_observer, options.check_access, options.config.drain_timeout, options.watchdog
-        )
+        service = MainService(make_observer, options.check_access, options.watchdog)
     else:
         service = SequentialMultiService()
 

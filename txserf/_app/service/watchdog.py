@@ -37,49 +37,80 @@ class ThreadWatchdog:
     """
     Ends a stopping process that waits too long for threads. The rest of its cleanup is skipped.
 
+    Its public methods are in the order in which a stop calls them.
+
     :param pid_file: the pid file of ``twistd``, or an empty string.
+    :ivar drain_timeout: seconds in which handlers may still wait for their threads.
     :ivar exit_code: the exit code that the process would have. Negative for a signal.
     :ivar has_expired: whether the watchdog is ending the process.
     """
 
     def __init__(self, pid_file: str) -> None:
+        self.drain_timeout = 0.0
         self.exit_code = 0
         self.has_expired = False
         self._pid_file = pid_file
-        self._paused_until = 0.0
+        self._waits = [_JOIN, _PYTHON_EXIT]
         self._pool: ThreadPool | None = None
+        self._counts_from = 0.0
+        self._log_is_open = True
+        self._thread = threading.Thread(target=self._watch, daemon=True)
 
-    def start(self, waits: Collection[str] = (_JOIN, _PYTHON_EXIT)) -> None:
-        """Count the time that the main thread spends in these functions of ``threading``."""
-        threading.Thread(target=self._watch, args=(waits,), daemon=True).start()
+    def signal_received(self, signum: int) -> None:
+        """Begin to watch, because a handler may be blocking the reactor until its thread ends."""
+        self.exit_code = -signum
+        self.drain_began()
+        self._start()
+
+    def shutdown_began(self) -> None:
+        """Count the waits of the application's shutdown triggers."""
+        self._counts_from = 0.0
+        self._start()
+
+    def drain_began(self) -> None:
+        """Count nothing until the drain timeout."""
+        self._counts_from = time.monotonic() + self.drain_timeout
+
+    def service_stopped(self, pool: ThreadPool | None) -> None:
+        """Count again. Work in *pool* now counts too, because a shutdown trigger may await it."""
+        self._counts_from = 0.0
+        self._pool = pool
+
+    def wait_for_threads(self) -> None:
+        """Wait as Python does at exit. By then, the log is closed or a signal has ended us."""
+        threading._shutdown()  # type: ignore[attr-defined]  # it also ends idle executors
+        self._log_is_open = False
 
     def start_failed(self, exit_code: int) -> None:
         """Watch the exit after a failed start, because ``--app`` may have started threads."""
         self.exit_code = exit_code
+        self._waits = [_PYTHON_EXIT]  # the caller may still catch the error
+        self._log_is_open = False
         if _thread_names():
-            self.start([_PYTHON_EXIT])
+            self._start()
 
-    def pause(self, seconds: float) -> None:
-        """Allow all waits for this many seconds, or until `resume`."""
-        self._paused_until = time.monotonic() + seconds
+    def _start(self) -> None:
+        if not self._thread.is_alive():
+            self._thread.start()
 
-    def resume(self, pool: ThreadPool | None) -> None:
-        """Count again. Work in *pool* now counts too, because a shutdown trigger may await it."""
-        self._paused_until = 0.0
-        self._pool = pool
-
-    def _watch(self, waits: Collection[str]) -> None:
+    def _watch(self) -> None:
         waited = 0.0
         while waited < _TIMEOUT:
             time.sleep(_CHECK_INTERVAL)
-            if time.monotonic() < self._paused_until:
+            if time.monotonic() < self._counts_from:
                 continue
-            if _main_thread_is_in(waits) or (self._pool is not None and self._pool.working):
+            if _main_thread_is_in(self._waits) or (self._pool is not None and self._pool.working):
                 waited += _CHECK_INTERVAL
 
         self.has_expired = True
         names = ", ".join(shorten(_thread_names())) or "a daemon thread"
-        _log.warn("abandoned threads that did not end in time: {names}", names=names)
+        message = "abandoned threads that did not end in time: {names}"
+        if self._log_is_open:
+            _log.warn(message, names=names)
+        else:
+            output.BackgroundWriter(sys.__stderr__).write(
+                f"txserf: {message.format(names=names)}\n"
+            )
         self._exit()
 
     def _exit(self) -> None:
@@ -94,11 +125,6 @@ class ThreadWatchdog:
         os.kill(os.getpid(), -self.exit_code)
         time.sleep(2 * _CHECK_INTERVAL)
         os._exit(128 - self.exit_code)
-
-
-def wait_for_threads() -> None:
-    """Wait as Python does at exit. By then the log is closed, or a signal has ended the process."""
-    threading._shutdown()  # type: ignore[attr-defined]  # it also ends idle workers of executors
 
 
 def _main_thread_is_in(functions: Collection[str]) -> bool:
