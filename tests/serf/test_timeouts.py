@@ -73,6 +73,7 @@ class WaitTests(SerfCase):
             with case(feed):
                 self.failureResultOf(item, RequestTimeout)
                 self.assertIsInstance(feed.error, RequestTimeout)
+                self.failureResultOf(self.read_next(feed), Disconnected)
 
         self.clock.advance(5)
         self.agent = self.endpoint.accept_and_handshake()

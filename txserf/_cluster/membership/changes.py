@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from txserf import constant
 from txserf._core.connection.session import Session
 from txserf._core.rpc.model import Member
-from txserf._core.serf.feed import EndlessFeed
+from txserf._core.serf.feed import EndlessFeed, check_not_timed_out
 from txserf._support.callbacks import CallbackChain, close_at_exit
 from txserf._support.log import Logger
 from txserf.errors import Closed, RequestTimeout, SerfError
@@ -75,6 +75,7 @@ class Changes(EndlessFeed[Change]):
         await close_at_exit(self.stop, exc_type)
 
     async def _wait_for_item(self) -> None:
+        check_not_timed_out(self)
         if not self._was_read() and not self._ended:
             what = "ClusterView: the members were not read"
             try:

@@ -14,7 +14,7 @@ from typing_extensions import Self
 from txserf._support.callbacks import Callback, CallbackChain, check_callables
 from txserf._support.log import Logger
 from txserf._support.waiters import Waiters
-from txserf.errors import Closed, ProtocolError, StopReceiveData
+from txserf.errors import Closed, Disconnected, ProtocolError, RequestTimeout, StopReceiveData
 
 _log = Logger(namespace="txserf.serf")
 
@@ -150,6 +150,12 @@ class Feed(Generic[T]):
 def call_at_end(feed: Feed[Any], function: Callable[[], object]) -> None:
     """Call a function when *feed* accepts no more items. It may still have some for its readers."""
     feed._finished.addCallback(lambda _: function())
+
+
+def check_not_timed_out(feed: Feed[Any]) -> None:
+    """Raise another error for a read after the timeout, because a loop that retries would spin."""
+    if isinstance(feed.error, RequestTimeout):
+        raise Disconnected(f"{feed!r} has ended with its timeout; open a new one")
 
 
 class EndlessFeed(Feed[T]):

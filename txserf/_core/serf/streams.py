@@ -18,7 +18,7 @@ from txserf._core.rpc.commands import Command
 from txserf._core.rpc.model import Gap, QueryEvent, with_responder
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call
-from txserf._core.serf.feed import EndlessFeed
+from txserf._core.serf.feed import EndlessFeed, check_not_timed_out
 from txserf._support.callbacks import Callback, close_at_exit
 from txserf._support.log import Logger
 from txserf._support.reasons import reason_text
@@ -192,6 +192,7 @@ class Stream(EndlessFeed[T], Generic[T]):
         return self._is_active and not self._ended
 
     async def _wait_for_item(self) -> None:
+        check_not_timed_out(self)
         try:
             if not self._was_active:
                 await self.when_active()
