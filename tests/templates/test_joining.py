@@ -94,6 +94,10 @@ class JoiningTests(LargeAgentCase):
             self.requests_within(1)
             self.assertNotEqual(self.file.read_text(), before)
 
+    def test_the_file_follows_a_new_cluster_whose_nodes_start_one_by_one(self) -> None:
+        self.start_template()
+        self.assertLessEqual({"5", "6"}, self.contents_while_growing(2, 3, 4, 5, 6, 7))
+
     def test_the_file_waits_at_most_a_minute(self) -> None:
         self.patch(trust, "_GROWTH", 1.0)  # no real cluster grows by a tenth for so long
         self.added_per_answer = 1

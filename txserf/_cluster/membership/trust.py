@@ -11,8 +11,10 @@ from txserf._core.serf.watcher import Snapshot
 # Seconds that an agent has to join its cluster, for example after a restart of the machine.
 _JOIN_TIMEOUT = 60.0
 
-# An agent is still joining while its list grows by this factor within this many seconds.
+# An agent is still joining while its list grows by this factor, and by more than this many members,
+# within this many seconds.
 _GROWTH = 1.1
+_MIN_GROWTH = 10
 _GROWTH_PERIOD = 1.0
 
 
@@ -42,35 +44,41 @@ class JoinDetector:
         self.is_joining = False
         self._connection: object = None
         self._size = 0  # at the last growth, or in the first list
-        self._grew_at = -math.inf  # these two are values of `Snapshot.uptime`
-        self._growing_since: float | None = None
+        self._last_growth_at = -math.inf  # these two are values of `Snapshot.uptime`
+        self._first_growth_at: float | None = None
 
     def update(self, snapshot: Snapshot) -> None:
         """Update `is_joining` from the next snapshot."""
         now = snapshot.uptime
-        listed = len(snapshot.members)
-        counted = int(snapshot.stats.get("serf", {}).get("members", listed))  # a moment later
+        in_list = len(snapshot.members)
+        in_stats = int(snapshot.stats.get("serf", {}).get("members", in_list))  # a moment later
 
-        if snapshot.connection is not self._connection:
+        if snapshot.connection is self._connection:
+            has_grown = self._has_grown(in_list, in_stats)
+        else:  # there is no earlier list to compare with
             self._connection = snapshot.connection
-            self._size = listed
-            self._grew_at = -math.inf
-            self._growing_since = None
-            has_grown = counted > listed
-        elif self.is_joining or self._size == 1:
-            has_grown = counted > _GROWTH * min(listed, self._size)
-        else:  # the agent knows a cluster, so new members since the last list are normal
-            has_grown = counted > _GROWTH * listed
+            self._size = in_list
+            self._last_growth_at = -math.inf
+            self._first_growth_at = None
+            has_grown = in_stats > in_list
 
         if has_grown:
-            self._size = counted
-            self._grew_at = now
-        if now >= self._grew_at + _GROWTH_PERIOD:
-            self._growing_since = None
-        elif self._growing_since is None:
-            self._growing_since = now
-        since = self._growing_since
-        self.is_joining = since is not None and now < since + _JOIN_TIMEOUT
+            self._size = in_stats
+            self._last_growth_at = now
+            if self._first_growth_at is None:
+                self._first_growth_at = now
+        elif now >= self._last_growth_at + _GROWTH_PERIOD:
+            self._first_growth_at = None
+        began_at = self._first_growth_at
+        self.is_joining = began_at is not None and now < began_at + _JOIN_TIMEOUT
+
+    def _has_grown(self, in_list: int, in_stats: int) -> bool:
+        if in_stats > _GROWTH * in_list:  # between two requests
+            return True
+        if self._size == 1:  # the first peer begins a join
+            return in_stats > 1
+        # After the join, any number of new members since the last list is normal.
+        return self.is_joining and in_stats > max(_GROWTH * self._size, self._size + _MIN_GROWTH)
 
 
 def trust_in(snapshot: Snapshot | None, join: JoinDetector, isolation: IsolationDetector) -> Trust:
