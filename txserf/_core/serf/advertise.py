@@ -182,32 +182,36 @@ class Advertiser:
         An agent deletes tags immediately, but answers only when it has gossiped the change. From
         1,000 members, that takes more than a second.
         """
-        node_tags: Mapping[str, str] | None = None
-
-        async def follow_tags() -> None:
-            nonlocal node_tags
-            while self._withdrawals:
-                if self._session.open_connection is None:
-                    raise Disconnected("the agent is unreachable")
-                stats = Call(self._session, commands.STATS, {}, None)
-                self._session.submit([stats])
-                node_tags = (await stats.result).get("tags", {})
-                await deferLater(self._session.clock, _CLOSE_POLL_INTERVAL)
-
         if not self._withdrawals:
             return
-        following = Deferred.fromCoroutine(follow_tags())
+
+        seen_tags: list[Mapping[str, str]] = []
+        following = Deferred.fromCoroutine(self._follow_tags(seen_tags.append))
         try:
             await self._session.add_timeout(following, CLOSE_TIMEOUT, "no answer")
         except SerfError as error:
-            for call, tags in list(self._withdrawals.items()):
-                if call.done:
-                    continue  # a callback has called `close` again
-                self._session.abandon(call)
-                if node_tags is not None and tags.isdisjoint(node_tags.items()):
-                    call.result.callback(None)
-                else:
-                    call.result.errback(copy.copy(error))
+            self._settle_withdrawals(seen_tags[-1] if seen_tags else None, error)
+
+    async def _follow_tags(self, on_tags: Callable[[Mapping[str, str]], None]) -> None:
+        """Read the node's tags again and again, until no withdrawal is pending."""
+        while self._withdrawals:
+            if self._session.open_connection is None:
+                raise Disconnected("the agent is unreachable")
+            stats = Call(self._session, commands.STATS, {}, None)
+            self._session.submit([stats])
+            on_tags((await stats.result).get("tags", {}))
+            await deferLater(self._session.clock, _CLOSE_POLL_INTERVAL)
+
+    def _settle_withdrawals(self, node_tags: Mapping[str, str] | None, error: SerfError) -> None:
+        """Let the withdrawals succeed whose tags are gone, and fail the others with *error*."""
+        for call, tags in list(self._withdrawals.items()):
+            if call.done:
+                continue  # a callback has called `close` again
+            self._session.abandon(call)
+            if node_tags is not None and tags.isdisjoint(node_tags.items()):
+                call.result.callback(None)
+            else:
+                call.result.errback(copy.copy(error))
 
     def _remove_shutdown_trigger(self, _: None) -> None:
         if not self._advertisements:

@@ -1,5 +1,5 @@
 """
-`MemberWatcher` polls the member list of a `Serf`, for everything that follows the members.
+`MemberWatcher` polls the members and ``stats`` of a `Serf`, for views, routers and advertisements.
 
 It does not subscribe to member events. They are late and incomplete, and the end of such a stream
 can crash an agent that has scripts of its own.
@@ -42,8 +42,10 @@ _MEMBERS_PER_SECOND = 1000
 # The same limit for the additional lists, while members keep joining or failing.
 _MEMBERS_PER_SECOND_AFTER_CHANGES = 4000
 
-# Seconds between two ``stats``, and how much longer we wait for those that come with a list.
+# Seconds between two ``stats`` requests.
 _STATS_INTERVAL = 1.0
+
+# A list brings its own ``stats``, so we skip a request if a list follows within this many seconds.
 _STATS_SLACK = 0.1
 
 # Seconds until a failed poll is tried again. The delay doubles with every failure.
@@ -74,7 +76,7 @@ class Snapshot:
 
     :ivar members: the members, sorted by name.
     :ivar stats: the agent's reply to ``stats``.
-    :ivar connection: after a change of this, the agent may be another one, or was restarted.
+    :ivar connection: the list's connection. A new one may lead to another or a restarted agent.
     :ivar uptime: the seconds since the first snapshot of this connection.
     """
 
@@ -122,11 +124,13 @@ class MemberWatcher:
         self._stop_listening: Callable[[], None] = lambda: None
         self._snapshot: Snapshot | None = None
         self._first_snapshot_at = 0.0  # of the last snapshot's connection
-        self._counts: dict[str, str] = {}  # of its list, because its stats may already be newer
-        self._counts_changed_at = -math.inf
+        self._counts: dict[
+            str, str
+        ] = {}  # from the list, because the snapshot's stats may be newer
+        self._last_early_poll_at = -math.inf
         self._backoff = 0.0  # zero unless the last poll has failed
         self._is_running = False
-        self._is_due = False
+        self._list_is_due = False
         self._due_timer: IDelayedCall | None = None
         self._reading: Deferred[Any] = succeed(None)
         self._wakeup: Waiters[None] = Waiters()
@@ -156,8 +160,8 @@ class MemberWatcher:
             self._stop_polling()
 
     def poll(self) -> None:
-        """Read the members now, unless that is already under way or nobody needs them."""
-        self._is_due = True
+        """Read the list as soon as possible. A list that is being read counts."""
+        self._list_is_due = True
         if self._is_running:
             self._wakeup.fire(None)
         else:
@@ -168,8 +172,8 @@ class MemberWatcher:
         self._is_running = True
         while self._is_needed():
             started_at = self._serf.clock.seconds()
-            reads_list = self._is_due and bool(self._resyncs())
-            self._is_due = False
+            reads_list = self._list_is_due and bool(self._resyncs())
+            self._list_is_due = False
 
             # Subscribers run in callbacks, because this loop has the first one's context variables.
             if reads_list:
@@ -184,7 +188,7 @@ class MemberWatcher:
                 if self._is_needed():
                     self._poll_failed(Failure())
 
-            if self._is_needed() and not self._is_due:
+            if self._is_needed() and not self._list_is_due:
                 await self._sleep(started_at + _STATS_INTERVAL)
 
         self._is_running = False
@@ -220,7 +224,7 @@ class MemberWatcher:
         self._snapshot = snapshot
         self._counts = _count(snapshot.members)
         self._backoff = 0.0
-        self._is_due = False  # this list also serves those who have asked in the meantime
+        self._list_is_due = False  # this list also serves those who have asked in the meantime
         self._notify(lambda each: each.on_snapshot and each.on_snapshot(snapshot))
         self._notify(lambda each: each.on_stats and each.on_stats(snapshot.stats))
 
@@ -238,29 +242,30 @@ class MemberWatcher:
         has_changed = any(counts.get(name, old) != old for name, old in self._counts.items())
         pause = len(self._snapshot.members) / _MEMBERS_PER_SECOND_AFTER_CHANGES
         now = self._serf.clock.seconds()
-        if has_changed and now >= self._counts_changed_at + pause:
-            self._counts_changed_at = now
+        if has_changed and now >= self._last_early_poll_at + pause:
+            self._last_early_poll_at = now
             self.poll()
 
     async def _sleep(self, stats_at: float) -> None:
         """Sleep until the list is due, or until *stats_at* if somebody needs ``stats`` then."""
-        needs_stats = "auto" in self._resyncs() or any(each.on_stats for each in self._subscribers)
-        due = self._due_timer
-        list_is_near = due is not None and due.active() and due.getTime() < stats_at + _STATS_SLACK
-        if not needs_stats or list_is_near or self._backoff:
-            await self._wakeup.wait()
-            return
+        woken = self._wakeup.wait()
+        if self._needs_stats(stats_at):
+            delay = max(0.0, stats_at - self._serf.clock.seconds())
+            woken.addTimeout(delay, self._serf.clock, lambda *_: None)
+        await woken
 
-        delay = max(0.0, stats_at - self._serf.clock.seconds())
-        timer = self._serf.clock.callLater(delay, self._wakeup.fire, None)
-        await self._wakeup.wait()
-        if timer.active():
-            timer.cancel()
+    def _needs_stats(self, time: float) -> bool:
+        if self._backoff:
+            return False
+        due = self._due_timer
+        if due is not None and due.active() and due.getTime() < time + _STATS_SLACK:
+            return False
+        return "auto" in self._resyncs() or any(each.on_stats for each in self._subscribers)
 
     def _poll_failed(self, failure: Failure) -> None:
         state = self._serf.state
         now = self._serf.clock.seconds()
-        self._is_due = False
+        self._list_is_due = False
         if failure.check(ConnectionLost) and state is not SerfState.FAILED:
             self._poll_at(now)  # the new poll waits for the next connection
             return
