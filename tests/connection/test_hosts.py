@@ -277,8 +277,8 @@ class LookupTests(SynchronousTestCase):
         error = self.failureResultOf(connected, ConnectError).value
         self.assertEqual(
             str(error),
-            "cannot connect to db1:7373: no answer in time, to the lookup of the name or from the "
-            "agent; 10.0.0.2:7373: no answer in time",
+            "cannot connect to db1:7373: the lookup of the name or the connection timed out; "
+            "10.0.0.2:7373: no answer in time",
         )
 
 

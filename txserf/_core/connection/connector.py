@@ -37,7 +37,7 @@ class _NameTimeout(error.TimeoutError):
     """The timeout of an attempt to connect to a host name."""
 
     def __str__(self) -> str:
-        return "no answer in time, to the lookup of the name or from the agent"
+        return "the lookup of the name or the connection timed out"
 
 
 def attempt_limit(host: Host, timeout: float) -> tuple[float, error.TimeoutError]:
