@@ -283,6 +283,8 @@ class EventsTests(EventCase):
         self.assertEqual(self.subscribe().response.status, 200)
 
     def test_a_slow_subscriber_is_disconnected_and_others_miss_nothing(self) -> None:
+        self.patch(sse, "BACKLOG_LIMIT", 0)
+        self.patch(sse, "_MAX_BUFFER_SIZE", 1)
         log = Log(self)
         slow = self.subscribe()
         fast = self.subscribe()
@@ -315,7 +317,7 @@ class EventsTests(EventCase):
     def test_many_fast_subscribers_receive_a_burst_of_large_events(self) -> None:
         clients = [self.subscribe_with_buffer() for _ in range(20)]
         for _ in range(3):
-            self.publish_megabyte()
+            self.publish(1 << 20)
 
         for client in clients:
             while client.protocol.stalled_since is not None:
@@ -326,7 +328,28 @@ class EventsTests(EventCase):
     def test_a_flood_disconnects_a_slow_subscriber_without_a_delay(self) -> None:
         client = self.subscribe_with_buffer()
         for _ in range(18):
-            self.publish_megabyte()
+            self.publish(1 << 20)
+        self.assertTrue(client.transport.aborted)
+
+    def test_a_fast_subscriber_keeps_up_with_a_storm_of_small_events(self) -> None:
+        client = self.subscribe_with_buffer()
+        for _ in range(30):
+            for _ in range(100):
+                self.publish(1000)
+            client.protocol.resumeProducing()
+            self.run_for(1.0)
+        self.assertEqual(len(client.events), 3000)
+
+    def test_a_subscriber_may_take_long_to_read_less_than_the_backlog(self) -> None:
+        client = self.subscribe_with_buffer()
+        self.publish(sse.BACKLOG_LIMIT // 2)
+        self.run_for(6 * sse.CATCH_UP_TIMEOUT)
+        self.assertFalse(client.transport.aborted)
+
+    def test_a_stop_in_the_middle_of_an_event_is_no_clean_end(self) -> None:
+        client = self.subscribe_with_buffer()
+        self.publish(1 << 20)
+        client.protocol.site.close()
         self.assertTrue(client.transport.aborted)
 
     def subscribe_with_buffer(self) -> MemoryClient:
@@ -341,5 +364,5 @@ class EventsTests(EventCase):
         self.patch(client.transport, "writeSequence", write_and_pause)
         return client
 
-    def publish_megabyte(self) -> None:
-        self.app.broadcaster.publish({"id": 0, "type": "user", "payload": "x" * (1 << 20)})
+    def publish(self, size: int) -> None:
+        self.app.broadcaster.publish({"id": 0, "type": "user", "payload": "x" * size})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 import attrs
@@ -30,14 +30,14 @@ _log = Logger(namespace="txserf.service")
 #: The highest number of clients that read events.
 SUBSCRIBERS_LIMIT = 500
 
-#: The most bytes of events that are kept for clients that reconnect.
+#: The most bytes of events that are kept for clients that reconnect or read slowly.
 BACKLOG_LIMIT = 1 << 20
 
-#: Seconds in which a client must catch up, once events are waiting for it.
+#: Seconds for which more than that may wait for a client.
 CATCH_UP_TIMEOUT = 10.0
 
-# The most bytes that are written at a time. One chunk for every client fits into OUTPUT_LIMIT.
-_CHUNK_SIZE = 32_768
+# A little less than the 128 KiB that Twisted sends in one turn, so that every turn empties it.
+_MAX_BUFFER_SIZE = 120_000
 
 # Seconds between two comments, which tell a client that the connection is alive.
 _KEEPALIVE_INTERVAL = 15.0
@@ -87,28 +87,30 @@ class SSESubscriber:
     queue instead, where all subscribers share the same bytes.
 
     :param filters: select the events of the cluster that it receives.
+    :param buffer_limit: returns how many bytes may wait in its transport.
     """
 
     def __init__(
         self,
         request: Request,
         filters: Iterable[EventFilter],
+        buffer_limit: Callable[[], int],
         clock: IReactorTime,
     ) -> None:
         assert isinstance(request.channel, LimitedChannel)
         self.request = request
         self._channel = request.channel
         self._filters = {(event_filter.type, event_filter.name) for event_filter in filters}
+        self._buffer_limit = buffer_limit
         self._clock = clock
-        self._queue: deque[bytes] = deque()
-        self._offset = 0  # how much of the first event in the queue has been written
+        self._queue: deque[bytes | memoryview] = deque()
         self._queued_size = 0
         self._behind_since = clock.seconds()
         request.registerProducer(self, streaming=True)
         request.setHeader("content-type", "text/event-stream; charset=utf-8")
         request.setHeader("x-accel-buffering", "no")  # otherwise nginx delays events
         # The first comment tells the client that it will receive all later events.
-        self._keepalive = LoopingCall(self.send, b":\n\n")
+        self._keepalive = LoopingCall(self._write_keepalive)
         self._keepalive.clock = clock
         self._keepalive.start(_KEEPALIVE_INTERVAL)
 
@@ -122,38 +124,51 @@ class SSESubscriber:
         matching_filters = [("*", None), (event_type, None), (event_type, name)]
         return not self._filters.isdisjoint(matching_filters)
 
-    def send(self, event: bytes) -> None:
-        """Add an event to the queue, unless the client is too slow."""
+    def enqueue(self, events: list[bytes]) -> None:
+        """Add events to the queue, or disconnect the client if it is too slow."""
         if self._channel.is_aborted:
             return
 
         now = self._clock.seconds()
-        if not self._queue:
+        if self._queued_size <= BACKLOG_LIMIT:
             self._behind_since = now
         if now - self._behind_since > CATCH_UP_TIMEOUT or self._queued_size > OUTPUT_LIMIT:
             self._channel.abort()
             return
 
-        self._queue.append(event)
-        self._queued_size += len(event)
+        self._queue.extend(events)
+        self._queued_size += sum(map(len, events))
         self.resumeProducing()
 
-    def write(self, event: bytes) -> None:
-        """Write an answer to the client's own query. Unlike the queue, it outlasts `finish`."""
+    def write_unqueued(self, event: bytes) -> None:
+        """Write to the transport at once, however full it is. The queue must be empty."""
         if not self._channel.is_aborted:
             self.request.write(event)
 
+    def _write_keepalive(self) -> None:
+        if self._queue:
+            self.enqueue([])  # disconnects a slow client even if no more events come
+        else:
+            self.write_unqueued(b":\n\n")
+
     def resumeProducing(self) -> None:
-        """Write from the queue until the connection's buffer is full."""
-        while self._queue and self._channel.stalled_since is None:
-            event = self._queue[0]
-            chunk = event[self._offset : self._offset + _CHUNK_SIZE]
-            self._offset += len(chunk)
-            self._queued_size -= len(chunk)
-            if self._offset == len(event):
-                self._queue.popleft()
-                self._offset = 0
-            self.request.write(chunk)
+        """Write from the queue until the transport is full."""
+        limit = self._buffer_limit()
+        while self._queue and self._channel.buffered < limit:
+            self.request.write(self._dequeue(limit - self._channel.buffered))
+
+    def _dequeue(self, size: int) -> bytes:
+        """Take at most *size* bytes from the queue."""
+        parts = []
+        while self._queue and size > 0:
+            part = self._queue.popleft()
+            if len(part) > size:
+                self._queue.appendleft(memoryview(part)[size:])
+                part = part[:size]
+            parts.append(part)
+            size -= len(part)
+            self._queued_size -= len(part)
+        return b"".join(parts)
 
     def pauseProducing(self) -> None:
         """Do nothing, because the channel knows that it is stalled."""
@@ -168,6 +183,8 @@ class SSESubscriber:
             address = client_address(self.request)
             _log.warn("disconnected {address}, because it reads events too slowly", address=address)
         if self.request.channel is not None:
+            if self._queue and not self._channel.is_aborted:
+                self._channel.abort()  # a clean end would hide that events are missing
             self.request.unregisterProducer()
             self.request.finish()
 
@@ -203,7 +220,7 @@ class SSEBroadcaster:
         filters: Iterable[EventFilter] = (),
     ) -> Iterator[SSESubscriber]:
         """Send server-sent events until the end of the block."""
-        subscriber = SSESubscriber(request, filters, self._clock)
+        subscriber = SSESubscriber(request, filters, self._buffer_limit, self._clock)
         self.subscribers.append(subscriber)
         try:
             yield subscriber
@@ -231,7 +248,8 @@ class SSEBroadcaster:
             self._last_discarded_id = discarded.id
 
         for subscriber in list(self.subscribers):
-            self._send(subscriber, event)
+            if subscriber.matches(event.type, event.name):
+                subscriber.enqueue([self._data_for(subscriber, event)])
 
     def replay(self, subscriber: SSESubscriber) -> None:
         """Send the events after a client's ``Last-Event-ID``, or a gap if some were discarded."""
@@ -241,20 +259,24 @@ class SSEBroadcaster:
 
         seen_id = int(header)
         if self._last_discarded_id <= seen_id <= self._last_id:
-            for event in self._backlog:
-                if event.id > seen_id:
-                    self._send(subscriber, event)
+            missed = [
+                self._data_for(subscriber, event)
+                for event in self._backlog
+                if event.id > seen_id and subscriber.matches(event.type, event.name)
+            ]
+            subscriber.enqueue(missed)
         else:
             now = time_of_day(self._clock)
             gap = Gap(min(seen_id / 1000, now), now)
             record = {**record_fields(gap, now), "id": self._last_id}
-            subscriber.send(_encode_record(record, self._last_id))
+            subscriber.enqueue([_encode_record(record, self._last_id)])
 
-    def _send(self, subscriber: SSESubscriber, event: _EncodedEvent) -> None:
-        if not subscriber.matches(event.type, event.name):
-            return
+    def _data_for(self, subscriber: SSESubscriber, event: _EncodedEvent) -> bytes:
         # The token is checked for every event, because a reload can revoke it.
         if event.private and self._access.is_authorized(subscriber.request):
-            subscriber.send(event.private)
-        else:
-            subscriber.send(event.public)
+            return event.private
+        return event.public
+
+    def _buffer_limit(self) -> int:
+        """Return a subscriber's share of OUTPUT_LIMIT. Half of it is left for other responses."""
+        return min(_MAX_BUFFER_SIZE, OUTPUT_LIMIT // 2 // max(1, len(self.subscribers)))
