@@ -111,12 +111,12 @@ async def test_long_numbers_do_not_cut_off_the_name_of_a_tile(
 
 
 @in_reactor
-async def test_no_label_of_the_timeline_touches_another_mark(serve: Serve) -> None:
+async def test_the_latest_mark_has_a_label_and_no_label_touches_anything(serve: Serve) -> None:
     server = serve()
     server.backdate_events(3000)
     page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
-    payload_by_age = {2900: "first", 1500: "W" * 17, 600: "third", 300: "fourth", 0: "last"}
+    payload_by_age = {2900: "first", 1500: "W" * 17, 600: "third", 30: "fourth", 0: "last"}
     for age, payload in payload_by_age.items():
         server.backdate_events(age)
         await server.serf.event("deploy", payload)
@@ -126,9 +126,10 @@ async def test_no_label_of_the_timeline_touches_another_mark(serve: Serve) -> No
     labels, marks = await page.evaluate("""[".label", ".mark"].map((selector) =>
         [...document.querySelectorAll(`#timeline ${selector}`)].map((element) =>
             element.getBoundingClientRect().toJSON()))""")
-    assert labels
-    for label, mark in itertools.product(labels, marks):
-        assert label["right"] < mark["left"] or mark["right"] < label["left"]
+    await page.wait_for_text("#timeline .label", "deploy last")
+    for label, other in itertools.product(labels, labels + marks):
+        is_beside = label["right"] < other["left"] or other["right"] < label["left"]
+        assert other is label or is_beside or label["bottom"] < other["top"]
 
 
 @in_reactor
@@ -159,7 +160,7 @@ async def test_the_page_recovers_from_a_stalled_stream(
     page = await server.open()
     await page.wait_for_text("#headline", "All 3 alive")
     for subscriber in server.broadcaster.subscribers:
-        monkeypatch.setattr(subscriber, "send", lambda data: None)  # like a proxy that hangs
+        monkeypatch.setattr(subscriber.request, "write", lambda data: None)  # a proxy hangs
 
     cluster.fail("n3")
     await page.wait_for_text("#headline", "1 failed")

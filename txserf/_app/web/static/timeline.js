@@ -13,7 +13,9 @@ const MAX_TICKS = 7;
 const MAX_LABEL_LENGTH = 24;
 const MAX_DESCRIBED_EVENTS = 5; // for screen readers
 
-const TOP_PX = 17; // above the chart, for the marks
+const TOP_PX = 30; // above the chart, for two rows of marks
+const UPPER_ROW_PX = 3; // for marks with a label
+const LOWER_ROW_PX = 18; // for the other marks
 const BOTTOM_PX = 16; // below the chart, for the axis
 const LABEL_OFFSET_PX = 9; // between a mark and its label
 const LABEL_MARGIN_PX = 24; // between a label and other marks or labels
@@ -251,31 +253,41 @@ function drawFailures(plot, samples, knownUntil) {
   plot.add("path", { class: "baseline", d: `M0 ${baseline}H${plot.width}` });
 }
 
+// Labels are placed from right to left, wherever there is room. The latest always gets one.
+// Marks without a label stand in a lower row, so that no label seems to be theirs.
 function drawUserEvents(plot, events) {
-  const marks = events.map(({ time, name, payload }) => ({
-    x: Math.min(plot.x(time), plot.width - 5),
-    label: format.printable(`${name} ${payload}`).slice(0, MAX_LABEL_LENGTH),
-  }));
-  for (const { x } of marks) {
-    const line = `M${x} ${TOP_PX - 5}V${plot.baseline}`;
-    const diamond = `M${x} 3l5 5-5 5-5-5z`;
-    plot.add("path", { class: "mark", d: line + diamond });
-  }
-
-  // A label near another mark would seem to be its label, so it is left out.
-  // Only the latest label may move to the left of its mark.
-  let right = plot.width;
-  for (const [index, { x, label }] of marks.reverse().entries()) {
+  let right = plot.width; // the upper row is free up to here
+  let lastLabel = null;
+  let isCrowded = false;
+  for (const { time, name, payload } of [...events].reverse()) {
+    const x = Math.min(plot.x(time), plot.width - 5);
+    const label = format.printable(`${name} ${payload}`).slice(0, MAX_LABEL_LENGTH);
     const width = LABEL_OFFSET_PX + plot.textWidth(label);
-    const previous = marks[index + 1];
-    const left = previous ? previous.x + LABEL_MARGIN_PX : 0;
     const fitsRight = x + width <= right;
-    right = x - LABEL_MARGIN_PX;
+    const fitsLeft = width <= x && x <= right;
+    // Otherwise, of deploys and their rollbacks, only the rollbacks would be named.
+    const isRepetition = isCrowded && label === lastLabel;
+    const hasLabel = lastLabel === null || ((fitsRight || fitsLeft) && !isRepetition);
+
+    if (!hasLabel) {
+      drawMark(plot, x, LOWER_ROW_PX);
+      isCrowded = true;
+      continue;
+    }
+    drawMark(plot, x, UPPER_ROW_PX);
+    lastLabel = label;
     if (fitsRight) {
       plot.add("text", { class: "label", x: x + LABEL_OFFSET_PX, y: 12 }, label);
-    } else if (index === 0 && x - width >= left) {
+      right = x - LABEL_MARGIN_PX;
+    } else {
       plot.add("text", { class: "label left", x: x - LABEL_OFFSET_PX, y: 12 }, label);
-      right -= width;
+      right = x - width - LABEL_MARGIN_PX;
     }
   }
+}
+
+function drawMark(plot, x, top) {
+  const diamond = `M${x} ${top}l5 5-5 5-5-5z`;
+  const line = `M${x} ${top}V${plot.baseline}`;
+  plot.add("path", { class: "mark", d: diamond + line });
 }
