@@ -1,6 +1,8 @@
-"""In a large cluster, a message names only the first members."""
+"""In a large cluster, a message names only the first members, unless it is the only record."""
 
 from __future__ import annotations
+
+import json
 
 from tests.cli.cli_case import CliCase
 from tests.fakes import case
@@ -40,8 +42,20 @@ class LongMessageTests(CliCase):
         self.assert_shortened("wait", "1", "role=web", "--timeout", "1")
         self.assert_shortened("keys", "remove", "a" * 43 + "=")
 
-    def test_json_has_the_names_that_the_summary_of_batches_leaves_out(self) -> None:
-        command = self.start("query", "load", "role=web", "--batch", "1", "-o", "json")
+    def test_the_summary_of_batches_has_all_names(self) -> None:
+        command = self.start("query", "load", "role=web", "--batch", "1")
         self.assertEqual(command.exit_code(within=15), 3)
-        self.assertIn("web-20, 19 more\n", command.errors)
-        self.assertEqual(command.json["not_asked"], NAMES[1:])
+        self.assertIn(f"not asked: {', '.join(NAMES[1:])}\n", command.errors)
+
+    def test_jsonl_has_all_missing_names(self) -> None:
+        command = self.start("query", "load", "role=web", "-o", "jsonl")
+        self.assertEqual(command.exit_code(within=15), 3)
+        self.assertEqual(json.loads(command.lines[-1])["missing"], NAMES)
+
+    def test_all_members_that_are_left_out_are_named(self) -> None:
+        for name in NAMES:
+            self.cluster.add(f"{name};")
+        self.advance(5)
+        command = self.start("members", "-o", "names")
+        command.exit_code(within=1)
+        self.assertEqual(command.errors.count("not a single word"), len(NAMES))

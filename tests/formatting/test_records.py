@@ -108,6 +108,9 @@ class ColumnTests(SynchronousTestCase):
             ],
         )
 
+    def test_a_member_event_names_all_its_members(self) -> None:
+        self.assertEqual(self.format(MemberEvent("join", (WEB,) * 30)).count("n1"), 30)
+
     def test_a_long_name_widens_its_column_up_to_a_limit(self) -> None:
         self.format(MemberEvent("join", (WEB, WEB, WEB, WEB)))
         self.format(Answer("n" * 12, b"x"))

@@ -24,6 +24,11 @@ def shorten(items: Sequence[str], limit: int = 10) -> list[str]:
     return [*items[:limit], f"{len(items) - limit} more"]
 
 
+def short_list(items: Sequence[str], limit: int = 10) -> str:
+    """Return the first items for a message, as in ``"a, b, 990 more"``."""
+    return ", ".join(shorten(items, limit))
+
+
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """
     Return a hint such as ``" (did you mean Status?)"`` for a misspelled *word*.

@@ -18,7 +18,7 @@ from txserf._core.connection.hosts import HostItem
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf
 from txserf._support.reasons import reason_text
-from txserf._support.text import did_you_mean, shorten
+from txserf._support.text import did_you_mean
 from txserf.errors import ConnectError, InvalidRequest, SerfError
 
 #: The coroutine function of a command, with its arguments already bound.
@@ -80,7 +80,7 @@ class CommandContext:
             message = reason_text(error)
         finally:
             if self.output.skipped:
-                self.log.write(f"left out: {', '.join(shorten(self.output.skipped))}")
+                self.log.write(f"left out: {', '.join(self.output.skipped)}")
 
         self.log.discard_pending()
         self.log.write(message)

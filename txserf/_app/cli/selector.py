@@ -10,7 +10,7 @@ import click
 from txserf._app.formatting.members import name_order
 from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Member, MemberStatus
-from txserf._support.text import did_you_mean, printable, shorten
+from txserf._support.text import did_you_mean, printable, short_list
 
 # As a pattern, the rest of "drain!=yes,role=web" or "drain!==yes" would exclude nobody.
 _SECOND_OPERATOR = re.compile(r"^=|[,\s][\w./-]+!?=")
@@ -158,4 +158,4 @@ def _describe_tag(tag: str, members: Sequence[Member]) -> str:
 
 def _list_values(values: Iterable[str]) -> str:
     distinct = sorted(set(values))
-    return printable(", ".join(shorten(distinct)))
+    return printable(short_list(distinct))

@@ -30,7 +30,7 @@ from txserf._core.rpc.model import (
     QueryEvent,
     UserEvent,
 )
-from txserf._support.text import printable, shorten
+from txserf._support.text import printable
 
 #: A record that can be shown.
 Record: TypeAlias = "Member | Event | Gap | LogLine | Answer"
@@ -122,7 +122,7 @@ def _columns(record: Record) -> tuple[str, str, Sequence[Cell]]:
             row = member_row(member)
             return record.type, member.name, [row.address, row.tags]
         case MemberEvent():
-            names = " ".join(shorten([member.name for member in record.members]))
+            names = " ".join(member.name for member in record.members)
             return record.type, names, []
         case Answer(error=str(reason)):
             return "error", record.node, [reason]

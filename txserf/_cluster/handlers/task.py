@@ -27,7 +27,7 @@ from txserf._support.callbacks import as_deferred
 from txserf._support.log import Logger
 from txserf._support.processes import ScriptCancelled, ScriptFailed, with_last_output
 from txserf._support.reasons import reason_text
-from txserf._support.text import shorten
+from txserf._support.text import short_list
 from txserf.errors import SerfError
 
 _log = Logger(namespace="txserf.handlers")
@@ -47,7 +47,7 @@ def describe(event: Event) -> str:
     """Return text that identifies an event in the log, without its payload."""
     if isinstance(event, MemberEvent):
         names = [repr(member.name) for member in event.members]
-        return f"{event.type} of {', '.join(shorten(names, _MAX_LOGGED_MEMBERS))}"
+        return f"{event.type} of {short_list(names, _MAX_LOGGED_MEMBERS)}"
     return f"{event.type} {event.name!r} (LTime {event.ltime})"
 
 

@@ -13,7 +13,6 @@ from txserf._core.rpc.model import Member
 from txserf._support.files import special_file_type
 from txserf._support.log import Logger
 from txserf._support.reasons import reason_text
-from txserf._support.text import shorten
 from txserf.errors import InvalidRequest, SerfError
 
 if TYPE_CHECKING:
@@ -73,7 +72,7 @@ class TemplateRenderer:
             _log.warn(
                 "{file}: left out members with unsafe characters in their name or tags: {names}",
                 file=str(self._destination),
-                names=", ".join(shorten([ascii(name) for name in newly_unsafe])),
+                names=", ".join(ascii(name) for name in newly_unsafe),
             )
         return members
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf._app.cli.commands.decorator import command
-from txserf._support.text import printable, shorten
+from txserf._support.text import printable, short_list, shorten
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -67,7 +67,7 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
     failed = sorted(member.name for member in await context.serf.members(status="failed"))
     if failed and action != "install" and not force:
         raise SerfError(
-            f"keys {action} could lock out failed members: {', '.join(shorten(failed))}; "
+            f"keys {action} could lock out failed members: {short_list(failed)}; "
             "start them, remove them with force-leave, or add --yes"
         )
     if action == "use" and not force:
@@ -89,7 +89,7 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
     summary = f"{action}: done on {reply.responses} of {reply.nodes} nodes"
     context.output.write_result(result, summary, *_node_messages(reply))
     if failed:
-        message = f"failed members missed this change: {', '.join(shorten(failed))}"
+        message = f"failed members missed this change: {short_list(failed)}"
         if action == "install":
             message += "; repeat it when they are back"
         context.log.write(message)
@@ -120,6 +120,6 @@ def _node_messages(reply: KeyReply) -> list[str]:
         if len(nodes) > 1 and len(nodes) == reply.nodes:
             senders = f"all {reply.nodes} nodes"
         else:
-            senders = ", ".join(shorten(nodes))
+            senders = short_list(nodes)
         lines.append(printable(f"{senders}: {message}"))
     return lines

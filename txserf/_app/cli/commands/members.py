@@ -18,7 +18,7 @@ from txserf._app.cli.options import (
     SECONDS,
     select_argument,
 )
-from txserf._support.text import printable, shorten
+from txserf._support.text import printable, short_list
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -188,10 +188,10 @@ async def wait(context: CommandContext, number: int, select: tuple[str, ...]) ->
 def _format_wait_timeout(expected: int, found: list[Member], missing: list[Member]) -> str:
     message = f"wait: found {len(found)} of {expected} members"
     if found:
-        names = ", ".join(shorten([member.name for member in found]))
+        names = short_list([member.name for member in found])
         message += f" ({names})"
     if missing:
-        names = ", ".join(shorten([f"{member.name} ({member.status})" for member in missing]))
+        names = short_list([f"{member.name} ({member.status})" for member in missing])
         message += f"; missing: {names}"
     return message
 

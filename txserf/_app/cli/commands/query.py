@@ -11,7 +11,6 @@ import click
 
 from txserf._app.cli.commands.decorator import IncompleteResult, command
 from txserf._app.cli.options import BASIC_FORMATS, POSITIVE_INT, read_payload, select_argument
-from txserf._support.text import shorten
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -133,6 +132,8 @@ async def _ask_all(
     await report.collect(pending, names, limit=required)
     if context.output.format == "json":
         context.output.write_json(report.as_dict())
+    elif context.output.format == "jsonl" and report.missing:
+        context.output.write_json({"type": "summary", **report.as_dict()})
 
     answered = len(report.answers)
     total = max(answered + len(report.errors) + len(report.missing), required or 0)
@@ -178,6 +179,6 @@ async def _ask_in_batches(
         groups = {**report.by_outcome(names), "skipped": skipped}
         for outcome, group in groups.items():
             if group:
-                context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(shorten(group))}")
+                context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(group)}")
         if context.output.is_json:
             context.output.write_json({"type": "summary", **report.as_dict(), **groups})

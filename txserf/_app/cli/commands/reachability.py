@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from txserf._app.cli.commands.decorator import IncompleteResult, command
-from txserf._support.text import shorten
+from txserf._support.text import short_list
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -36,7 +36,7 @@ async def reachability(context: CommandContext) -> None:
     else:
         where = "on these members"
     raise IncompleteResult(
-        f"no ack from {', '.join(shorten(sorted(missing)))}; "
+        f"no ack from {short_list(sorted(missing))}; "
         f"check the firewall (UDP on the gossip port) and the advertised address, {where}"
     )
 
