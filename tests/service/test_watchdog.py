@@ -106,6 +106,17 @@ def test_a_slow_shutdown_trigger_without_a_thread_can_finish(tmp_path: Path) -> 
     assert "slept" in result.stderr
 
 
+def test_a_trigger_that_joins_a_thread_does_not_cost_handlers_their_time(tmp_path: Path) -> None:
+    consumer = """
+consumer = threading.Timer(2.5, print)
+reactor.addSystemEventTrigger("before", "shutdown", lambda: consumer.start() or consumer.join())
+"""
+    start = "terminate() or task.deferLater(reactor, 3.0, print, 'handled')"
+    (tmp_path / "ops.py").write_text(APP.format(start=start, stop="None") + consumer)
+    result = run_python(tmp_path, *RUN, *OPTIONS, "--drain-timeout", "1000")
+    assert "] handled\n" in result.stderr
+
+
 def test_idle_threads_are_not_reported(tmp_path: Path) -> None:
     start = "asyncio.to_thread(work, forever=False)"
     (tmp_path / "ops.py").write_text(APP.format(start=start, stop="terminate()"))

@@ -115,6 +115,7 @@ class MainService(SequentialMultiService):
     def privilegedStartService(self) -> None:
         reactor = reactor_or_global()
         use_steady_clock(reactor)
+        reactor.addSystemEventTrigger("before", "shutdown", self._watchdog.stop_began)
         # Added only during the shutdown, `_finish` follows the application's own triggers.
         add_finish = partial(reactor.addSystemEventTrigger, "after", "shutdown", self._finish)
         reactor.addSystemEventTrigger("during", "shutdown", add_finish)
@@ -135,9 +136,8 @@ class MainService(SequentialMultiService):
             raise StartError(reason_text(error)) from None
 
     def stopService(self) -> Deferred[None]:
-        """Stop the children. Handlers may wait for threads until the drain timeout."""
+        """Stop the children, and then limit the wait for threads."""
         reactor: Any = reactor_or_global()
-        self._watchdog.drain_began()
         stopped = super().stopService()
         return stopped.addCallback(lambda _: self._watchdog.service_stopped(reactor.threadpool))
 
@@ -146,6 +146,7 @@ class MainService(SequentialMultiService):
         super().fail(reason)
         if self.running:
             self._watchdog.exit_code = 1
+            self._watchdog.stop_began()
             exit_with_failure(reactor_or_global())
 
     def _finish(self) -> None:

@@ -109,11 +109,6 @@ class Options:
         if self.twistd and not os.access(rundir, os.X_OK):  # as after sudo -u
             directory = os.path.abspath(rundir)
             raise ConfigError(f"cannot enter the working directory {directory}; use another one")
-        if self.owns_process:
-            # This trigger precedes those of --app, which may already wait for a thread.
-            reactor_or_global().addSystemEventTrigger(
-                "before", "shutdown", self.watchdog.shutdown_began
-            )
         self.config: Config = self.loader.load()
         self.watchdog.drain_timeout = self.config.drain_timeout
         self._check_log_format()

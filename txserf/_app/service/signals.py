@@ -100,7 +100,8 @@ class ForcedExitService(Service):
 
         is_running = self.parent is not None and self.parent.running
         if is_first_signal and is_running:
-            self._watchdog.signal_received(signum)
+            self._watchdog.exit_code = -signum
+            self._watchdog.stop_began()  # a handler may be blocking the reactor
             self._previous_handlers[signum](signum, frame)
         else:
             self._force_exit(signum)

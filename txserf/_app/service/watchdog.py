@@ -24,7 +24,7 @@ from txserf._support.text import shorten
 
 _log = Logger(namespace="txserf.service")
 
-# Seconds for all waits together. With the rest of the exit, that is less than two.
+# Seconds of uninterrupted waiting. With the rest of the exit, that is less than two.
 _TIMEOUT = 1.5
 _CHECK_INTERVAL = 0.1
 
@@ -49,30 +49,20 @@ class ThreadWatchdog:
         self.drain_timeout = 0.0
         self.exit_code = 0
         self.has_expired = False
-        self._pid_file = pid_file
+        self._pid_file = pid_file and os.path.abspath(pid_file)  # before twistd's --rundir
         self._waits = [_JOIN, _PYTHON_EXIT]
         self._pool: ThreadPool | None = None
         self._counts_from = 0.0
         self._log_is_open = True
         self._thread = threading.Thread(target=self._watch, daemon=True)
 
-    def signal_received(self, signum: int) -> None:
-        """Begin to watch, because a handler may be blocking the reactor until its thread ends."""
-        self.exit_code = -signum
-        self.drain_began()
-        self._start()
-
-    def shutdown_began(self) -> None:
-        """Count the waits of the application's shutdown triggers."""
-        self._counts_from = 0.0
-        self._start()
-
-    def drain_began(self) -> None:
-        """Count nothing until the drain timeout."""
+    def stop_began(self) -> None:
+        """Begin to watch, but count nothing until the drain timeout."""
         self._counts_from = time.monotonic() + self.drain_timeout
+        self._start()
 
     def service_stopped(self, pool: ThreadPool | None) -> None:
-        """Count again. Work in *pool* now counts too, because a shutdown trigger may await it."""
+        """Count from now on, also work in *pool*, because a shutdown trigger may await it."""
         self._counts_from = 0.0
         self._pool = pool
 
@@ -84,6 +74,7 @@ class ThreadWatchdog:
     def start_failed(self, exit_code: int) -> None:
         """Watch the exit after a failed start, because ``--app`` may have started threads."""
         self.exit_code = exit_code
+        self._pid_file = ""  # it may belong to another process
         self._waits = [_PYTHON_EXIT]  # the caller may still catch the error
         self._log_is_open = False
         if _thread_names():
@@ -97,10 +88,7 @@ class ThreadWatchdog:
         waited = 0.0
         while waited < _TIMEOUT:
             time.sleep(_CHECK_INTERVAL)
-            if time.monotonic() < self._counts_from:
-                continue
-            if _main_thread_is_in(self._waits) or (self._pool is not None and self._pool.working):
-                waited += _CHECK_INTERVAL
+            waited = waited + _CHECK_INTERVAL if self._is_waiting() else 0.0
 
         self.has_expired = True
         names = ", ".join(shorten(_thread_names())) or "a daemon thread"
@@ -112,6 +100,13 @@ class ThreadWatchdog:
                 f"txserf: {message.format(names=names)}\n"
             )
         self._exit()
+
+    def _is_waiting(self) -> bool:
+        if time.monotonic() < self._counts_from:
+            return False
+        if self._pool is not None and self._pool.working:
+            return True
+        return _main_thread_is_in(self._waits)
 
     def _exit(self) -> None:
         kill_all()
