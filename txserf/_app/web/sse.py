@@ -19,7 +19,7 @@ from txserf._app.formatting.records import record_fields
 from txserf._app.web.history import Record, without_answers
 from txserf._app.web.messages import HTTPError, client_address
 from txserf._app.web.security import AccessControl
-from txserf._app.web.server import OUTPUT_LIMIT, LimitedChannel
+from txserf._app.web.server import OUTPUT_HIGH_WATER_MARK, OUTPUT_LIMIT, LimitedChannel
 from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import Gap
 from txserf._support.log import Logger
@@ -278,5 +278,6 @@ class SSEBroadcaster:
         return event.public
 
     def _buffer_limit(self) -> int:
-        """Return a subscriber's share of OUTPUT_LIMIT. Half of it is left for other responses."""
-        return min(_MAX_BUFFER_SIZE, OUTPUT_LIMIT // 2 // max(1, len(self.subscribers)))
+        """Return a subscriber's share. Together, they must not make the server pause."""
+        for_events = OUTPUT_HIGH_WATER_MARK * 3 // 4
+        return min(_MAX_BUFFER_SIZE, for_events // max(1, len(self.subscribers)))
