@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -84,25 +85,31 @@ raise SystemExit(main())
 """
 
 
+def run_app(
+    folder: Path, app: str, *options: str, runner: list[str] = RUN
+) -> subprocess.CompletedProcess[str]:
+    (folder / "ops.py").write_text(app)
+    return run_python(folder, *runner, *OPTIONS, *options)
+
+
 @pytest.mark.parametrize("start", STARTS)
 def test_after_a_signal_a_busy_thread_is_abandoned(start: str, tmp_path: Path) -> None:
-    (tmp_path / "ops.py").write_text(APP.format(start=start, stop="terminate()"))
-    result = run_python(tmp_path, *RUN, *OPTIONS)
+    result = run_app(tmp_path, APP.format(start=start, stop="terminate()"))
     assert result.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM)
     assert result.stderr.count("abandoned threads") == 1
     assert "Traceback" not in result.stderr
 
 
 def test_until_the_drain_timeout_a_handler_can_wait_for_its_thread(tmp_path: Path) -> None:
-    (tmp_path / "ops.py").write_text(APP.format(start="join_while_stopping()", stop="None"))
-    result = run_python(tmp_path, *RUN, *OPTIONS, "--drain-timeout", "1000")
+    result = run_app(
+        tmp_path, APP.format(start="join_while_stopping()", stop="None"), "--drain-timeout", "1000"
+    )
     assert "joined: True" in result.stderr
 
 
 def test_a_slow_shutdown_trigger_without_a_thread_can_finish(tmp_path: Path) -> None:
     trigger = "stop_with_trigger(task.deferLater, reactor, 2.0, print, 'slept')"
-    (tmp_path / "ops.py").write_text(APP.format(start=trigger, stop="None"))
-    result = run_python(tmp_path, *RUN, *OPTIONS)
+    result = run_app(tmp_path, APP.format(start=trigger, stop="None"))
     assert "slept" in result.stderr
 
 
@@ -112,15 +119,15 @@ consumer = threading.Timer(2.5, print)
 reactor.addSystemEventTrigger("before", "shutdown", lambda: consumer.start() or consumer.join())
 """
     start = "terminate() or task.deferLater(reactor, 3.0, print, 'handled')"
-    (tmp_path / "ops.py").write_text(APP.format(start=start, stop="None") + consumer)
-    result = run_python(tmp_path, *RUN, *OPTIONS, "--drain-timeout", "1000")
+    result = run_app(
+        tmp_path, APP.format(start=start, stop="None") + consumer, "--drain-timeout", "1000"
+    )
     assert "] handled\n" in result.stderr
 
 
 def test_idle_threads_are_not_reported(tmp_path: Path) -> None:
     start = "asyncio.to_thread(work, forever=False)"
-    (tmp_path / "ops.py").write_text(APP.format(start=start, stop="terminate()"))
-    result = run_python(tmp_path, *RUN, *OPTIONS)
+    result = run_app(tmp_path, APP.format(start=start, stop="terminate()"))
     assert result.returncode == -signal.SIGTERM
     assert "abandoned" not in result.stderr
 
@@ -136,8 +143,7 @@ def test_idle_threads_are_not_reported(tmp_path: Path) -> None:
 def test_an_abandoned_thread_keeps_the_exit_code_and_leaves_no_pid_file(
     runner: list[str], start: str, stop: str, exit_code: int, tmp_path: Path
 ) -> None:
-    (tmp_path / "ops.py").write_text(APP.format(start=start, stop=stop))
-    result = run_python(tmp_path, *runner, *OPTIONS)
+    result = run_app(tmp_path, APP.format(start=start, stop=stop), runner=runner)
     assert result.returncode == exit_code
     assert (result.stdout + result.stderr).count("abandoned threads") == 1
     assert not (tmp_path / "twistd.pid").exists()
@@ -147,8 +153,7 @@ def test_an_abandoned_thread_keeps_the_exit_code_and_leaves_no_pid_file(
 def test_a_thread_of_the_application_does_not_hide_a_failed_start(
     runner: list[str], exit_code: int, tmp_path: Path
 ) -> None:
-    (tmp_path / "ops.py").write_text(WITHOUT_ROUTER)
-    result = run_python(tmp_path, *runner, *OPTIONS)
+    result = run_app(tmp_path, WITHOUT_ROUTER, runner=runner)
     assert result.returncode == exit_code
     assert "does not define router" in result.stderr
     assert "abandoned threads" in result.stderr

@@ -20,7 +20,7 @@ from twisted.python.threadpool import ThreadPool
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.processes import kill_all
-from txserf._support.text import shorten
+from txserf._support.text import short_list
 
 _log = Logger(namespace="txserf.service")
 
@@ -91,7 +91,7 @@ class ThreadWatchdog:
             waited = waited + _CHECK_INTERVAL if self._is_waiting() else 0.0
 
         self.has_expired = True
-        names = ", ".join(shorten(_thread_names())) or "a daemon thread"
+        names = short_list(_thread_names()) or "a daemon thread"
         message = "abandoned threads that did not end in time: {names}"
         if self._log_is_open:
             _log.warn(message, names=names)
