@@ -32,7 +32,7 @@ class ForcedExitTests(SynchronousTestCase):
 
         self.reactor = FakeReactor()
         self.parent = MultiService()
-        ForcedExitService(ThreadWatchdog(""), self.reactor, exit=self.exit).setServiceParent(
+        ForcedExitService(ThreadWatchdog(), self.reactor, exit=self.exit).setServiceParent(
             self.parent
         )
 

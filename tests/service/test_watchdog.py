@@ -77,6 +77,16 @@ thread.start()
 atexit.register(thread.join)
 """
 
+IN_DELETED_FOLDER = """
+import os, sys
+from twisted.scripts.twistd import run
+sys.path.remove("")
+os.mkdir("gone")
+os.chdir("gone")
+os.rmdir("../gone")
+run()
+"""
+
 SLOW_RESOLVER = """
 import socket, threading
 socket.getaddrinfo = lambda *_: threading.Event().wait()
@@ -157,6 +167,12 @@ def test_a_thread_of_the_application_does_not_hide_a_failed_start(
     assert result.returncode == exit_code
     assert "does not define router" in result.stderr
     assert "abandoned threads" in result.stderr
+
+
+def test_twistd_reports_a_deleted_working_directory(tmp_path: Path) -> None:
+    result = run_python(tmp_path, "-c", IN_DELETED_FOLDER, "-n", "txserf", "--embedded", "1")
+    assert "the working directory was deleted" in result.stderr
+    assert "Traceback" not in result.stderr
 
 
 def test_a_command_does_not_wait_for_the_resolver(tmp_path: Path) -> None:

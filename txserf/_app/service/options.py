@@ -68,7 +68,7 @@ class Options:
     @cached_property
     def watchdog(self) -> ThreadWatchdog:
         """Limits the wait for threads at the end, if txserf owns the process."""
-        return ThreadWatchdog(self.twistd.get("pidfile", ""))
+        return ThreadWatchdog()
 
     @hides_arguments
     def parseOptions(self, arguments: Sequence[str]) -> None:
@@ -111,6 +111,8 @@ class Options:
             raise ConfigError(f"cannot enter the working directory {directory}; use another one")
         self.config: Config = self.loader.load()
         self.watchdog.drain_timeout = self.config.drain_timeout
+        if self.twistd.get("pidfile"):
+            self.watchdog.pid_file = os.path.abspath(self.twistd["pidfile"])  # before --rundir
         self._check_log_format()
         self.http = self._parse_http_endpoint()
         if self.owns_process and self.config.app is not None:

@@ -39,17 +39,17 @@ class ThreadWatchdog:
 
     Its public methods are in the order in which a stop calls them.
 
-    :param pid_file: the pid file of ``twistd``, or an empty string.
+    :ivar pid_file: the absolute path of the pid file of ``twistd``, or an empty string.
     :ivar drain_timeout: seconds in which handlers may still wait for their threads.
     :ivar exit_code: the exit code that the process would have. Negative for a signal.
     :ivar has_expired: whether the watchdog is ending the process.
     """
 
-    def __init__(self, pid_file: str) -> None:
+    def __init__(self) -> None:
+        self.pid_file = ""
         self.drain_timeout = 0.0
         self.exit_code = 0
         self.has_expired = False
-        self._pid_file = pid_file and os.path.abspath(pid_file)  # before twistd's --rundir
         self._waits = [_JOIN, _PYTHON_EXIT]
         self._pool: ThreadPool | None = None
         self._counts_from = 0.0
@@ -74,7 +74,7 @@ class ThreadWatchdog:
     def start_failed(self, exit_code: int) -> None:
         """Watch the exit after a failed start, because ``--app`` may have started threads."""
         self.exit_code = exit_code
-        self._pid_file = ""  # it may belong to another process
+        self.pid_file = ""  # it may belong to another process
         self._waits = [_PYTHON_EXIT]  # the caller may still catch the error
         self._log_is_open = False
         if _thread_names():
@@ -111,7 +111,7 @@ class ThreadWatchdog:
     def _exit(self) -> None:
         kill_all()
         with contextlib.suppress(OSError):  # there is no pid file, or twistd has removed it
-            os.unlink(self._pid_file)
+            os.unlink(self.pid_file)
         output.flush_all()
 
         if self.exit_code >= 0:
