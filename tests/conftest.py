@@ -17,7 +17,6 @@ import pytest
 
 from tests.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
 from txserf import constant
-from txserf._app.service.watchdog import ThreadWatchdog
 
 if TYPE_CHECKING:
     from tests.web.browser import Browser
@@ -69,12 +68,6 @@ def check_shared_agents() -> Iterator[None]:
     # The test's own clusters are closed by now, so only the shared ones are left.
     restarted = restart_dead_agents()
     assert not restarted, "a shared agent died; see the captured stderr for its log"
-
-
-@pytest.fixture(autouse=True)
-def keep_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep a service that believes it owns this process from ending pytest."""
-    monkeypatch.setattr(ThreadWatchdog, "_start", lambda *_: None)
 
 
 @pytest.fixture

@@ -14,13 +14,12 @@ from typing import Any
 import attrs
 from click.shell_completion import ShellComplete
 from twisted.internet import asyncioreactor
-from twisted.scripts import twistd
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import case, new_folder
-from twisted import plugin
 from txserf._app.cli import runner
 from txserf._app.cli.main import PROGRAM, main
+from txserf._app.service import runner as service_runner
 
 
 class CommandLineCase(SynchronousTestCase):
@@ -42,11 +41,12 @@ class CommandLineCase(SynchronousTestCase):
         """Return a list that receives the options of each service instead of running it."""
         captured: list[dict[str, Any]] = []
 
-        def run_app(options: Any) -> None:
-            captured.append(attrs.asdict(options.subOptions.config, recurse=False))
+        def run_service(reactor: object, options: Any) -> int:
+            captured.append(attrs.asdict(options.config, recurse=False))
+            return 0
 
-        self.patch(twistd, "runApp", run_app)
-        self.patch(plugin, "getCache", None)  # a search for plugins would write to the installation
+        self.patch(service_runner, "run_service", run_service)
+        self.patch(service_runner, "limit_wait_for_threads", lambda: None)  # it would end the tests
         self.patch(asyncioreactor, "install", lambda loop: loop.close())
         self.patch(asyncio, "set_event_loop", lambda loop: None)
         return captured

@@ -29,7 +29,6 @@ class ServiceProcess(Waitable, ProcessProtocol):
         self.log = ""
         self.ended: Deferred[int | None] = Deferred()
         self.has_exited = False
-        self.killed_by: int | None = None
         self._partial_line = ""
         command = in_folder(folder, [sys.executable, "-m", "txserf", "run", *options])
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -48,7 +47,6 @@ class ServiceProcess(Waitable, ProcessProtocol):
     def processEnded(self, reason: Failure = connectionDone) -> None:
         assert isinstance(reason.value, (error.ProcessDone, error.ProcessTerminated))
         self.has_exited = True
-        self.killed_by = reason.value.signal
         if not self.ended.called:  # it was cancelled if the test ran out of time
             self.ended.callback(reason.value.exitCode)
         self.changed()

@@ -74,8 +74,7 @@ async def test_events_are_printed_across_a_restart_of_the_agent(
     await service.wait_for_line("user after")
 
     service.process.signalProcess("TERM")
-    await service.ended
-    assert "Server Shut Down" in service.log
+    assert await service.ended == 0
     assert "Traceback" not in service.log
 
 
@@ -282,8 +281,7 @@ async def test_a_second_signal_exits_immediately_and_kills_scripts(
     assert not service.has_exited
 
     service.process.signalProcess("INT")
-    await service.wait_for_exit()
-    assert service.killed_by == signal.SIGINT
+    assert await service.ended == 128 + signal.SIGINT
     assert "received SIGINT while stopping" in service.log
     pid = int((tmp_path / "pid").read_text())
     assert holds_in_time(lambda: not Path(f"/proc/{pid}").exists())
@@ -301,8 +299,7 @@ async def test_a_second_signal_interrupts_a_blocking_handler(
     await service.wait_for_log("Received SIGINT")
 
     service.process.signalProcess("TERM")
-    await service.wait_for_exit()
-    assert service.killed_by == signal.SIGTERM
+    assert await service.ended == 128 + signal.SIGTERM
 
 
 # -- systemd

@@ -84,7 +84,7 @@ class SignalTests(ReloadCase):
                 next(line for line in program.stderr if part in line)
                 program.send_signal(number)
             program.communicate()
-        self.assertEqual(program.returncode, -signal.SIGTERM)
+        self.assertEqual(program.returncode, 0)
 
     def test_sighup_terminates_only_if_the_terminal_is_closed(self) -> None:
         terminals = {0, 1, 2}

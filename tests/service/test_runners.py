@@ -40,19 +40,9 @@ service.setServiceParent(application)
 reactor.callLater(0, check)
 """
 
-FAILING = """
-import atexit
-from twisted.internet import reactor
-from txserf._app.service.signals import exit_with_failure
-
-atexit.register(print, "cleaned up")
-reactor.callWhenRunning(exit_with_failure, reactor)
-reactor.run()
-"""
-
 WITHOUT_POSIX = """
 import os, runpy, signal, sys
-import twisted.internet.asyncioreactor, twisted.scripts.twistd  # they know about Windows
+import twisted.application.app, twisted.internet.asyncioreactor  # they know about Windows
 
 sys.modules["fcntl"] = None
 del signal.SIGHUP, signal.SIGUSR1, signal.SIGPIPE, os.environb, os.fchmod, os.fchown
@@ -103,11 +93,6 @@ def test_in_an_application_the_service_changes_nothing_global(tmp_path: Path) ->
     assert result.returncode == 0
     assert "unchanged: True" in result.stdout
     assert "own SIGTERM: True" in result.stdout
-
-
-def test_a_failure_sets_the_exit_code_and_skips_no_cleanup(tmp_path: Path) -> None:
-    result = run_python(tmp_path, "-c", FAILING)
-    assert (result.returncode, result.stdout) == (1, "cleaned up\n")
 
 
 def test_the_demo_runs_without_posix(tmp_path: Path) -> None:

@@ -47,9 +47,7 @@ class MakeServiceTests(OptionsCase):
 
     def test_the_web_server_outlives_the_handlers(self) -> None:
         children = self.child_names("--handler", "true", "--http", "9100")
-        self.assertEqual(
-            children[:4], ["ForcedExitService", "Serf", "ClusterMonitor", "WebService"]
-        )
+        self.assertEqual(children[:3], ["Serf", "ClusterMonitor", "WebService"])
 
     def test_views_share_the_resync_but_not_the_serf_of_handlers(self) -> None:
         arguments = "--agent 127.0.0.1:1,127.0.0.1:2 --http 9100 --resync 2".split()
@@ -65,7 +63,7 @@ class MakeServiceTests(OptionsCase):
     def test_limits_and_state_reach_the_service(self) -> None:
         limits = "--concurrency 4 --handler-timeout 0 --drain-timeout 2.5 --state s".split()
         service = self.make_service("--handler", "true", *limits)
-        router_service = service.services[3]
+        router_service = service.services[2]
         self.assertEqual(router_service.concurrency, 4)
         self.assertIsNone(router_service.handler_timeout)
         self.assertEqual(router_service._drain_timeout, 2.5)

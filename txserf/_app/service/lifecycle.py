@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.error import CannotListenError
+from twisted.internet.error import CannotListenError, ReactorNotRunning
 from twisted.logger import ILogObserver
 
 from txserf._app.config.settings import ConfigError
-from txserf._app.service.signals import exit_with_failure
-from txserf._app.service.watchdog import ThreadWatchdog
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global, use_steady_clock
@@ -88,23 +85,20 @@ class StartError(SystemExit, Exception):
 
 class MainService(SequentialMultiService):
     """
-    The service of a process that runs nothing else. It sets the clock, the log and the exit code.
+    The service of a process that runs nothing else. It sets the clock and the log.
 
     :param make_observer: returns the log observer. None keeps the observer of ``twistd``.
     :param check_access: called after ``twistd`` has changed the user. It may raise `ConfigError`.
-    :param watchdog: limits the wait for threads at the end.
+    :ivar has_failed: whether the service has stopped the reactor, because a child cannot work.
     """
 
     def __init__(
-        self,
-        make_observer: Callable[[], ILogObserver] | None,
-        check_access: Callable[[], None],
-        watchdog: ThreadWatchdog,
+        self, make_observer: Callable[[], ILogObserver] | None, check_access: Callable[[], None]
     ) -> None:
         super().__init__()
+        self.has_failed = False
         self._make_observer = make_observer
         self._check_access = check_access
-        self._watchdog = watchdog
 
     def setServiceParent(self, parent: Any) -> None:
         """Add this service to an application, and set the application's log observer."""
@@ -115,10 +109,7 @@ class MainService(SequentialMultiService):
     def privilegedStartService(self) -> None:
         reactor = reactor_or_global()
         use_steady_clock(reactor)
-        reactor.addSystemEventTrigger("before", "shutdown", self._watchdog.stop_began)
-        # Added only during the shutdown, `_finish` follows the application's own triggers.
-        add_finish = partial(reactor.addSystemEventTrigger, "after", "shutdown", self._finish)
-        reactor.addSystemEventTrigger("during", "shutdown", add_finish)
+        reactor.addSystemEventTrigger("after", "shutdown", output.flush_all)
         with self._exit_on_error():
             super().privilegedStartService()
 
@@ -132,23 +123,12 @@ class MainService(SequentialMultiService):
         try:
             yield
         except (CannotListenError, ConfigError, OSError, SerfError) as error:
-            self._watchdog.start_failed(1)
             raise StartError(reason_text(error)) from None
 
-    def stopService(self) -> Deferred[None]:
-        """Stop the children, and then limit the wait for threads."""
-        reactor: Any = reactor_or_global()
-        stopped = super().stopService()
-        return stopped.addCallback(lambda _: self._watchdog.service_stopped(reactor.threadpool))
-
     def fail(self, reason: BaseException) -> None:
-        """End the process with exit code 1."""
+        """Stop the reactor."""
         super().fail(reason)
         if self.running:
-            self._watchdog.exit_code = 1
-            self._watchdog.stop_began()
-            exit_with_failure(reactor_or_global())
-
-    def _finish(self) -> None:
-        self._watchdog.wait_for_threads()
-        output.flush_all()
+            self.has_failed = True
+            with suppress(ReactorNotRunning):  # it is already stopping
+                reactor_or_global().stop()

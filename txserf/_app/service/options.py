@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from functools import cached_property
 from typing import Any
 
 import click
@@ -15,7 +14,6 @@ from twisted.python.usage import UsageError
 
 from txserf._app.config.loader import Config, ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError
-from txserf._app.service.watchdog import ThreadWatchdog
 from txserf._support.reactors import reactor_or_global
 from txserf._support.tracebacks import hides_arguments
 
@@ -65,11 +63,6 @@ class Options:
         is_twist = self.parent is not None and "fileLogObserverFactory" in self.parent
         return is_twist or bool(self.twistd)
 
-    @cached_property
-    def watchdog(self) -> ThreadWatchdog:
-        """Limits the wait for threads at the end, if txserf owns the process."""
-        return ThreadWatchdog()
-
     @hides_arguments
     def parseOptions(self, arguments: Sequence[str]) -> None:
         """
@@ -91,7 +84,6 @@ class Options:
             reason = str(error)
 
         if self.owns_process:
-            self.watchdog.start_failed(1)
             raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")
         raise UsageError(reason)
 
@@ -110,9 +102,6 @@ class Options:
             directory = os.path.abspath(rundir)
             raise ConfigError(f"cannot enter the working directory {directory}; use another one")
         self.config: Config = self.loader.load()
-        self.watchdog.drain_timeout = self.config.drain_timeout
-        if self.twistd.get("pidfile"):
-            self.watchdog.pid_file = os.path.abspath(self.twistd["pidfile"])  # before --rundir
         self._check_log_format()
         self.http = self._parse_http_endpoint()
         if self.owns_process and self.config.app is not None:

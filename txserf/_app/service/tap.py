@@ -20,7 +20,6 @@ from txserf._app.service.lifecycle import MainService, SequentialMultiService
 from txserf._app.service.log_observer import log_observer_factory
 from txserf._app.service.options import Options
 from txserf._app.service.reload import Reloader
-from txserf._app.service.signals import ForcedExitService
 from txserf._app.service.systemd import SystemdNotifier
 from txserf._app.service.templates import TemplateService
 from txserf._cluster.handlers.service import RouterService, call_on_failure
@@ -61,19 +60,15 @@ def makeService(options: Options) -> IService:
     Return the service for these options. Its children stop in reverse order.
 
     In your own application, the service changes nothing global. It leaves the signals, the log,
-    the reactor, systemd and the exit code to you.
+    the reactor and systemd to you.
     """
     stdout = BackgroundWriter(sys.__stdout__)
     service: SequentialMultiService
     if options.owns_process:
         make_observer = log_observer_factory(options, stdout)
-        service = MainService(make_observer, options.check_access, options.watchdog)
+        service = MainService(make_observer, options.check_access)
     else:
         service = SequentialMultiService()
-
-    uses_debugger = options.twistd.get("debug")  # Ctrl-C then opens the debugger
-    if options.owns_process and not uses_debugger:
-        ForcedExitService(options.watchdog).setServiceParent(service)
 
     write = partial(_write_line, stdout, service.fail)
     for child in _make_children(options, write, service.fail):

@@ -40,7 +40,7 @@ def run(**values: Any) -> int:
     Run scripts and Python functions when events arrive. Without any, show the members and all
     events.
     """
-    return _run_twistd(values)
+    return _run_service(values)
 
 
 @click.command(cls=_ServiceCommand, epilog=format_examples(_DEMO_EXAMPLES))
@@ -49,18 +49,17 @@ def demo(**values: Any) -> int:
     Run a small simulated cluster with a web page. You do not need Serf, and all options of run work
     too.
     """
-    return _run_twistd(values)
+    return _run_service(values)
 
 
-def _run_twistd(values: dict[str, Any]) -> int:
-    """Do what ``twistd -n txserf`` does, but without a pid file or a search for plugins."""
-    from twisted.application.service import ServiceMaker
-
-    # ServerOptions exists on every system, but mypy does not see it as exported.
-    from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-defined]
+def _run_service(values: dict[str, Any]) -> int:
+    """Run the service with the log of ``twistd -n txserf``, and return the exit code."""
+    from twisted.application.app import ServerOptions
 
     from txserf._app.config.settings import ConfigError
     from txserf._app.service.options import Options
+    from txserf._app.service.runner import limit_wait_for_threads, run_service
+    from txserf._support.reactors import reactor_or_global
 
     ctx = click.get_current_context()
     for name in ("output", "timeout"):
@@ -68,25 +67,22 @@ def _run_twistd(values: dict[str, Any]) -> int:
             ctx.fail(f"{ctx.info_name} has no --{name}")
 
     _install_asyncio_reactor()
+    reactor = reactor_or_global()
+    # Thread pools wait for their threads in this phase, so add this before --app can create one.
+    reactor.addSystemEventTrigger("during", "shutdown", limit_wait_for_threads)
 
-    twistd_options: Any = ServerOptions()
-    twistd_options["pidfile"] = ""  # on Windows, there is no such option
-    twistd_options.parseOptions(["--nodaemon", "--no_save"])
-
+    twistd_options = ServerOptions()
+    twistd_options["nodaemon"] = True
     options = Options(twistd_options, is_demo=ctx.command is demo)
     try:
         _apply_cluster_profile(values)
         options.load(values)
-    except ConfigError as error:
-        options.watchdog.start_failed(2)
-        raise click.UsageError(str(error)) from None
-
-    plugin = ServiceMaker("txserf", "txserf.service", description="", tapname="txserf")
-    twistd_options.loadedPlugins = {"txserf": plugin}
-    twistd_options.subCommand = "txserf"
-    twistd_options.subOptions = options
-    runApp(twistd_options)
-    return 0
+        return run_service(reactor, options)
+    except Exception as error:
+        limit_wait_for_threads()  # --app may have started some
+        if isinstance(error, ConfigError):
+            raise click.UsageError(str(error)) from None
+        raise
 
 
 def _install_asyncio_reactor() -> None:

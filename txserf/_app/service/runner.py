@@ -1,0 +1,106 @@
+"""Run the service for ``txserf run``, and end the process. ``twistd`` does that in its own way."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from types import FrameType
+from typing import NoReturn
+
+from twisted.application.service import Application
+from twisted.logger import ILogObserver, globalLogBeginner
+
+from txserf._app.service.lifecycle import MainService
+from txserf._app.service.options import Options
+from txserf._app.service.tap import makeService
+from txserf._support import output
+from txserf._support.log import Logger
+from txserf._support.processes import kill_all
+from txserf._support.reactors import IReactor
+
+_log = Logger(namespace="txserf.service")
+
+# Seconds for which the end of the process waits for threads.
+_THREAD_TIMEOUT = 5.0
+
+# Seconds in which a repeated signal is ignored. Programs such as timeout(1) send it twice.
+_DEBOUNCE_INTERVAL = 0.5
+
+_SignalHandler = Callable[[int, FrameType | None], object]
+
+
+def run_service(reactor: IReactor, options: Options) -> int:
+    """
+    Run the reactor until the service has stopped, and return the exit code.
+
+    :raises StartError: if the service cannot start.
+    """
+    service = makeService(options)
+    assert isinstance(service, MainService)
+    application = Application("txserf")
+    service.setServiceParent(application)
+    globalLogBeginner.beginLoggingTo([application.getComponent(ILogObserver)])
+
+    service.startService()
+    signals = StopSignals(lambda: bool(service.running))
+    reactor.callWhenRunning(signals.install)
+    reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
+    reactor.run()
+
+    if service.has_failed:
+        return 1
+    return 128 + signal.SIGINT if signals.first == signal.SIGINT else 0
+
+
+class StopSignals:
+    """
+    Leaves the first SIGINT or SIGTERM to the reactor. The next one ends the process immediately.
+
+    :param is_running: returns whether the service runs. If not, the first signal is enough.
+    :ivar first: the signal that has stopped the reactor, or None.
+    """
+
+    def __init__(self, is_running: Callable[[], bool]) -> None:
+        self.first: int | None = None
+        self._first_at = 0.0
+        self._is_running = is_running
+
+    def install(self) -> None:
+        """Wrap the handlers of the running reactor. An ignored signal stays ignored."""
+        for signum in (signal.SIGINT, signal.SIGTERM):
+            handler = signal.getsignal(signum)
+            if callable(handler):
+                signal.signal(signum, partial(self._received, handler))
+
+    def _received(self, handler: _SignalHandler, signum: int, frame: FrameType | None) -> None:
+        if self.first is None and self._is_running():
+            self.first = signum
+            self._first_at = time.monotonic()
+            handler(signum, frame)
+        elif signum != self.first or time.monotonic() > self._first_at + _DEBOUNCE_INTERVAL:
+            _exit_immediately(
+                f"received {signal.Signals(signum).name} while stopping", 128 + signum
+            )
+
+
+def limit_wait_for_threads() -> None:
+    """End the process soon if it still waits for a thread, which nobody can cancel."""
+    reason = f"threads did not end within {_THREAD_TIMEOUT:g} s"
+    timer = threading.Timer(_THREAD_TIMEOUT, _exit_immediately, [reason, 1])
+    timer.daemon = True
+    timer.start()
+    atexit.register(timer.cancel)  # exit functions run after the last thread, and may take longer
+
+
+def _exit_immediately(reason: str, exit_code: int) -> NoReturn:
+    try:
+        _log.critical("{reason}; exiting immediately", reason=reason)
+        kill_all()
+        output.flush_all()
+    finally:
+        os._exit(exit_code)
