@@ -21,7 +21,8 @@ def choose_reactor(loop: asyncio.AbstractEventLoop) -> object:
     if getattr(installed, "_asyncioEventloop", None) is loop:  # it has no public name
         return installed
     reactor = LoopReactor(loop)
-    if installed is None:  # libraries such as treq then also work on this loop
+    if installed is None:
+        # Otherwise the next import of the reactor, as in treq, would install one that never runs.
         installReactor(reactor)
         reactor.startRunning(installSignalHandlers=False)
     return reactor
