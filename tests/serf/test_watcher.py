@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import case
 from tests.serf.large_agent import LargeAgentCase
-from txserf import ClusterView, Host, MemberEvent, Router, Serf
+from txserf import ClusterView, Host, Router, Serf
 from txserf._core.serf.serf import parts_of
 from txserf._core.serf.watcher import Subscriber
 from txserf.embedded import EmbeddedCluster
@@ -78,32 +78,6 @@ class SharedPollTests(SynchronousTestCase):
         self.assertEqual(self.requests_within(seconds=20)["members"], 10)
         fast.stopService()
         self.assertEqual(self.requests_within(seconds=20)["members"], 2)
-
-    def test_settle_updates_views_and_routers_with_any_resync_in_the_usual_time(self) -> None:
-        view = ClusterView(self.serf, resync=3600)
-        view.startService()
-        failures: list[MemberEvent] = []
-        self.router.member_event("failed")(failures.append)
-        self.router.bind(self.serf, resync=600).startService()
-        self.cluster.settle(self.clock)
-
-        self.cluster.fail("n2")
-        self.cluster.settle(self.clock)
-        self.assertEqual(view.members["n2"].status, "failed")
-        self.assertEqual(len(failures), 1)
-        self.assertEqual(self.clock.seconds(), 10)
-
-        self.requests_within(seconds=0)
-        self.assertEqual(self.requests_within(seconds=20), {})
-
-    def test_settle_also_updates_a_view_beside_an_advertisement(self) -> None:
-        view = ClusterView(self.serf, resync=3600)
-        view.startService()
-        self.serf.advertise({"role": "web"})
-        self.cluster.settle(self.clock)
-        self.cluster.fail("n2")
-        self.cluster.settle(self.clock)
-        self.assertEqual(view.members["n2"].status, "failed")
 
     def test_nothing_is_polled_if_nobody_needs_the_members(self) -> None:
         view = ClusterView(self.serf)

@@ -6,7 +6,6 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable
-from functools import partial
 from threading import Lock
 from types import ModuleType
 from typing import Any, TypeAlias, Union, cast
@@ -84,10 +83,6 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
 def time_source(reactor: object | None) -> IReactorTime:
     """Return *reactor* or the global one; TypeError if it has no clock."""
     return IReactorTime(reactor_or_global(reactor))
-
-
-class MayRunEarly(partial[None]):
-    """Wraps the function of a timer, so that `EmbeddedCluster.settle` may call it sooner."""
 
 
 class ShutdownTrigger:

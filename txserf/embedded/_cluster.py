@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IListeningPort, IStreamClientEndpoint
 from twisted.internet.task import Clock
 
 from txserf._core.rpc.tags import TAGS_LIMIT, tags_fit
-from txserf._support.reactors import MayRunEarly, ReactorLike
+from txserf._support.reactors import ReactorLike
 from txserf._support.tracebacks import hides_arguments
 from txserf.embedded import _member_commands
 from txserf.embedded._agent import EmbeddedAgent
@@ -28,9 +28,6 @@ _FIRST_PORT = 7946
 # Seconds until all streams have reported a change. Agents coalesce events for up to three seconds.
 _REPORTING_DELAY = 4.0
 
-# Seconds between two polls in `settle`. Waiting for a long *resync* would let timeouts expire.
-_POLL_INTERVAL = 1.0
-
 # RFC 5737 reserves these networks for examples, so a program that connects to a member reaches
 # nobody. Larger clusters use the addresses again, with the next port.
 _NETWORKS = ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
@@ -40,15 +37,6 @@ _ADDRESSES = [host for network in _NETWORKS for host in ipaddress.IPv4Network(ne
 def _check_tags(name: str, tags: Mapping[str, str]) -> None:
     if not tags_fit(tags):
         raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
-
-
-def _hasten_polls(clock: Clock, deadline: float) -> None:
-    """Let every poll happen within a second, if that is before the deadline."""
-    soon = clock.seconds() + _POLL_INTERVAL
-    for call in clock.calls:
-        if isinstance(call.func, MayRunEarly) and soon < min(call.getTime(), deadline):
-            call.reset(_POLL_INTERVAL)
-    clock.calls.sort(key=lambda call: call.getTime())
 
 
 class EmbeddedCluster:
@@ -288,7 +276,7 @@ class EmbeddedCluster:
         streams and views know who has joined, left or failed. In a partition, it continues until
         the small side has failed its last peer.
 
-        In this time, views and routers read the members every second, whatever their *resync*.
+        A view or router with a longer *resync* notices a change only at its next poll.
 
         :param clock: the reactor of the cluster and of the program that you test.
         """
@@ -296,11 +284,9 @@ class EmbeddedCluster:
         detected_at = max(clock.seconds() + self.failure_detection, last_failure)
         deadline = detected_at + _REPORTING_DELAY
 
-        _hasten_polls(clock, deadline)
         while clock.calls and clock.calls[0].getTime() < deadline:
             delay = clock.calls[0].getTime() - clock.seconds()
             clock.advance(max(0.0, delay))
-            _hasten_polls(clock, deadline)
         clock.advance(deadline - clock.seconds())
 
     def close(self) -> Deferred[None]:

@@ -26,7 +26,6 @@ from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
-from txserf._support.reactors import MayRunEarly
 from txserf._support.reasons import reason_text
 from txserf._support.waiters import Waiters
 from txserf.errors import Closed, ConnectionLost, SerfError
@@ -307,7 +306,7 @@ class MemberWatcher:
         self._due_timer = None
         if time != math.inf:
             delay = max(0.0, time - self._serf.clock.seconds())
-            self._due_timer = self._serf.clock.callLater(delay, MayRunEarly(self.poll))
+            self._due_timer = self._serf.clock.callLater(delay, self.poll)
 
     def _stop_polling(self) -> None:
         """Interrupt `_run`, which then sees that it is no longer needed."""
