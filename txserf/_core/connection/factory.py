@@ -117,7 +117,8 @@ class SerfClientFactory(ReconnectingClientFactory):
     continueTrying: int  # 0 after `stopTrying`; it stays 1 if all hosts have failed
     clock: Any = None
     connector: Any = None  # stays None with ``endpoint.connect()``
-    _callID: IDelayedCall | None = None  # the timer of the next attempt
+
+    _retry_timer: IDelayedCall | None = None
 
     @hides_arguments
     def __init__(
@@ -204,9 +205,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _begin_attempt(self) -> None:
         self._attempt = _Attempt()
         self._final_error = None
-        if self._callID is not None:  # a subclass has connected before the end of the delay
-            self._callID.cancel()
-            self._callID = None
+        self._cancel_retry()  # a subclass may have connected before the end of the delay
 
     def startedConnecting(self, connector: IConnector) -> None:
         """Remember the connector, so that `stopTrying` can stop it."""
@@ -325,7 +324,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             message = "cannot connect to {reasons}; trying again in {delay} s"
             _log.warn(message, reasons=reasons, delay=round(delay, 1))
         self._final_error = None
-        self._callID = self._get_clock().callLater(delay, self._reconnect)
+        self._retry_timer = self._get_clock().callLater(delay, self._reconnect)
 
     def _choose_delay(self) -> float:
         """Return the seconds until the next attempt, or raise the reason to give up."""
@@ -352,8 +351,14 @@ class SerfClientFactory(ReconnectingClientFactory):
             self._policy.connection_lost(error, uptime)
 
     def _reconnect(self) -> None:
-        self._callID = None
-        self.connector.connect()
+        self._retry_timer = None
+        if self.continueTrying:  # Twisted's own ``stopTrying`` does not know our timer
+            self.connector.connect()
+
+    def _cancel_retry(self) -> None:
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+            self._retry_timer = None
 
     def resetDelay(self) -> None:
         """Reset the backoff. Unlike in Twisted, `stopTrying` still cancels a pending retry."""
@@ -398,6 +403,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def stopTrying(self) -> None:
         """Stop connecting. An existing connection stays; otherwise `when_connected` fails."""
         was_idle = self._connector_is_idle
+        self._cancel_retry()
         super().stopTrying()
         if was_idle:  # otherwise, `doStop` gives up when the attempt or its connection has ended
             self._give_up(Closed("closed before a connection was made"))
@@ -469,7 +475,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     @property
     def _is_busy(self) -> bool:
         """Whether the connector is connecting, connected, or waiting for its next attempt."""
-        return not self._connector_is_idle or self._callID is not None
+        return not self._connector_is_idle or self._retry_timer is not None
 
     @property
     def _is_dialling(self) -> bool:
@@ -485,7 +491,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         """Whether the factory is trying to connect, or is connected and would try after a loss."""
         if not self.continueTrying or not self._is_busy:
             return False
-        if self._attempt.opened_at is None or self._callID is not None:
+        if self._attempt.opened_at is None or self._retry_timer is not None:
             return True  # it is trying a host, or waiting for the next attempt
 
         # It has a connection. It reconnects after a loss, unless the program wants no retries.
