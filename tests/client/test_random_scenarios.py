@@ -7,6 +7,7 @@ A scenario is a list of steps. Each step names a method of `Scenario`, and a num
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -87,7 +88,7 @@ class Scenario:
         self.clock = Clock()
         self.host = Endpoint(clock=self.clock)
         self.client = Client(
-            [self.host], auto_reconnect=reconnect, reactor=self.clock, heartbeat=None
+            [self.host], auto_reconnect=reconnect, reactor=self.clock, heartbeat=math.inf
         )
         self.deferreds: list[Deferred[Any]] = []
         self.results: list[list[object]] = []

@@ -190,8 +190,8 @@ class HostTests(SynchronousTestCase):
 
     def test_invalid_fields_are_rejected_without_showing_a_key(self) -> None:
         invalid_values: dict[str, list[Any]] = {
-            "address": ["", "a b", None, b"a", "a:1", "[::1]", "::1%a;b", "a?AuthKey=s3cret", "1"],
-            "port": [0, 65536, "7373", True, None, "s3cret"],
+            "address": ["", "a b", b"a", "a:1", "[::1]", "::1%a;b", "a?AuthKey=s3cret", "1"],
+            "port": [0, 65536, "7373", True, "s3cret"],
             "auth_key": [b"s3cret", "s3cret\ud800"],
             "endpoint": ["tcp:a:s3cret"],
         }

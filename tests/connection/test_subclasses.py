@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import itertools
+import math
 import os
 from collections.abc import Callable
 from typing import Any
@@ -257,7 +258,7 @@ class AttributeTests(SynchronousTestCase):
         self.reactor.pump([2.0, 1.0, 0])
         self.assertTrue(agent.closed_by_client)
 
-        agent = self.connect(Watchful, heartbeat=None)
+        agent = self.connect(Watchful, heartbeat=math.inf)
         self.reactor.advance(1000)
         self.assertEqual(agent.read_requests(), [])
 

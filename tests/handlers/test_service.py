@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from itertools import permutations
 
 from twisted.application.service import MultiService
@@ -265,7 +266,7 @@ class LifecycleTests(RouterCase):
 
     def test_new_limits_apply_to_queued_events(self) -> None:
         pending = self.add_slow_handler()
-        service = self.bind(timeout=None)
+        service = self.bind(timeout=math.inf)
 
         self.send("a", "b", "c")
         service.handler_timeout = 1.0

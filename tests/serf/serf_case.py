@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 from typing import Any, TypeVar
 
@@ -26,7 +27,7 @@ class SerfCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.endpoint = Endpoint(clock=self.clock)
-        self.serf = Serf([self.endpoint], reactor=self.clock, timeout=10.0, heartbeat=None)
+        self.serf = Serf([self.endpoint], reactor=self.clock, timeout=10.0, heartbeat=math.inf)
         self.serf.factory.jitter = 0  # reconnect without a delay
         self.serf.startService()
         self.agent = self.endpoint.accept_and_handshake()

@@ -31,6 +31,7 @@ class ConstantTests(SynchronousTestCase):
     def test_a_changed_heartbeat_counts_unless_there_is_an_argument(self) -> None:
         for client_class in (Serf, Client, SerfClientFactory):
             self.assertEqual(self.seconds_until_heartbeat(client_class), 5, client_class)
+            self.assertEqual(self.seconds_until_heartbeat(client_class, heartbeat=None), 5)
             for seconds in (2.0, 30.0):
                 seen = self.seconds_until_heartbeat(client_class, heartbeat=seconds)
                 self.assertEqual(seen, seconds, client_class)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from twisted.internet.defer import CancelledError
 
 from tests.fakes import Agent, case
@@ -83,7 +85,7 @@ class OrderTests(SerfCase):
         self.failureResultOf(call, RpcError)
 
     def start_another_serf(self) -> Serf:
-        other = Serf([self.endpoint], reactor=self.clock, heartbeat=None)
+        other = Serf([self.endpoint], reactor=self.clock, heartbeat=math.inf)
         other.startService()
         self.accept_only_attempt()
         return other

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import signal
@@ -65,7 +66,7 @@ class MakeServiceTests(OptionsCase):
         service = self.make_service("--handler", "true", *limits)
         router_service = service.services[2]
         self.assertEqual(router_service.concurrency, 4)
-        self.assertIsNone(router_service.handler_timeout)
+        self.assertEqual(router_service.handler_timeout, math.inf)
         self.assertEqual(router_service._drain_timeout, 2.5)
         self.assertEqual(router_service._deduplicator._path, self.folder / "s")
 

@@ -24,6 +24,13 @@ def check_positive_seconds(value: object, name: str) -> float:
     raise InvalidRequest(f"{name} must be a number of seconds above 0, not {value!r}")
 
 
+def check_time_limit(value: object, name: str) -> float:
+    """Return a positive number, or ``math.inf`` for no limit; raise `InvalidRequest` otherwise."""
+    if value == math.inf:
+        return math.inf
+    return check_positive_seconds(value, name)
+
+
 def check_positive_int(value: Any, name: str) -> int:
     """Return an int of at least 1; raise `InvalidRequest` for anything else."""
     if isinstance(value, int) and not isinstance(value, bool) and value >= 1:

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Literal, overload
 
-from msgspec import UNSET, UnsetType
 from typing_extensions import Self
 
 from txserf._cluster.handlers import service as router_service
@@ -51,7 +50,7 @@ class RouterService(Wrapper[router_service.RouterService]):
     unreadable = ForwardedAttribute[int]()
     why_not_ready = ForwardedAttribute[str | None]()
     concurrency = ForwardedAttribute[int]()
-    handler_timeout = ForwardedAttribute[float | None]()
+    handler_timeout = ForwardedAttribute[float]()
     when_active = forward_and_wait(router_service.RouterService.when_active)
 
     def replace(self, routes: Routes) -> None:
@@ -81,8 +80,8 @@ class Serf(Wrapper[serf.Serf]):
         `constant.SERF_TIMEOUT`.
     :param connect_timeout: seconds to connect, and again for the handshake. The default is
         `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; None to check it only after a
-        timeout. The default is `constant.HEARTBEAT`.
+    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
+        after a timeout. The default is `constant.HEARTBEAT`.
     """
 
     @hides_arguments
@@ -91,9 +90,9 @@ class Serf(Wrapper[serf.Serf]):
         hosts: Hosts = None,
         *,
         auth_key: str | None = None,
-        timeout: float | UnsetType = UNSET,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
+        timeout: float | None = None,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
     ) -> None:
         twisted = serf.Serf(
             hosts,

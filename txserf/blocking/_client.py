@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from typing_extensions import Self
@@ -69,8 +68,8 @@ class Client(BaseClient):
         *,
         auth_key: str | None = None,
         auto_reconnect: bool = False,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
     ) -> None:
         create_session = partial(
             Session,

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Literal, overload
 
-from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred
 from typing_extensions import Self
 
@@ -60,7 +59,7 @@ class RouterService:
     unreadable = ForwardedAttribute[int]()
     why_not_ready = ForwardedAttribute[str | None]()
     concurrency = ForwardedAttribute[int]()
-    handler_timeout = ForwardedAttribute[float | None]()
+    handler_timeout = ForwardedAttribute[float]()
     when_active = forward_and_wait(router_service.RouterService.when_active)
 
     def replace(self, routes: Routes) -> None:
@@ -91,8 +90,8 @@ class Serf:
         `constant.SERF_TIMEOUT`.
     :param connect_timeout: seconds to connect, and again for the handshake. The default is
         `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; None to check it only after a
-        timeout. The default is `constant.HEARTBEAT`.
+    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
+        after a timeout. The default is `constant.HEARTBEAT`.
     :raises InvalidHostURL: if the host list is not valid.
     """
 
@@ -102,9 +101,9 @@ class Serf:
         hosts: Hosts = None,
         *,
         auth_key: str | None = None,
-        timeout: float | UnsetType = UNSET,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
+        timeout: float | None = None,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
     ) -> None:
         create = partial(
             serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat

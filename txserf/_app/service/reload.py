@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 from collections.abc import Callable
@@ -94,7 +95,7 @@ class Reloader(Service):
             self._templates.serf.factory.hosts = config.hosts  # views may have their own connection
 
         routes = config.router.routes()
-        self._router_service.handler_timeout = config.handler_timeout or None
+        self._router_service.handler_timeout = config.handler_timeout or math.inf
         self._router_service.replace(routes)
         self._router_service.concurrency = config.concurrency  # last, because it starts handlers
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import signal
 import sys
 from collections.abc import Callable
@@ -153,7 +154,7 @@ def _bind_router(
         any_node=config.any_node or config.embedded is not None,
         report_status=config.report_status,
         concurrency=config.concurrency,
-        timeout=config.handler_timeout or None,
+        timeout=config.handler_timeout or math.inf,
         drain=config.drain_timeout,
         resync=config.resync or "auto",
         state=config.state,

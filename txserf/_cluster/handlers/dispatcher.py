@@ -41,7 +41,7 @@ class Dispatcher:
         deduplicator: Deduplicator,
         *,
         concurrency: int,
-        timeout: float | None,
+        timeout: float,
         buffer: int,
         report_status: bool,
         observer: Observer,

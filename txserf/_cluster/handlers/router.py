@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, Generic, Literal, Protocol, cast, overload
 
-from msgspec import UNSET, UnsetType
 from typing_extensions import TypeVar
 
 from txserf import constant
@@ -22,7 +21,7 @@ from txserf._core.connection.state import NotStarted
 from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
 from txserf._core.serf.serf import Serf
-from txserf._support.checks import check_positive_int, check_positive_seconds
+from txserf._support.checks import check_positive_int, check_positive_seconds, check_time_limit
 from txserf._support.processes import require_posix
 from txserf.errors import InvalidRequest
 
@@ -234,9 +233,9 @@ class Router(Generic[T]):
         any_node: bool = False,
         report_status: bool = False,
         concurrency: int = 1,
-        timeout: float | UnsetType | None = UNSET,
-        drain: float | UnsetType = UNSET,
-        buffer: int | UnsetType = UNSET,
+        timeout: float | None = None,
+        drain: float | None = None,
+        buffer: int | None = None,
         resync: float | Literal["auto"] = "auto",
         state: str | os.PathLike[str] | None = None,
         observer: Observer | None = None,
@@ -256,7 +255,7 @@ class Router(Generic[T]):
             handled in order. Queries do not wait for events. For each handler of queries, this is
             the number of queries at the same time.
         :param timeout: seconds for each handler. After that it is cancelled, and a script is
-            killed. None: no limit. The default is `constant.HANDLER_TIMEOUT`.
+            killed. The default is `constant.HANDLER_TIMEOUT`.
         :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
             The default is `constant.DRAIN_TIMEOUT`.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in
@@ -272,16 +271,14 @@ class Router(Generic[T]):
             raise InvalidRequest(
                 "bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)"
             )
-        if timeout is UNSET:
+        if timeout is None:
             timeout = constant.HANDLER_TIMEOUT
-        if drain is UNSET:
+        if drain is None:
             drain = constant.DRAIN_TIMEOUT
-        if buffer is UNSET:
+        if buffer is None:
             buffer = constant.STREAM_BUFFER
         if resync != "auto":
             resync = check_positive_seconds(resync, "resync")
-        if timeout is not None:
-            timeout = check_positive_seconds(timeout, "timeout")
         if state is not None:
             state = Path(state)
 
@@ -291,8 +288,8 @@ class Router(Generic[T]):
             any_node=any_node,
             report_status=report_status,
             concurrency=check_positive_int(concurrency, "concurrency"),
-            timeout=timeout,
-            drain=check_positive_seconds(drain, "drain"),
+            timeout=check_time_limit(timeout, "timeout"),
+            drain=check_time_limit(drain, "drain"),
             buffer=check_positive_int(buffer, "buffer"),
             resync=resync,
             state=state,

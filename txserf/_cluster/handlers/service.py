@@ -43,7 +43,7 @@ class RouterService(Service):
         *,
         any_node: bool,
         concurrency: int,
-        timeout: float | None,
+        timeout: float,
         drain: float,
         buffer: int,
         report_status: bool,
@@ -259,12 +259,12 @@ class RouterService(Service):
         self._dispatcher.process_queues()
 
     @property
-    def handler_timeout(self) -> float | None:
-        """Seconds for each handler, or None for no limit. You can change it."""
+    def handler_timeout(self) -> float:
+        """Seconds for each handler, or ``math.inf`` for no limit. You can change it."""
         return self._dispatcher.timeout
 
     @handler_timeout.setter
-    def handler_timeout(self, timeout: float | None) -> None:
+    def handler_timeout(self, timeout: float) -> None:
         self._dispatcher.timeout = timeout
 
     @property

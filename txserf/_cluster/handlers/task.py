@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import types
 from collections.abc import Callable, Coroutine, Generator
 from inspect import iscoroutine
@@ -68,11 +69,11 @@ class HandlerTask:
         self._cancel_outcome: Outcome | None = None
         self._finished: Deferred[None] = Deferred()
 
-    async def run(self, timeout: float | None) -> tuple[Outcome, float]:
+    async def run(self, timeout: float) -> tuple[Outcome, float]:
         """
         Run the handler, and log its errors.
 
-        :param timeout: cancel the handler after this many seconds. None: no limit.
+        :param timeout: cancel the handler after this many seconds, unless it is ``math.inf``.
         :returns: the result, and the duration in seconds.
         """
         if isinstance(self.handler, ScriptHandler):
@@ -158,8 +159,8 @@ class HandlerTask:
             self._failure = result
         self._finished.callback(None)
 
-    async def _wait(self, timeout: float | None) -> None:
-        if timeout is None:
+    async def _wait(self, timeout: float) -> None:
+        if timeout == math.inf:
             await self._finished
             return
 

@@ -337,7 +337,8 @@ class ClusterView(Service):
         :param count: how many members must match, or a predicate that receives the list of those
             that match.
         :param status: as for `select`, like the tags.
-        :param timeout: seconds. None: no limit once the view is ready, see `when_ready`.
+        :param timeout: seconds. By default, there is no limit once the view is ready; see
+            `when_ready`.
         :returns: a Deferred of the list of members that match, which you can cancel. It fails with
             `RequestTimeout` after *timeout* seconds, with the errors of `when_ready`, and with an
             exception in a predicate.

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred, DeferredList
 
 from txserf import constant
@@ -233,8 +232,8 @@ class Client(BaseClient):
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param connect_timeout: seconds to connect, and again for the handshake. The default is
         `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; None to check it only after a
-        timeout. The default is `constant.HEARTBEAT`.
+    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
+        after a timeout. The default is `constant.HEARTBEAT`.
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 
@@ -246,8 +245,8 @@ class Client(BaseClient):
         auth_key: str | None = None,
         auto_reconnect: bool = False,
         reactor: ReactorLike | None = None,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
     ) -> None:
         self._session = Session(
             parse_hosts(hosts, auth_key=auth_key),
@@ -310,8 +309,8 @@ class Client(BaseClient):
         With ``auto_reconnect``, streams are opened again after a loss. Events in between are lost,
         and a warning is logged.
 
-        :param timeout: seconds for the first replies; None for no limit. It never ends an open
-            stream.
+        :param timeout: seconds for the first replies. By default, there is no limit. It never
+            ends an open stream.
         :returns: a Deferred of the first replies (`Responses`). It fires when the streams are
             stopped, or when a callback raises `StopReceiveData`. It fails with the errors of
             `request`.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IProtocol
@@ -41,7 +43,7 @@ class AdditionalConnections:
             auth_key=factory._assigned_key or host.auth_key,
             reactor=factory._get_clock(),
             connect_timeout=factory.connect_timeout,
-            heartbeat=None,
+            heartbeat=math.inf,
         )
         protocol._next_seq = factory._next_seq
         protocol._key_advice = factory._key_advice

@@ -24,7 +24,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import attrs
-from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
 from twisted.internet.protocol import ReconnectingClientFactory
@@ -101,11 +100,11 @@ class SerfClientFactory(ReconnectingClientFactory):
     """
 
     #: Seconds to connect, and again for the handshake. A host name gets three more for its lookup.
-    #: If unset, `constant.CONNECT_TIMEOUT`.
-    connect_timeout: float | UnsetType = UNSET
-    #: Seconds between two checks of the connection; None to check it only after a timeout.
-    #: If unset, `constant.HEARTBEAT`.
-    heartbeat: float | UnsetType | None = UNSET
+    #: If None, `constant.CONNECT_TIMEOUT`.
+    connect_timeout: float | None = None
+    #: Seconds between two checks of the connection; ``math.inf`` to check it only after a timeout.
+    #: If None, `constant.HEARTBEAT`.
+    heartbeat: float | None = None
 
     # Twisted's own attributes
     protocol: Callable[..., SerfProtocol] = SerfProtocol
@@ -127,13 +126,13 @@ class SerfClientFactory(ReconnectingClientFactory):
         *,
         auth_key: str | None = None,
         reactor: ReactorLike | None = None,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
     ) -> None:
         check_timeouts(connect_timeout, heartbeat)
-        if connect_timeout is not UNSET:
+        if connect_timeout is not None:
             self.connect_timeout = connect_timeout
-        if heartbeat is not UNSET:
+        if heartbeat is not None:
             self.heartbeat = heartbeat
 
         #: The agents to which the factory may connect, as a tuple of `Host`.

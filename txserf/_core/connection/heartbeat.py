@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 
-from msgspec import UnsetType
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
@@ -30,7 +30,7 @@ class Heartbeat:
     The regular check of one connection.
 
     :param abort: closes the connection with a reason.
-    :param interval: seconds between two checks; None to check only after `wake_up`.
+    :param interval: seconds between two checks; ``math.inf`` to check only after `wake_up`.
     :param timeout: seconds to wait for the answer to a ping.
     """
 
@@ -39,8 +39,8 @@ class Heartbeat:
         connection: Multiplexer,
         abort: Callable[[SerfError], None],
         clock: IReactorTime,
-        interval: float | UnsetType | None,
-        timeout: float | UnsetType,
+        interval: float | None,
+        timeout: float | None,
     ) -> None:
         self._connection = connection
         self._abort_connection = abort
@@ -53,7 +53,7 @@ class Heartbeat:
         """Check the connection at every interval, until it is closed."""
         while self._connection.is_open:
             interval = heartbeat_or_default(self._interval)
-            if interval:
+            if interval < math.inf:
                 self._sleep = deferLater(self._clock, interval)
             else:
                 self._sleep = Deferred()

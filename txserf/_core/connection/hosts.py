@@ -15,7 +15,6 @@ from typing import Any, TypeAlias
 from urllib.parse import unquote
 
 import attrs
-from msgspec import UNSET, UnsetType
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import (
@@ -74,15 +73,15 @@ class Host:
     @hides_arguments
     def __init__(
         self,
-        address: str | UnsetType = UNSET,
-        port: int | UnsetType = UNSET,
+        address: str | None = None,
+        port: int | None = None,
         auth_key: str | None = None,
         *,
         endpoint: IStreamClientEndpoint | None = None,
     ) -> None:
-        if address is UNSET:
+        if address is None:
             address = constant.DEFAULT_HOST
-        if port is UNSET:
+        if port is None:
             port = constant.DEFAULT_PORT
         self.__attrs_init__(address, port, auth_key, endpoint=endpoint)
 
@@ -210,8 +209,8 @@ def dialled_host(address: Any, auth_key: str | None) -> Host:
     """Return a `Host` for the address object of a program's own connector or endpoint."""
     name = _peer_name(address)
     return Host(
-        name if _is_address(name) else UNSET,  # Twisted also accepts "" and "0" for this machine
-        port_number(str(getattr(address, "port", ""))) or UNSET,
+        name if _is_address(name) else None,  # Twisted also accepts "" and "0" for this machine
+        port_number(str(getattr(address, "port", ""))) or None,
         auth_key,
         endpoint=_Destination(peer_label(address)),
     )

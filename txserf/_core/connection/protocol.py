@@ -15,7 +15,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from msgspec import UNSET, UnsetType
 from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, ITCPTransport, ITransport
@@ -75,8 +74,8 @@ class SerfProtocol(Protocol):
     :param reactor: measures time; the default is the global reactor.
     :param connect_timeout: seconds for the handshake, and for the answer to a heartbeat. The
         default is `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; None to check it only after a
-        timeout. The default is `constant.HEARTBEAT`.
+    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
+        after a timeout. The default is `constant.HEARTBEAT`.
     """
 
     transport: Any
@@ -89,8 +88,8 @@ class SerfProtocol(Protocol):
         host: str = "the agent",
         auth_key: str | None = None,
         reactor: ReactorLike | None = None,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
     ) -> None:
         check_timeouts(connect_timeout, heartbeat)
         #: The agent's host, as errors and log lines show it.
@@ -162,8 +161,8 @@ class SerfProtocol(Protocol):
         *,
         auth_key: str | None,
         reactor: ReactorLike | None,
-        connect_timeout: float | UnsetType,
-        heartbeat: float | UnsetType | None,
+        connect_timeout: float | None,
+        heartbeat: float | None,
         next_seq: Callable[[], int],
         key_advice: str,
     ) -> None:
@@ -172,9 +171,9 @@ class SerfProtocol(Protocol):
             self.auth_key = auth_key
         if self._reactor is None:
             self._reactor = reactor
-        if self._connect_timeout is UNSET:
+        if self._connect_timeout is None:
             self._connect_timeout = connect_timeout
-        if self._heartbeat_interval is UNSET:
+        if self._heartbeat_interval is None:
             self._heartbeat_interval = heartbeat
         self._next_seq = next_seq  # a request keeps its Seq when it moves to another connection
         self._key_advice = key_advice
@@ -235,7 +234,7 @@ class SerfProtocol(Protocol):
 
         :param command: the name of the :ref:`command <commands>` in Serf's RPC.
         :param arguments: the arguments, with Serf's own names.
-        :param timeout: seconds to wait for the reply; None for no limit.
+        :param timeout: seconds to wait for the reply. By default, there is no limit.
         :param on_record: called with every record (a dict) of ``stream``, ``monitor`` or ``query``.
             If it returns a Deferred or is a coroutine function, the next record waits. Beyond
             `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a

@@ -12,7 +12,6 @@ import math
 from collections.abc import Callable, Sequence
 from typing import NoReturn, TypeVar
 
-from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
@@ -65,13 +64,13 @@ class Session:
         *,
         reconnect: bool,
         reactor: ReactorLike | None = None,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
-        timeout: float | UnsetType = UNSET,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
+        timeout: float | None = None,
         report_state: Callable[[SerfState], None] = lambda state: None,
     ) -> None:
         self._report_state = report_state
-        self._timeout = timeout if timeout is UNSET else check_seconds(timeout, "timeout")
+        self._timeout = timeout if timeout is None else check_seconds(timeout, "timeout")
         self.factory = SerfClientFactory(
             hosts, reactor=reactor, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
@@ -113,7 +112,7 @@ class Session:
     @property
     def timeout(self) -> float:
         """Seconds for every wait that has no limit of its own."""
-        return constant.SERF_TIMEOUT if self._timeout is UNSET else self._timeout
+        return constant.SERF_TIMEOUT if self._timeout is None else self._timeout
 
     @property
     def last_failures(self) -> tuple[tuple[str, BaseException], ...]:

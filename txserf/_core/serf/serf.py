@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Literal, Protocol, TypeVar, overload
 
 import attrs
-from msgspec import UNSET, UnsetType
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, fail, gatherResults
 from twisted.internet.interfaces import IReactorTime
@@ -106,8 +105,8 @@ class Serf(Service):
         `constant.SERF_TIMEOUT`.
     :param connect_timeout: seconds to connect, and again for the handshake. The default is
         `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; None to check it only after a
-        timeout. The default is `constant.HEARTBEAT`.
+    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
+        after a timeout. The default is `constant.HEARTBEAT`.
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 
@@ -118,9 +117,9 @@ class Serf(Service):
         *,
         auth_key: str | None = None,
         reactor: ReactorLike | None = None,
-        timeout: float | UnsetType = UNSET,
-        connect_timeout: float | UnsetType = UNSET,
-        heartbeat: float | UnsetType | None = UNSET,
+        timeout: float | None = None,
+        connect_timeout: float | None = None,
+        heartbeat: float | None = None,
     ) -> None:
         self._state = SerfState.IDLE
         self._state_listeners = StateListeners()
