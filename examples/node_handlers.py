@@ -46,7 +46,7 @@ async def main(reactor: IReactorCore, script: str) -> None:
         print("finishing what has come", flush=True)
         return service.stopService()
 
-    async with txserf.Serf() as serf, serf.handling(handlers, timeout=300) as service:
+    async with txserf.Serf() as serf, serf.handling(handlers, handler_timeout=300) as service:
         reactor.addSystemEventTrigger("before", "shutdown", finish)
         print("waiting for events", flush=True)
         await Deferred()

@@ -57,7 +57,7 @@ class DuplicateTests(RouterCase):
             self.received.append(event)
             return Deferred()
 
-        service = self.bind(state=state, drain=0.5)
+        service = self.bind(state=state, drain_timeout=0.5)
 
         self.send("a")
         service.stopService()

@@ -59,7 +59,7 @@ class ReportStatusTests(RouterCase):
 
     def test_a_handler_that_the_stop_cancels_is_reported(self) -> None:
         self.router.query("deploy")(lambda query: Deferred())
-        service = self.bind(report_status=True, drain=1)
+        service = self.bind(report_status=True, drain_timeout=1)
         query = self.peer.query("deploy", nodes=["n1"], expect="all", timeout=60)
         self.advance(1)
 
@@ -70,7 +70,7 @@ class ReportStatusTests(RouterCase):
 
     def test_the_stop_waits_up_to_a_second_for_the_agent_to_take_that_report(self) -> None:
         self.router.query("deploy")(lambda query: Deferred())
-        service = self.bind(report_status=True, drain=1)
+        service = self.bind(report_status=True, drain_timeout=1)
         self.peer.query("deploy", nodes=["n1"], timeout=60).addErrback(lambda _: None)
         self.advance(1)
 

@@ -61,7 +61,7 @@ class LifecycleTests(RouterCase):
         cancelled: list[object] = []
         self.router.user_event()(lambda event: Deferred(cancelled.append))
         self.router.user_event()(self.received.append)
-        service = self.bind(drain=2.0)
+        service = self.bind(drain_timeout=2.0)
 
         self.send("a", "b")
         stopped = service.stopService()
@@ -95,7 +95,7 @@ class LifecycleTests(RouterCase):
         async def stop(event: UserEvent) -> None:
             await service.stopService()
 
-        service = self.bind(drain=2.0)
+        service = self.bind(drain_timeout=2.0)
 
         self.router.user_event("b")(self.received.append)
         service.replace(self.router.routes())
@@ -108,7 +108,7 @@ class LifecycleTests(RouterCase):
 
     def test_a_restart_while_draining_keeps_the_handlers_running(self) -> None:
         pending = self.add_slow_handler()
-        service = self.bind(drain=2.0)
+        service = self.bind(drain_timeout=2.0)
 
         self.send("a")
         stopped = service.stopService()
@@ -266,7 +266,7 @@ class LifecycleTests(RouterCase):
 
     def test_new_limits_apply_to_queued_events(self) -> None:
         pending = self.add_slow_handler()
-        service = self.bind(timeout=math.inf)
+        service = self.bind(handler_timeout=math.inf)
 
         self.send("a", "b", "c")
         service.handler_timeout = 1.0
@@ -345,7 +345,7 @@ class SharedHandlerTests(RouterCase):
             running.append(Deferred())
             return running[-1]
 
-        service = self.bind(drain=1.0)
+        service = self.bind(drain_timeout=1.0)
 
         for name in ("deploy", "rollback", "deploy"):
             self.query(name)

@@ -68,7 +68,7 @@ class OutcomeTests(RouterCase):
             return "which nobody asked for"
 
         observer = RecordingObserver()
-        service = self.bind(observer=observer, timeout=1.0)
+        service = self.bind(observer=observer, handler_timeout=1.0)
 
         self.send("a")
         self.advance(0.5)
@@ -105,7 +105,7 @@ class OutcomeTests(RouterCase):
             raise ZeroDivisionError
 
         self.router.user_event()(lambda event: None)
-        self.bind(timeout=1.0)
+        self.bind(handler_timeout=1.0)
 
         self.send("bad", "slow")
         self.advance(1.0)
@@ -137,7 +137,7 @@ class OutcomeTests(RouterCase):
             return b""
 
         observer = RecordingObserver()
-        self.bind(observer=observer, timeout=0.5)
+        self.bind(observer=observer, handler_timeout=0.5)
 
         result = Deferred.fromCoroutine(self.result_of(self.peer.query("q", timeout=2.0)))
         self.advance(1.0)
@@ -225,7 +225,7 @@ class UserErrorTests(RouterCase):
             deferred.errback(OSError("no route"))
 
         self.router.user_event()(lambda event: Deferred(cancel))
-        self.bind(timeout=0.5)
+        self.bind(handler_timeout=0.5)
 
         self.send("a")
         self.advance(1.0)

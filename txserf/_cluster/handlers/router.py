@@ -233,8 +233,8 @@ class Router(Generic[T]):
         any_node: bool = False,
         report_status: bool = False,
         concurrency: int = 1,
-        timeout: float | None = None,
-        drain: float | None = None,
+        handler_timeout: float | None = None,
+        drain_timeout: float | None = None,
         buffer: int | None = None,
         resync: float | Literal["auto"] = "auto",
         state: str | os.PathLike[str] | None = None,
@@ -254,10 +254,10 @@ class Router(Generic[T]):
         :param concurrency: how many events may be handled at the same time. With 1, they are
             handled in order. Queries do not wait for events. For each handler of queries, this is
             the number of queries at the same time.
-        :param timeout: seconds for each handler. After that it is cancelled, and a script is
-            killed. The default is `constant.HANDLER_TIMEOUT`.
-        :param drain: seconds in which ``stopService()`` may finish the events that have arrived.
-            The default is `constant.DRAIN_TIMEOUT`.
+        :param handler_timeout: seconds for each handler. After that it is cancelled, and a script
+            is killed. The default is `constant.HANDLER_TIMEOUT`.
+        :param drain_timeout: seconds in which ``stopService()`` may finish the events that have
+            arrived. The default is `constant.DRAIN_TIMEOUT`.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in
             ``dropped``. The default is `constant.STREAM_BUFFER`.
         :param resync: seconds after which all members are read again, as for `ClusterView`.
@@ -271,10 +271,10 @@ class Router(Generic[T]):
             raise InvalidRequest(
                 "bind: serf must be a txserf.Serf; otherwise, use serf.handling(router)"
             )
-        if timeout is None:
-            timeout = constant.HANDLER_TIMEOUT
-        if drain is None:
-            drain = constant.DRAIN_TIMEOUT
+        if handler_timeout is None:
+            handler_timeout = constant.HANDLER_TIMEOUT
+        if drain_timeout is None:
+            drain_timeout = constant.DRAIN_TIMEOUT
         if buffer is None:
             buffer = constant.STREAM_BUFFER
         if resync != "auto":
@@ -288,8 +288,8 @@ class Router(Generic[T]):
             any_node=any_node,
             report_status=report_status,
             concurrency=check_positive_int(concurrency, "concurrency"),
-            timeout=check_time_limit(timeout, "timeout"),
-            drain=check_time_limit(drain, "drain"),
+            timeout=check_time_limit(handler_timeout, "handler_timeout"),
+            drain=check_time_limit(drain_timeout, "drain_timeout"),
             buffer=check_positive_int(buffer, "buffer"),
             resync=resync,
             state=state,

@@ -25,6 +25,7 @@ from txserf._core.serf.durable_stream import DurableStream
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
 from txserf._support.callbacks import close_at_exit
+from txserf._support.checks import check_positive_int, check_time_limit
 from txserf._support.log import Logger
 from txserf._support.reasons import reason_text
 from txserf._support.waiters import Waiters, shield
@@ -165,7 +166,7 @@ class RouterService(Service):
         """
         Stop following the events, and finish those that have arrived.
 
-        After *drain* seconds (see `Router.bind`), running handlers are cancelled, and waiting
+        After the *drain_timeout* of `Router.bind`, running handlers are cancelled, and waiting
         events are dropped. The `Serf` stays open.
 
         :returns: a Deferred that fires when the service has stopped. Cancelling it does not affect
@@ -255,7 +256,7 @@ class RouterService(Service):
 
     @concurrency.setter
     def concurrency(self, concurrency: int) -> None:
-        self._dispatcher.concurrency = concurrency
+        self._dispatcher.concurrency = check_positive_int(concurrency, "concurrency")
         self._dispatcher.process_queues()
 
     @property
@@ -265,7 +266,7 @@ class RouterService(Service):
 
     @handler_timeout.setter
     def handler_timeout(self, timeout: float) -> None:
-        self._dispatcher.timeout = timeout
+        self._dispatcher.timeout = check_time_limit(timeout, "handler_timeout")
 
     @property
     def observer(self) -> Observer:
