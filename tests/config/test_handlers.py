@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.fakes import case, new_folder
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import ConfigError
+from txserf._cluster.handlers.router import routes_of
 from txserf._core.rpc.model import UserEvent
 
 APP = """
@@ -47,7 +48,7 @@ class AppCase(SynchronousTestCase):
     def labels(self, *specs: str, app: str | None = None) -> list[str]:
         """Return the labels of the handlers for the event ``deploy``."""
         router = ConfigLoader({"handler": specs, "app": app}, str(self.folder)).load().router
-        return [handler.label for handler in router.routes().handlers(UserEvent("deploy"))]
+        return [handler.label for handler in routes_of(router).handlers(UserEvent("deploy"))]
 
 
 class HandlerTests(AppCase):

@@ -9,6 +9,8 @@ from twisted.internet.task import Clock
 
 from tests.fakes import Endpoint
 from txserf import InvalidRequest, Router, Serf
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import replace_routes
 from txserf.embedded import EmbeddedCluster
 
 ADVICE = r"local agent.*any_node=True \(--any-node\)"
@@ -36,7 +38,7 @@ def test_scripts_and_query_handlers_need_any_node(
     with pytest.raises(InvalidRequest, match=ADVICE):
         router.bind(two_hosts)
     with pytest.raises(InvalidRequest, match=ADVICE):
-        service.replace(router.routes())
+        replace_routes(service, routes_of(router))
     router.bind(two_hosts, any_node=True)
     assert router.serf is two_hosts
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.fakes import Endpoint, case
 from tests.handlers.router_case import RouterCase
 from txserf import Host, InvalidRequest, MemberEvent, Serf
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import replace_routes
 from txserf.embedded import EmbeddedCluster
 
 
@@ -62,7 +64,7 @@ class MembershipTests(RouterCase):
         self.cluster.add("n3")
         self.advance(2)
         changes = self.record()
-        service.replace(self.router.routes())
+        replace_routes(service, routes_of(self.router))
         self.cluster.fail("n2")
         self.advance(5)
         self.assertEqual(changes, ["failed n2"])

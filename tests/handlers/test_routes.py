@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from txserf import MemberEvent, Router, UserEvent
+from txserf._cluster.handlers.router import routes_of
 from txserf._core.rpc.model import Event
 
 
@@ -14,7 +15,7 @@ def two(event: Event) -> None: ...
 
 class MatchingTests(SynchronousTestCase):
     def matched(self, router: Router, event: Event) -> list[object]:
-        return [handler.label.rpartition(".")[2] for handler in router.routes().handlers(event)]
+        return [handler.label.rpartition(".")[2] for handler in routes_of(router).handlers(event)]
 
     def test_wildcards_match_any_character(self) -> None:
         router = Router()

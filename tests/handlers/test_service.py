@@ -25,7 +25,8 @@ from txserf import (
     SerfState,
     UserEvent,
 )
-from txserf._cluster.handlers.service import call_on_failure
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import call_on_failure, replace_routes
 
 
 class LifecycleTests(RouterCase):
@@ -98,7 +99,7 @@ class LifecycleTests(RouterCase):
         service = self.bind(drain_timeout=2.0)
 
         self.router.user_event("b")(self.received.append)
-        service.replace(self.router.routes())
+        replace_routes(service, routes_of(self.router))
         self.advance(0.5)
         self.send("b", "a")
         self.advance(2.5)
@@ -298,7 +299,7 @@ class LifecycleTests(RouterCase):
         self.send("a", "b")
         other = Router()
         other.user_event("b", "c")(self.received.append)
-        service.replace(other.routes())
+        replace_routes(service, routes_of(other))
         pending[0].callback(None)
         self.send("c")
         self.assertEqual(self.received_names(), ["a", "old a", "b", "c"])

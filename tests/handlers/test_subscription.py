@@ -7,7 +7,9 @@ from typing import Any
 from tests.fakes import case
 from tests.handlers.router_case import RouterCase
 from txserf import EventStream, Router, Serf
+from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.routes import Routes
+from txserf._cluster.handlers.service import replace_routes
 from txserf.embedded import EmbeddedCluster
 
 
@@ -29,40 +31,40 @@ class SubscriptionTests(RouterCase):
         router = Router()
         router.user_event(*names)(self.received.append)
         router.query("load")(self.received.append)
-        return router.routes()
+        return routes_of(router)
 
     def test_the_filter_follows_the_routes(self) -> None:
         self.router.member_event()(self.received.append)
         service = self.bind()
         self.assertEqual(self.open_filters(), [])
 
-        service.replace(self.routes_for("b", "a"))
+        replace_routes(service, self.routes_for("b", "a"))
         self.assertEqual(self.open_filters(), ["user:a,user:b,query:load"])
 
         for name in ("deploy-*", "a,member-join", ""):  # agents cannot select these
             with case(name):
-                service.replace(self.routes_for("a", name))
+                replace_routes(service, self.routes_for("a", name))
                 self.assertEqual(self.open_filters(), ["user,query:load"])
 
         self.router.any(self.received.append)
-        service.replace(self.router.routes())
+        replace_routes(service, routes_of(self.router))
         self.assertEqual(self.open_filters(), ["user,query"])
 
-        service.replace(Router().routes())
+        replace_routes(service, routes_of(Router()))
         self.assertEqual(self.open_filters(), [])
 
     def test_reloads_lose_no_event_and_repeat_none(self) -> None:
         # With a single node, a repeated user event would count as a new one.
         serf = Serf(EmbeddedCluster(self.clock).endpoints(), reactor=self.clock)
         service = self.bind(serf)
-        service.replace(self.routes_for("deploy"))
+        replace_routes(service, self.routes_for("deploy"))
         self.advance(0.1)
 
         for number in range(40):
             serf.event("deploy", str(number))
             serf.query("load", str(number))
             if number in (1, 2, 20):
-                service.replace(self.routes_for("deploy", f"other{number}"))
+                replace_routes(service, self.routes_for("deploy", f"other{number}"))
                 self.assertIsNone(service.why_not_ready)
             self.advance(0.1)
         for name in ("deploy", "load"):
@@ -74,7 +76,7 @@ class SubscriptionTests(RouterCase):
         self.router.query("load")(self.received.append)
         service = self.bind()
         self.send("connects the peer")
-        service.replace(self.routes_for("deploy"))
+        replace_routes(service, self.routes_for("deploy"))
         self.serf.query("load", timeout=1)
         self.query("load")
         self.assertEqual([event.ltime for event in self.received], [1, 1])
@@ -83,6 +85,6 @@ class SubscriptionTests(RouterCase):
         service = self.bind()
         self.serf.close()
         self.advance(0.1)
-        service.replace(self.routes_for("a"))
+        replace_routes(service, self.routes_for("a"))
         self.serf.startService()
         self.assertEqual(self.open_filters(), ["user:a,query:load"])

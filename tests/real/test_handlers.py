@@ -19,6 +19,8 @@ from tests.conftest import ControlTime
 from tests.in_reactor import in_reactor, reactor
 from tests.real.routers import EventRecorder, NewHarness
 from txserf import constant
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import replace_routes
 from txserf.handlers import Outcome
 
 # -- losses
@@ -62,7 +64,7 @@ async def test_a_reload_keeps_an_event_that_a_script_of_the_agent_holds_back(
         await harness.serf.event("deploy")
         for harness in harnesses:
             harness.router.user_event("other")(recorder)
-            harness.service.replace(harness.router.routes())
+            replace_routes(harness.service, routes_of(harness.router))
         await harness.serf.event("end")
         events = await recorder.wait_for(8)
         assert sorted(event.name for event in events) == ["deploy"] * 4 + ["end"] * 4

@@ -21,6 +21,7 @@ from txserf import constant
 from txserf._app.config import settings
 from txserf._app.config.settings import ConfigError
 from txserf._app.service.options import Options
+from txserf._cluster.handlers.router import routes_of
 from txserf._core.rpc.model import UserEvent
 
 PACKAGE = Path(txserf.__file__).parent
@@ -40,12 +41,12 @@ class OptionsTests(OptionsCase):
 
     def test_handlers_keep_their_order(self) -> None:
         router = self.load_options("--handler", "user:a=one", "--handler", "two").config.router
-        self.assertEqual(router.routes().scripts, ["one", "two"])
+        self.assertEqual(routes_of(router).scripts, ["one", "two"])
 
     def test_script_rpc_auth_applies_to_all_scripts(self) -> None:
         def rpc_auth_flags(*arguments: str) -> list[bool]:
             router = self.load_options("--handler", "one", *arguments).config.router
-            handlers: Any = router.routes().handlers(UserEvent("x"))
+            handlers: Any = routes_of(router).handlers(UserEvent("x"))
             return [handler.rpc_auth for handler in handlers]
 
         self.assertEqual(rpc_auth_flags(), [False])
@@ -92,7 +93,7 @@ class OptionsTests(OptionsCase):
         )
         self.addCleanup(sys.modules.pop, "txserf_test_local")
         router = self.load_options("--app", "txserf_test_local:router").config.router
-        self.assertEqual(len(router.routes().handlers(UserEvent("x"))), 1)
+        self.assertEqual(len(routes_of(router).handlers(UserEvent("x"))), 1)
 
     def test_an_application_may_change_the_constant_behind_an_option(self) -> None:
         self.addCleanup(setattr, constant, "HANDLER_TIMEOUT", constant.HANDLER_TIMEOUT)

@@ -11,8 +11,7 @@ from typing import Any, Literal, overload
 from typing_extensions import Self
 
 from txserf._cluster.handlers import service as router_service
-from txserf._cluster.handlers.router import Router
-from txserf._cluster.handlers.routes import Routes
+from txserf._cluster.handlers.router import Router, attach, routes_of
 from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, MemberEvent, UserEvent
@@ -52,10 +51,6 @@ class RouterService(Wrapper[router_service.RouterService]):
     concurrency = ForwardedAttribute[int]()
     handler_timeout = ForwardedAttribute[float]()
     when_active = forward_and_wait(router_service.RouterService.when_active)
-
-    def replace(self, routes: Routes) -> None:
-        """Use the handlers of ``router.routes()`` from now on, also for the events that wait."""
-        self._twisted.replace(routes.with_wrapper(wrap_callback))
 
 
 class Serf(Wrapper[serf.Serf]):
@@ -240,8 +235,9 @@ class Serf(Wrapper[serf.Serf]):
         They run in the context of the caller, and ``router.serf`` is a ``txserf.aio.Serf``.
         """
         service = RouterService(router.bind(self._target(), **options))
-        service.replace(router.routes())
-        router.serf = self
+        routes = routes_of(router).with_wrapper(wrap_callback)
+        router_service.replace_routes(service._twisted, routes)
+        attach(router, self)
 
         service._twisted.startService()
         try:

@@ -11,8 +11,7 @@ from twisted.internet.defer import Deferred
 from typing_extensions import Self
 
 from txserf._cluster.handlers import service as router_service
-from txserf._cluster.handlers.router import Router
-from txserf._cluster.handlers.routes import Routes
+from txserf._cluster.handlers.router import Router, attach, routes_of
 from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, MemberEvent, QueryResult, UserEvent
@@ -49,9 +48,8 @@ class Advertisement:
 class RouterService:
     """The running handlers of `Serf.handling`, like `txserf.handlers.RouterService`."""
 
-    def __init__(self, target: router_service.RouterService, workers: WorkerPool) -> None:
+    def __init__(self, target: router_service.RouterService) -> None:
         self._proxy = proxy_of(target)
-        self._workers = workers
 
     queued = ForwardedAttribute[int]()
     in_progress = ForwardedAttribute[int]()
@@ -61,11 +59,6 @@ class RouterService:
     concurrency = ForwardedAttribute[int]()
     handler_timeout = ForwardedAttribute[float]()
     when_active = forward_and_wait(router_service.RouterService.when_active)
-
-    def replace(self, routes: Routes) -> None:
-        """Use the handlers of ``router.routes()`` from now on, also for the events that wait."""
-        routes = routes.with_wrapper(partial(wrap_in_worker, self._workers))
-        self._proxy.call(lambda target: target.replace(routes))
 
 
 class Serf:
@@ -304,20 +297,21 @@ class Serf:
         :raises InvalidRequest: for an invalid option, and if a handler is a coroutine function.
         """
         workers = WorkerPool()
+        routes = routes_of(router).with_wrapper(partial(wrap_in_worker, workers))
 
         def bind(target: serf.Serf) -> RouterService:
             service = router.bind(target, **options)
+            router_service.replace_routes(service, routes)
             self._close_at_exit(target)
             # The handlers run in worker threads, which must not call the Twisted `Serf`.
-            router.serf = self
-            return RouterService(service, workers)
+            attach(router, self)
+            return RouterService(service)
 
         def stop(service: router_service.RouterService) -> Deferred[None]:
             workers.close()
             return service.stopService()
 
         service = self._proxy.call(bind)
-        service.replace(router.routes())
         self.when_connected()
         try:
             service._proxy.call(router_service.RouterService.startService)

@@ -9,7 +9,7 @@ from importlib import import_module
 from types import ModuleType
 
 from txserf._app.config.settings import ConfigError
-from txserf._cluster.handlers.router import Router
+from txserf._cluster.handlers.router import Router, routes_of
 from txserf._cluster.handlers.scripts import check_executable
 from txserf.errors import InvalidRequest
 
@@ -31,7 +31,7 @@ def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_au
         except InvalidRequest as error:
             raise ConfigError(f"--{error}") from None
 
-    for command in router.routes().scripts:
+    for command in routes_of(router).scripts:
         try:
             check_executable(command, rundir)
         except InvalidRequest as error:

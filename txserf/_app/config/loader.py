@@ -12,7 +12,7 @@ import attrs
 from txserf._app.config import handlers, settings, templates
 from txserf._app.config.agents import read_agents, read_key
 from txserf._app.config.settings import SETTINGS, AccessDenied, ConfigError
-from txserf._cluster.handlers.router import Router
+from txserf._cluster.handlers.router import Router, routes_of
 from txserf._core.connection.hosts import Host
 from txserf._core.rpc.codec import as_bytes
 from txserf._support.files import special_file_type
@@ -152,7 +152,7 @@ class ConfigLoader:
         )
         if not config.any_node:
             try:
-                router.routes().require_one_node(config.hosts)
+                routes_of(router).require_one_node(config.hosts)
             except InvalidRequest as error:
                 raise ConfigError(str(error)) from None
         return router

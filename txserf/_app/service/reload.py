@@ -16,7 +16,8 @@ from txserf._app.config.loader import Config
 from txserf._app.config.settings import ConfigError
 from txserf._app.service.options import Options
 from txserf._app.service.templates import TemplateService
-from txserf._cluster.handlers.service import RouterService
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import RouterService, replace_routes
 from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global
@@ -94,9 +95,9 @@ class Reloader(Service):
             self._serf.factory.hosts = config.hosts
             self._templates.serf.factory.hosts = config.hosts  # views may have their own connection
 
-        routes = config.router.routes()
+        routes = routes_of(config.router)
         self._router_service.handler_timeout = config.handler_timeout or math.inf
-        self._router_service.replace(routes)
+        replace_routes(self._router_service, routes)
         self._router_service.concurrency = config.concurrency  # last, because it starts handlers
 
         for warning in config.warnings:

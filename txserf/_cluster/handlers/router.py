@@ -6,7 +6,7 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any, Generic, Literal, Protocol, cast, overload
+from typing import Any, Generic, Literal, Protocol, overload
 
 from typing_extensions import TypeVar
 
@@ -99,12 +99,6 @@ class Router(Generic[T]):
                 "the router has no connection yet; call router.bind(serf), or use 'txserf run'"
             )
         return self._serf
-
-    @serf.setter
-    def serf(self, serf: T) -> None:
-        self._serf = serf
-        for router in self._included:
-            router.serf = serf
 
     def user_event(self, *names: str) -> Callable[[UserHandler], UserHandler]:
         """
@@ -217,14 +211,10 @@ class Router(Generic[T]):
 
     def include(self, other: Router) -> None:
         """Add all handlers of another router, in the same order."""
-        self._routes.extend(other.routes())
+        self._routes.extend(other._routes)
         self._included.append(other)
         if self._serf is not None:
-            other.serf = self._serf
-
-    def routes(self) -> Routes:
-        """Return the current handlers, for ``RouterService.replace()``."""
-        return Routes(self._routes)
+            attach(other, self._serf)
 
     def bind(
         self,
@@ -243,7 +233,7 @@ class Router(Generic[T]):
         """
         Return a service that runs these handlers for the events of a cluster.
 
-        If you add handlers later, call its ``replace(router.routes())``.
+        It does not run handlers that you add later.
 
         :param serf: the connection to the agent. If it is not running yet, the service starts it,
             but never closes it.
@@ -284,7 +274,7 @@ class Router(Generic[T]):
 
         service = RouterService(
             serf,
-            self.routes(),
+            routes_of(self),
             any_node=any_node,
             report_status=report_status,
             concurrency=check_positive_int(concurrency, "concurrency"),
@@ -295,7 +285,7 @@ class Router(Generic[T]):
             state=state,
             observer=observer or Observer(),
         )
-        self.serf = cast(T, serf)
+        attach(self, serf)
         return service
 
     def _make_decorator(self, method: str, type: str, names: tuple[str, ...]) -> Callable[[_F], _F]:
@@ -316,6 +306,18 @@ class Router(Generic[T]):
             return function
 
         return decorate
+
+
+def routes_of(router: Router) -> Routes:
+    """Return the current handlers of a router."""
+    return Routes(router._routes)
+
+
+def attach(router: Router, serf: object) -> None:
+    """Set `Router.serf`, also for the included routers."""
+    router._serf = serf
+    for included in router._included:
+        attach(included, serf)
 
 
 def _make_handler(

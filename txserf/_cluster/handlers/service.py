@@ -228,23 +228,6 @@ class RouterService(Service):
 
     # -- settings
 
-    def replace(self, routes: Routes) -> None:
-        """
-        Use other handlers from now on, also for the events that wait.
-
-        Events that both the old and the new handlers select are neither lost nor repeated. Others
-        arrive as soon as `when_active` fires.
-
-        :param routes: the new handlers, from ``router.routes()``.
-        :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
-        """
-        self._check_routes(routes)
-        if not self._dispatcher.routes.has_event_handlers:
-            self._tracker = MemberTracker()  # the service has not followed the members so far
-        self._dispatcher.routes = routes
-        if self.running:
-            self._subscribe()
-
     def _check_routes(self, routes: Routes) -> None:
         if not self._any_node:
             routes.require_one_node(self._serf.hosts)
@@ -339,6 +322,23 @@ class RouterService(Service):
 
         waiting = Deferred.fromCoroutine(wait())
         return self._parts.session.add_timeout(waiting, timeout, f"{self!r}: not subscribed")
+
+
+def replace_routes(service: RouterService, routes: Routes) -> None:
+    """
+    Let a service use other handlers from now on, also for the events that wait.
+
+    Events that both the old and the new handlers select are neither lost nor repeated. Others
+    arrive as soon as `RouterService.when_active` fires.
+
+    :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
+    """
+    service._check_routes(routes)
+    if not service._dispatcher.routes.has_event_handlers:
+        service._tracker = MemberTracker()  # the service has not followed the members so far
+    service._dispatcher.routes = routes
+    if service.running:
+        service._subscribe()
 
 
 def call_on_failure(service: RouterService, function: Callable[[BaseException], object]) -> None:
