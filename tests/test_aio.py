@@ -208,6 +208,23 @@ async def a_script_that_exits_after_closing_its_output_finishes(
 
 
 @scenario
+async def a_handler_gets_the_connection_of_its_event(serf: Serf, cluster: EmbeddedCluster) -> None:
+    router = txserf.Router[Serf]()
+    seen = []
+
+    @router.query("name")
+    async def name(event: QueryEvent) -> str:
+        seen.append(router.serf)
+        return "ok"
+
+    other = Serf([cluster.add("other", join=False).endpoint()])
+    async with other, serf.handling(router), other.handling(router):
+        await serf.query("name", expect=1, timeout=HANG_TIMEOUT)
+        await other.query("name", expect=1, timeout=HANG_TIMEOUT)
+    assert seen == [serf, other]
+
+
+@scenario
 async def calls_of_a_handler_work_as_tasks(serf: Serf, cluster: EmbeddedCluster) -> None:
     router = txserf.Router[Serf]()
     done = asyncio.Event()

@@ -169,6 +169,18 @@ def test_a_forgotten_serf_is_closed_with_its_last_stream(blocking_cluster: Embed
     assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
 
 
+def test_a_handler_gets_the_connection_of_its_event(
+    blocking_serf: Serf, blocking_cluster: EmbeddedCluster
+) -> None:
+    router = txserf.Router[Serf]()
+    router.query("name")(lambda event: router.serf.me().name)
+
+    other = Serf([blocking_cluster.add("other", join=False).endpoint()])
+    with other, blocking_serf.handling(router), other.handling(router):
+        result = blocking_serf.query("name", expect=1, timeout=HANG_TIMEOUT)
+    assert result.responses == {"n1": b"n1"}
+
+
 def test_handlers_run_concurrently_and_call_the_client(blocking_cluster: EmbeddedCluster) -> None:
     router = txserf.Router()
     all_running = threading.Barrier(3, timeout=HANG_TIMEOUT)

@@ -235,7 +235,7 @@ class Serf(Wrapper[serf.Serf]):
         They run in the context of the caller, and ``router.serf`` is a ``txserf.aio.Serf``.
         """
         service = RouterService(router.bind(self._target(), **options))
-        routes = routes_of(router).with_wrapper(wrap_callback)
+        routes = routes_of(router).with_wrapper(wrap_callback, self)
         router_service.replace_routes(service._twisted, routes)
         attach(router, self)
 

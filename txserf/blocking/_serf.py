@@ -297,7 +297,7 @@ class Serf:
         :raises InvalidRequest: for an invalid option, and if a handler is a coroutine function.
         """
         workers = WorkerPool()
-        routes = routes_of(router).with_wrapper(partial(wrap_in_worker, workers))
+        routes = routes_of(router).with_wrapper(partial(wrap_in_worker, workers), self)
 
         def bind(target: serf.Serf) -> RouterService:
             service = router.bind(target, **options)

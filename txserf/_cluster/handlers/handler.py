@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
+from contextvars import ContextVar
 from functools import partial
 from inspect import isasyncgen, isawaitable, isgenerator, ismethod
 from typing import cast
@@ -26,18 +27,21 @@ _log = Logger(namespace="txserf.handlers")
 #: The types of a response to a query.
 RESPONSE_TYPES = (bytes, str)
 
+#: In a handler, the `Serf` that has delivered its event. Every call has a context of its own.
+current_serf: ContextVar[object] = ContextVar("current_serf", default=None)
+
 
 class Context:
     """What a handler may need in addition to its event."""
 
     def __init__(self, serf: Serf) -> None:
-        self._serf = serf
+        self.serf = serf
         self.local_node_cache = LocalNodeCache(serf)
 
     @property
     def clock(self) -> IReactorTime:
         """The reactor, or the clock of a test."""
-        return self._serf.clock
+        return self.serf.clock
 
     def local_node(self) -> Deferred[LocalNode]:
         """Return the name and tags of the agent's node. See `LocalNodeCache.get`."""

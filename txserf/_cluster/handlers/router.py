@@ -6,12 +6,13 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any, Generic, Literal, Protocol, overload
+from typing import Any, Generic, Literal, Protocol, cast, overload
+from weakref import WeakSet
 
 from typing_extensions import TypeVar
 
 from txserf import constant
-from txserf._cluster.handlers.handler import FunctionHandler, ScriptHandler
+from txserf._cluster.handlers.handler import FunctionHandler, ScriptHandler, current_serf
 from txserf._cluster.handlers.observer import Observer
 from txserf._cluster.handlers.routes import Route, Routes
 from txserf._cluster.handlers.scripts import parse_spec
@@ -76,7 +77,8 @@ class Router(Generic[T]):
     def __init__(self) -> None:
         self._routes: list[Route] = []
         self._included: list[Router] = []
-        self._serf: T | None = None
+        self._serf: T | None = None  # the latest of `_serfs`
+        self._serfs: WeakSet[Any] = WeakSet()
 
     def __repr__(self) -> str:
         return f"<Router: {len(self._routes)} handlers>"
@@ -91,9 +93,15 @@ class Router(Generic[T]):
         `Disconnected`. With several hosts, ``set_tags()``, ``join()`` and ``leave()`` act on
         whichever agent is connected.
 
+        If you bind a router to several connections, a handler gets the one of its event. Read it in
+        the handler itself: in a Deferred's callback or in another thread, it may be another one.
+
         It has the style of the `Serf` that runs the router. To tell a type checker which one that
         is, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
         """
+        current = current_serf.get()
+        if current in self._serfs:  # otherwise, the caller is no handler of this router
+            return cast(T, current)
         if self._serf is None:
             raise NotStarted(
                 "the router has no connection yet; call router.bind(serf), or use 'txserf run'"
@@ -316,6 +324,7 @@ def routes_of(router: Router) -> Routes:
 def attach(router: Router, serf: object) -> None:
     """Set `Router.serf`, also for the included routers."""
     router._serf = serf
+    router._serfs.add(serf)
     for included in router._included:
         attach(included, serf)
 

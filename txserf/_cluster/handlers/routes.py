@@ -5,10 +5,11 @@ from __future__ import annotations
 import copy
 import fnmatch
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextvars import copy_context
 
 import attrs
 
-from txserf._cluster.handlers.handler import FunctionHandler, Handler, ScriptHandler
+from txserf._cluster.handlers.handler import FunctionHandler, Handler, ScriptHandler, current_serf
 from txserf._core.connection.hosts import Host, may_switch_nodes, several_hosts_error
 from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import Event, MemberEvent
@@ -97,14 +98,22 @@ class Routes:
                 raise several_hosts_error(f"the query handler {route.handler.label}")
 
     def with_wrapper(
-        self, wrap: Callable[[Callable[..., object]], Callable[..., object]]
+        self, wrap: Callable[[Callable[..., object]], Callable[..., object]], serf: object
     ) -> Routes:
-        """Return the same routes, with ``wrap(function)`` in place of every function."""
+        """
+        Return the same routes, with ``wrap(function)`` in place of every function.
+
+        :param wrap: runs the function in a copy of the context in which *wrap* was called.
+        :param serf: what ``router.serf`` is in that context.
+        """
+        context = copy_context()
+        context.run(current_serf.set, serf)
+
         # Routes that share a handler must also share its copy, or the function would run twice.
         copies = {id(route.handler): copy.copy(route.handler) for route in self._routes}
         for handler in copies.values():
             if isinstance(handler, FunctionHandler):
-                handler.call = wrap(handler.function)
+                handler.call = context.run(wrap, handler.function)
         return Routes(
             attrs.evolve(route, handler=copies[id(route.handler)]) for route in self._routes
         )

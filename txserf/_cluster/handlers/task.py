@@ -18,6 +18,7 @@ from txserf._cluster.handlers.handler import (
     Context,
     Handler,
     ScriptHandler,
+    current_serf,
     is_generator,
 )
 from txserf._cluster.handlers.observer import Outcome
@@ -134,6 +135,7 @@ class HandlerTask:
         """Call the handler, wait for its result, and answer a query with it."""
         clock = self._context.clock
         started_at = clock.seconds()
+        current_serf.set(self._context.serf)
         result = self.handler.handle(self.event, self._context)
         _warn_if_blocked(self.handler, clock.seconds() - started_at)
 
