@@ -119,7 +119,7 @@ class Router(Generic[T]):
             ``[...]``. Write ``[*]`` for a star. Without names, the function handles all user
             events.
         :raises InvalidRequest: if a name is not text. The decorator raises it if the function is
-            not callable, or is a generator function.
+            not callable with one argument, or is a generator function.
         """
         return self._make_decorator("user_event", "user", names)
 
@@ -343,4 +343,22 @@ def _make_handler(
         raise InvalidRequest(
             f"{method}: {handler.label} is a generator function; use 'await', not 'yield'"
         )
+    if not _takes_one_argument(function):
+        raise InvalidRequest(
+            f"{method}: {handler.label} must take one argument, the event; "
+            f"add a method in __init__(), as in router.{method}(...)(self.handle)"
+        )
     return handler
+
+
+def _takes_one_argument(function: Callable[..., object]) -> bool:
+    try:
+        # A decorator may supply the other arguments of the function that it wraps.
+        signature = inspect.signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):  # some built-in functions have none
+        return True
+    try:
+        signature.bind(None)
+    except TypeError:
+        return False
+    return True
