@@ -168,7 +168,7 @@ async def an_async_callback_may_await_asyncio_and_deferreds(
 ) -> None:
     done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
-    async def changed(old: txserf.Member | None, new: txserf.Member | None) -> None:
+    async def changed(change: txserf.Change) -> None:
         await asyncio.wait_for(asyncio.sleep(0), HANG_TIMEOUT)  # works only in a task
         (member,) = await serf.twisted.members(name="w1")
         done.set_result(member.name)

@@ -136,7 +136,7 @@ def test_closing_gives_up_on_a_callback_once(
     monkeypatch.setattr(constant, "DRAIN_TIMEOUT", 0.01)
     barrier = threading.Barrier(2, timeout=HANG_TIMEOUT)
     view = ClusterView(blocking_serf)
-    view.on_change(lambda old, new: [barrier.wait(), barrier.wait()])
+    view.on_change(lambda change: [barrier.wait(), barrier.wait()])
     barrier.wait()
     view.close()
     blocking_serf.close()
@@ -261,7 +261,7 @@ def test_a_view_follows_changes(blocking_serf: Serf, blocking_cluster: EmbeddedC
     selected: Queue[list[txserf.Member]] = Queue()
     with ClusterView(blocking_serf, resync=0.05) as view:
         assert view.select(role="web") == []
-        view.on_change(lambda old, new: selected.put(view.select(role="web")))
+        view.on_change(lambda change: selected.put(view.select(role="web")))
         changes = view.changes()
         blocking_cluster.add("web1", {"role": "web"})
         assert next(changes).name == "web1"

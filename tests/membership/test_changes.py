@@ -31,8 +31,8 @@ class ChangeCallbackTests(SynchronousTestCase):
         self.members: dict[str, Member] = {}
         self.callback = ChangeCallback(self.slow_listener)
 
-    def slow_listener(self, old: Member | None, new: Member | None) -> Deferred[None]:
-        self.recorder(old, new)
+    def slow_listener(self, change: Change) -> Deferred[None]:
+        self.recorder(change)
         self.pending_calls.append(Deferred())
         return self.pending_calls[-1]
 
@@ -78,8 +78,8 @@ class ChangeCallbackTests(SynchronousTestCase):
         first: Deferred[None] = Deferred()
         results: list[Deferred[None] | None] = [first]
 
-        def function(old: Member | None, new: Member | None) -> object:
-            received.append(new)
+        def function(change: Change) -> object:
+            received.append(change)
             if results:
                 return results.pop()
             return None

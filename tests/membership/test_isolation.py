@@ -26,7 +26,7 @@ class DetectionTests(ViewCase):
         self.patch(self.serf, "query", self.query)
         view = self.ready_view()
         isolated: list[bool] = []
-        view.on_change(lambda old, new: isolated.append(view.isolated))
+        view.on_change(lambda change: isolated.append(view.isolated))
         return isolated
 
     def test_isolation_is_detected_at_the_first_failure_with_few_pings(self) -> None:

@@ -18,7 +18,7 @@ class ListenerTests(ViewCase):
         recorder = ChangeRecorder()
         recorder.members.update(view.members)
 
-        def broken(old: Member | None, new: Member | None) -> None:
+        def broken(change: Change) -> None:
             raise RuntimeError("broken function")
 
         view.on_change(broken)
@@ -31,8 +31,8 @@ class ListenerTests(ViewCase):
     def test_on_change_returns_a_function_that_unsubscribes(self) -> None:
         view = self.ready_view()
         received: list[str] = []
-        unsubscribe = view.on_change(lambda old, new: received.append("first"))
-        view.on_change(lambda old, new: received.append("second"))
+        unsubscribe = view.on_change(lambda change: received.append("first"))
+        view.on_change(lambda change: received.append("second"))
         unsubscribe()
         unsubscribe()
         self.assertEqual(len(view._notifier.listeners), 1)

@@ -37,8 +37,8 @@ class ChangeRecorder:
         self.changes: list[Change] = []
         self.members: dict[str, Member] = {}
 
-    def __call__(self, old: Member | None, new: Member | None) -> None:
-        change = Change(old, new)
+    def __call__(self, change: Change) -> None:
+        old, new = change.old, change.new
         assert old != new
         current = self.members.get(change.name)
         assert current == old, f"{change} does not follow {current}"

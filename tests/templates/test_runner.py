@@ -23,7 +23,7 @@ class SchedulingTests(TemplateCase):
         self.commands.clear()
 
         change_times: list[float] = []
-        view.on_change(lambda old, new: change_times.append(self.clock.seconds()))
+        view.on_change(lambda change: change_times.append(self.clock.seconds()))
         for name in ("w1", "w2"):
             self.nodes.add(name)
         self.run_for(12.0)
@@ -40,7 +40,7 @@ class SchedulingTests(TemplateCase):
         self.commands.clear()
 
         change_times: list[float] = []
-        view.on_change(lambda old, new: change_times.append(self.clock.seconds()))
+        view.on_change(lambda change: change_times.append(self.clock.seconds()))
         for number in range(20):
             self.nodes.fail(f"w{number:02}")
             self.run_for(0.3)

@@ -8,6 +8,7 @@ from typing import Literal
 from typing_extensions import Self
 
 from txserf._cluster.membership import view
+from txserf._cluster.membership.changes import Change
 from txserf._cluster.membership.matching import TagMatch
 from txserf._cluster.membership.tracker import DEFAULT_GRACE
 from txserf._core.rpc.model import Member
@@ -99,8 +100,6 @@ class ClusterView(Wrapper[view.ClusterView]):
         """Iterate over the changes from now on; see `txserf.ClusterView.changes`."""
         return Changes(self._target().changes(buffer=buffer), self._callbacks)
 
-    def on_change(
-        self, function: Callable[[Member | None, Member | None], object]
-    ) -> Callable[[], None]:
+    def on_change(self, function: Callable[[Change], object]) -> Callable[[], None]:
         """Call a function for every change; see `txserf.ClusterView.on_change`."""
         return self._twisted.on_change(self._callbacks.track(wrap_callback(function)))

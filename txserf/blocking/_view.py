@@ -218,9 +218,7 @@ class ClusterView:
 
         return self._proxy.call(start)
 
-    def on_change(
-        self, function: Callable[[Member | None, Member | None], object]
-    ) -> Callable[[], None]:
+    def on_change(self, function: Callable[[Change], object]) -> Callable[[], None]:
         """
         Call a function for every change, in a worker thread; see `txserf.ClusterView.on_change`.
 

@@ -23,6 +23,7 @@ from zope.interface import implementer
 
 from txserf import constant
 from txserf._cluster.discovery.endpoint import ServiceEndpoint
+from txserf._cluster.membership.changes import Change
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.connection.hosts import Host, make_endpoint
 from txserf._core.rpc.model import Member, MemberStatus
@@ -186,8 +187,9 @@ def _with_host_header(headers: Headers | None, host: bytes) -> Headers:
     return headers
 
 
-async def _abort_if_failed(view: ClusterView, old: Member | None, new: Member | None) -> None:
+async def _abort_if_failed(view: ClusterView, change: Change) -> None:
     """Abort the connections to a member if this change is its failure."""
+    old, new = change.old, change.new
     if old is None or view.isolated:
         return
     transports = [transport for transport, name in _transports[view].items() if name == old.name]

@@ -116,10 +116,10 @@ class ChangeCallback:
     so that the queue cannot grow without limit.
     """
 
-    def __init__(self, function: Callable[[Member | None, Member | None], object]) -> None:
+    def __init__(self, function: Callable[[Change], object]) -> None:
         self._function = function
         self._chain: CallbackChain[Change] = CallbackChain(
-            [self._call], self._log_failure, self._drain
+            [function], self._log_failure, self._drain
         )
         self._queue: deque[Change] = deque()
         # None until the first merge, and after the function has caught up.
@@ -137,9 +137,6 @@ class ChangeCallback:
     def close(self) -> None:
         """Discard the waiting changes, and do not call the function again."""
         self._chain.close()
-
-    def _call(self, change: Change) -> object:
-        return self._function(change.old, change.new)
 
     def _drain(self) -> None:
         if self._draining:

@@ -242,16 +242,13 @@ class ClusterView(Service):
 
     # Changes
 
-    def on_change(
-        self, function: Callable[[Member | None, Member | None], object]
-    ) -> Callable[[], None]:
+    def on_change(self, function: Callable[[Change], object]) -> Callable[[], None]:
         """
         Call a function for every change from now on, in order.
 
-        :param function: called with the old and the new `Member`. The old one is None if the member
-            is new, and the new one is None if the member was removed. If the function returns an
-            awaitable, the next change waits for it. If more than ``constant.STREAM_BUFFER`` changes
-            wait, the changes of each member are merged into one. Exceptions are logged.
+        :param function: called with the `Change`. If it returns an awaitable, the next change waits
+            for it. If more than ``constant.STREAM_BUFFER`` changes wait, the changes of each member
+            are merged into one. Exceptions are logged.
         :returns: a function that ends the calls.
         :raises InvalidRequest: if *function* is not callable. A stopped view raises `Disconnected`.
         """

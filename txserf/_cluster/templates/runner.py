@@ -30,6 +30,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf import constant
+from txserf._cluster.membership.changes import Change
 from txserf._cluster.membership.trust import Trust
 from txserf._cluster.membership.view import (
     ClusterView,
@@ -39,7 +40,6 @@ from txserf._cluster.membership.view import (
 )
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import RenderError, TemplateRenderer
-from txserf._core.rpc.model import Member
 from txserf._support.log import Logger
 from txserf._support.processes import run_command
 from txserf._support.reactors import IReactor
@@ -183,7 +183,7 @@ class TemplateRunner:
 
     # Scheduling
 
-    def _member_changed(self, old: Member | None, new: Member | None) -> None:
+    def _member_changed(self, change: Change) -> None:
         """Update the file after *settle* quiet seconds, or *at_most* after the first change."""
         now = self.view.serf.clock.seconds()
         if self._first_change_at is None:
