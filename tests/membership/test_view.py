@@ -131,7 +131,7 @@ class SnapshotTests(ViewCase):
             self.nodes.fail(name)
         self.run_for(30.0)
         self.assertNoResult(change)
-        changes.stop()
+        self.successResultOf(changes.stop())
         self.failureResultOf(change, StopAsyncIteration)
 
     def test_an_error_in_a_predicate_excludes_only_that_member(self) -> None:

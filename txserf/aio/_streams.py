@@ -67,6 +67,10 @@ class _EndlessFeed(_Feed[T]):
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        await self.stop()
+
+    async def stop(self) -> None:
+        """Let a running callback finish, and stop. Waiting items are discarded."""
         await close_after(self._callbacks, self._twisted.stop)
 
     def add_callback(self, *functions: Callback[T]) -> Self:
@@ -97,10 +101,6 @@ class Stream(_EndlessFeed[T]):
     is_active = ForwardedAttribute[bool]()
     when_active = forward_and_wait(streams.Stream.when_active)
 
-    async def stop(self) -> None:
-        """Let a running callback finish, and stop the stream. Waiting items are discarded."""
-        await close_after(self._callbacks, self._twisted.stop)
-
 
 class EventStream(Stream[T]):
     """A `Stream` of events, like `txserf.EventStream`."""
@@ -120,10 +120,6 @@ class LogStream(Stream[LogLine]):
 
 class Changes(_EndlessFeed[Change]):
     """The changes of a view, in order. They end like a `Stream`."""
-
-    def stop(self) -> None:
-        """Stop following the changes, and discard those that wait for a reader."""
-        self._twisted.stop()
 
 
 class Query(_Feed[Ack | Answer], SentRequest[QueryResult]):

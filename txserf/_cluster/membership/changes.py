@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 
 import attrs
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from txserf import constant
@@ -85,12 +86,14 @@ class Changes(EndlessFeed[Change]):
                     self._finish(error)
         await super()._wait_for_item()
 
-    def stop(self) -> None:
+    def stop(self) -> Deferred[None]:
         """Stop following the changes, and discard those that wait for a reader."""
+        self._stop_receiving()
+        return succeed(None)
+
+    def _stop_receiving(self) -> None:
         self._unsubscribe(self)
         self._end(None, discard=True)
-
-    _stop_receiving = stop
 
     def _put(self, change: Change) -> None:
         """Deliver a change."""
