@@ -69,6 +69,9 @@ class KeyTests(MistakeCase):
             "The agent's configuration contains an ``rpc_auth``.", message
         )
 
+    def test_when_connected_reports_a_missing_key(self) -> None:
+        self.failure_message(self.make_serf().when_connected(), AuthenticationError)
+
     def test_a_wrong_key_is_reported(self) -> None:
         self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "wrong"})
         message = self.failure_message(

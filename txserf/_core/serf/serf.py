@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Literal, Protocol, TypeVar, overload
@@ -199,16 +200,22 @@ class Serf(Service):
         :param timeout: seconds. The default is the timeout of this `Serf`, and ``math.inf`` means
             no limit.
         :returns: a Deferred of this `Serf`. It fails with `RequestTimeout`, which says why there is
-            no connection, with `AuthenticationError` if all hosts refuse the RPC key, or with
-            `Closed`.
+            no connection, with `AuthenticationError` if all hosts refuse the RPC key or require
+            one, or with `Closed`.
         """
         if self._state is SerfState.CLOSED:
             return fail(Closed("this Serf is closed"))
 
         self._ensure_started()
         self._session.connect()  # the factory may have given up
-        connected = self._session.factory.when_connected().addCallback(lambda _: self)
-        return self._session.add_timeout(connected, timeout, "not connected")
+
+        async def wait() -> Serf:
+            connection = await self.factory.when_connected()
+            if connection.auth_key is None:  # only a command shows whether the agent requires one
+                await self.ping(timeout=math.inf)
+            return self
+
+        return self._session.add_timeout(Deferred.fromCoroutine(wait()), timeout, "not connected")
 
     # The state
 
