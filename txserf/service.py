@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from txserf._app.service.options import Options as Options
     from txserf._app.service.tap import makeService as makeService
 
+__all__ = ["Options", "makeService"]
+
 # These names are imported on first use, because they load most of txserf.
 _LAZY = {"makeService": "txserf._app.service.tap", "Options": "txserf._app.service.options"}
 

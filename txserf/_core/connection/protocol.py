@@ -223,7 +223,7 @@ class SerfProtocol(Protocol):
 
     def call(
         self,
-        command: str | Command,
+        command: str,
         arguments: Mapping[str, Any] | None = None,
         *,
         timeout: float | None = None,
@@ -248,13 +248,13 @@ class SerfProtocol(Protocol):
             for *on_record*.
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
-        command = _find_command(command)
+        known = _find_command(command)
         if timeout is not None:
             check_seconds(timeout, "timeout")
         if on_record is not None:
             check_callables((on_record,))
             on_record = partial(self._deliver, on_record)
-        call = RawCall(command, command.arguments(arguments or {}), on_record, self._cancel_call)
+        call = RawCall(known, known.arguments(arguments or {}), on_record, self._cancel_call)
 
         if self.close_reason is not None:
             return fail(Disconnected(f"not connected: {self.close_reason}"))
@@ -267,7 +267,7 @@ class SerfProtocol(Protocol):
 
         def on_timeout(*_: object) -> None:
             self._heartbeat.wake_up()  # find out whether the agent is still there
-            raise RequestTimeout(f"{command.name}: no answer from {self.host} within {timeout} s")
+            raise RequestTimeout(f"{known.name}: no answer from {self.host} within {timeout} s")
 
         if self.is_open:
             self._multiplexer.send([call])
@@ -424,9 +424,7 @@ def factory_of(transport: Any) -> Any:
     return factory
 
 
-def _find_command(command: str | Command) -> Command:
-    if isinstance(command, Command):
-        return command
+def _find_command(command: str) -> Command:
     if command not in commands.BY_NAME:
         raise InvalidRequest(f"unknown command: {command!r}")
     return commands.BY_NAME[command]
