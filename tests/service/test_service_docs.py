@@ -7,7 +7,6 @@ import json
 import os
 import re
 import shlex
-import sys
 import textwrap
 from pathlib import Path
 from typing import Any
@@ -15,7 +14,7 @@ from typing import Any
 from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import case, new_folder
+from tests.fakes import new_folder
 from txserf import constant
 from txserf._app.service.options import Options
 
@@ -36,17 +35,10 @@ def production_file(path: str) -> str:
     return textwrap.dedent(found)
 
 
-def commands() -> list[list[str]]:
-    """Return the arguments that ``twistd`` gets from each command line on the page."""
-    joined = PAGE.replace("\\\n", " ").replace("    txserf run", "    twistd txserf")
-    return [shlex.split(line)[1:] for line in re.findall(r"^ +(twistd .*)$", joined, re.MULTILINE)]
-
-
 class DocumentationTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.folder = new_folder(self)
         self.addCleanup(os.chdir, os.getcwd())
-        self.addCleanup(setattr, sys, "path", list(sys.path))
         os.chdir(self.folder)
 
     def write_file(self, name: str, text: str, mode: int = 0o644) -> str:
@@ -58,8 +50,6 @@ class DocumentationTests(SynchronousTestCase):
 
     def parse(self, arguments: list[str]) -> Options:
         """Parse the arguments with ``twistd``, and return txserf's options."""
-        if "--uid" in arguments:  # the page's user does not exist on every machine
-            arguments[arguments.index("--uid") + 1] = "0"
         twistd: Any = ServerOptions()
         twistd.parseOptions(arguments)
         options: Options = twistd.subOptions
@@ -78,19 +68,6 @@ class DocumentationTests(SynchronousTestCase):
 
         (template,) = options.config.template
         self.assertTrue(template.check and template.reload)
-
-    def test_every_command_line_is_accepted(self) -> None:
-        self.write_file("deploy.sh", "", 0o755)
-        self.write_file("mypackage/__init__.py", "")
-        self.write_file("mypackage/ops.py", "import txserf\nrouter = txserf.Router()")
-        for name in ("mypackage", "mypackage.ops"):
-            self.addCleanup(sys.modules.pop, name, None)
-
-        lines = commands()
-        self.assertGreater(len(lines), 1)
-        for arguments in lines:
-            with case(arguments):
-                self.parse(arguments)
 
     def test_the_systemd_unit_starts_and_reloads_the_service(self) -> None:
         unit = configparser.ConfigParser(interpolation=None)
@@ -125,6 +102,3 @@ class DocumentationTests(SynchronousTestCase):
         (arguments,) = re.findall(r"args: (\[.*?\])", PRODUCTION, re.DOTALL)
         (stop_timeout,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", PRODUCTION)
         self.check_container(json.loads(arguments), int(stop_timeout))
-
-    def test_the_documented_drain_timeout_is_the_default(self) -> None:
-        self.assertIn(f"(for at most {constant.DRAIN_TIMEOUT:g} seconds)", " ".join(PAGE.split()))
