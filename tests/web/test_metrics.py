@@ -64,15 +64,6 @@ class FormatTests(MetricsCase):
 
 
 class ConnectionTests(MetricsCase):
-    def test_the_connected_gauge_follows_the_connection(self) -> None:
-        self.advance(0.5)
-        self.assertEqual(self.value("txserf_connected"), 1)
-
-        self.cluster.agents["n1"].drop_connections()
-        self.cluster.fail("n1")
-        self.advance(0.2)
-        self.assertEqual(self.value("txserf_connected"), 0)
-
     def test_only_a_change_of_host_counts_as_a_failover(self) -> None:
         serf = Serf(self.cluster.endpoints(), reactor=self.clock)
         self.addCleanup(serf.close)

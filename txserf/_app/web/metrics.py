@@ -33,7 +33,6 @@ class MetricSpec:
 
 
 HEALTHY = MetricSpec("txserf_healthy", "gauge", "Whether /health returns 200.")
-CONNECTED = MetricSpec("txserf_connected", "gauge", "Whether txserf is connected to an agent.")
 CONNECTIONS = MetricSpec(
     "txserf_connections_total",
     "counter",
@@ -104,7 +103,6 @@ METRICS = (
     MEMBERS,
     SERF_EVENTS,
     HEALTHY,
-    CONNECTED,
     CONNECTIONS,
     FAILOVERS,
     GAPS,
@@ -208,7 +206,6 @@ class Metrics(Collector):
 
         serf = self._serf
         yield _gauge_family(HEALTHY, self._why_unhealthy() is None)
-        yield _gauge_family(CONNECTED, serf.why_disconnected is None)
         yield _counter_family(CONNECTIONS, serf.connections)
         yield _counter_family(FAILOVERS, serf.failovers)
 
