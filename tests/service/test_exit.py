@@ -17,7 +17,7 @@ OPTIONS = ["--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--drai
 
 # Its handler starts with the service, because the agent reports its own member.
 APP = """
-import asyncio, atexit, os, signal, threading, time, txserf
+import asyncio, atexit, multiprocessing, os, signal, threading, time, txserf
 from twisted.internet import reactor, task, threads
 from txserf._app.service import runner
 
@@ -37,6 +37,12 @@ def fail():
 def hang():
     reactor.callFromThread(send, signal.SIGTERM)
     threading.Event().wait()
+
+def fork():
+    context = multiprocessing.get_context("fork")
+    started = context.Event()
+    context.Process(target=lambda: (started.set(), time.sleep(100)), daemon=True).start()
+    return started.wait()
 
 @router.member_event("join", existing=True)
 def handle(event):
@@ -81,6 +87,7 @@ def run_app(
     [
         ("send(signal.SIGTERM)", 0),
         ("send(signal.SIGTERM, signal.SIGTERM)", 0),  # as timeout(1) does
+        ("fork() and send(signal.SIGTERM)", 0),
         ("send(signal.SIGINT)", 128 + signal.SIGINT),
         ("fail()", 1),
     ],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -76,6 +77,10 @@ class StopSignals:
             handler = signal.getsignal(signum)
             if callable(handler):
                 signal.signal(signum, partial(self._received, handler))
+        if sys.platform != "win32":
+            # At the exit, multiprocessing sends SIGTERM to its children, and waits for them.
+            restore = partial(signal.signal, signal.SIGTERM, signal.SIG_DFL)
+            os.register_at_fork(after_in_child=restore)
 
     def _received(self, handler: _SignalHandler, signum: int, frame: FrameType | None) -> None:
         if self.first is None and self._is_running():
