@@ -78,7 +78,7 @@ def _run_service(values: dict[str, Any]) -> int:
         _apply_cluster_profile(values)
         options.load(values)
         return run_service(reactor, options)
-    except Exception as error:
+    except BaseException as error:  # even sys.exit() in a task of asyncio
         limit_wait_for_threads()  # --app may have started some
         if isinstance(error, ConfigError):
             raise click.UsageError(str(error)) from None
