@@ -23,6 +23,7 @@ from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.processes import kill_all
 from txserf._support.reactors import IReactor
+from txserf._support.text import short_list
 
 _log = Logger(namespace="txserf.service")
 
@@ -95,11 +96,16 @@ class StopSignals:
 
 def limit_wait_for_threads() -> None:
     """End the process soon if it still waits for a thread, which nobody can cancel."""
-    reason = f"threads did not end within {_THREAD_TIMEOUT:g} s"
-    timer = threading.Timer(_THREAD_TIMEOUT, _exit_immediately, [reason, 1])
+    timer = threading.Timer(_THREAD_TIMEOUT, _abandon_threads)
     timer.daemon = True
     timer.start()
     atexit.register(timer.cancel)  # exit functions run after the last thread, and may take longer
+
+
+def _abandon_threads() -> NoReturn:
+    # The main thread is among them, because it may be running a slow shutdown trigger.
+    names = short_list([thread.name for thread in threading.enumerate() if not thread.daemon])
+    _exit_immediately(f"threads did not end within {_THREAD_TIMEOUT:g} s ({names})", 1)
 
 
 def _exit_immediately(reason: str, exit_code: int) -> NoReturn:
