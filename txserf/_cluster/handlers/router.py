@@ -346,7 +346,7 @@ def _make_handler(
     if not _takes_one_argument(function):
         raise InvalidRequest(
             f"{method}: {handler.label} must take one argument, the event; "
-            f"add a method in __init__(), as in router.{method}(...)(self.handle)"
+            f"if it is a method, add it in __init__(), as in router.{method}(...)(self.handle)"
         )
     return handler
 
