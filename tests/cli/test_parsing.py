@@ -41,8 +41,8 @@ class CommandLineCase(SynchronousTestCase):
         """Return a list that receives the options of each service instead of running it."""
         captured: list[dict[str, Any]] = []
 
-        def run_service(reactor: object, options: Any) -> int:
-            captured.append(attrs.asdict(options.config, recurse=False))
+        def run_service(reactor: object, context: Any) -> int:
+            captured.append(attrs.asdict(context.config, recurse=False))
             return 0
 
         self.patch(service_runner, "run_service", run_service)

@@ -6,12 +6,11 @@ import os
 import sys
 from typing import Any
 
-import click
 from twisted.application.app import ServerOptions
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
-from txserf._app.config.settings import SETTINGS, ConfigError
+from txserf._app.service.context import ServiceContext
 from txserf._app.service.options import Options
 
 
@@ -23,17 +22,18 @@ class OptionsCase(SynchronousTestCase):
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(self.folder)
 
-    def load_options(self, *arguments: str, **twistd: Any) -> Options:
-        parent = ServerOptions()
-        parent.update(twistd)
-        options = Options(parent)
-        parameters: list[click.Parameter] = [setting.to_click_option() for setting in SETTINGS]
-        command = click.Command("run", params=parameters)
-        options.load(command.make_context("run", list(arguments)).params)
-        return options
+    def load_options(self, *arguments: str, **twistd: Any) -> ServiceContext:
+        """Parse a command line as ``twistd txserf`` does."""
+        options = Options()
+        options.parent = ServerOptions()
+        options.parent.subCommand = "txserf"
+        options.parent.update(twistd)
+        options.parseOptions(arguments)
+        return options.context
 
     def error_message(self, *arguments: str, **twistd: Any) -> str:
-        return str(self.assertRaises(ConfigError, self.load_options, *arguments, **twistd))
+        line = str(self.assertRaises(SystemExit, self.load_options, *arguments, **twistd))
+        return line.removeprefix("txserf: ").removesuffix("; see 'twistd txserf --help'")
 
     def write_file(self, text: str, name: str = "c.toml") -> str:
         (self.folder / name).write_text(text)

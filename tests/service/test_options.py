@@ -7,30 +7,78 @@ import io
 import os
 import sys
 import traceback
-from pathlib import Path
 from typing import Any
 
-from twisted.application.app import ServerOptions
-from twisted.python.usage import UsageError
+from twisted.python import usage
 
 import txserf
 from tests.fakes import case
 from tests.service.options_case import OptionsCase
 from txserf import constant
-from txserf._app.config.settings import ConfigError
+from txserf._app.config.settings import SETTINGS, ConfigError
 from txserf._app.service.options import Options
 from txserf._cluster.handlers.router import routes_of
 from txserf._core.rpc.model import UserEvent
 
-PACKAGE = Path(txserf.__file__).parent
+
+class UsageTests(OptionsCase):
+    """What a user of Twisted expects of a ``usage.Options``."""
+
+    def output_of(self, option: str) -> str:
+        self.patch(os, "environ", {**os.environ, "COLUMNS": "80"})
+        with contextlib.redirect_stdout(io.StringIO()) as out:
+            self.assertEqual(self.assertRaises(SystemExit, self.load_options, option).code, 0)
+        return out.getvalue()
+
+    def test_the_items_are_those_of_the_command_line(self) -> None:
+        options = Options()
+        name = self.write_file("concurrency = 3")
+        options.parseOptions(["-a", "db1", "-c", name, "--any-node", "--handler", "true"])
+        self.assertIsInstance(options, usage.Options)
+        self.assertEqual(options["agent"], "db1")
+        self.assertTrue(options["any-node"])
+        self.assertEqual(options["handler"], ["true"])
+        self.assertIsNone(options["concurrency"])
+        self.assertEqual(Options()["handler"], [])
+
+    def test_a_subclass_can_add_options_and_set_those_of_txserf(self) -> None:
+        class SiteOptions(Options):
+            optParameters = [["site", None, "berlin", "Connect to the agent of this site."]]
+
+            def postOptions(self) -> None:
+                self["agent"] = f"serf.{self['site']}"
+                super().postOptions()
+
+        options = SiteOptions()
+        options.parseOptions(["--site", "paris", "--concurrency", "2"])
+        self.assertEqual(options.context.config.agent, "serf.paris")
+        self.assertEqual(options.context.config.concurrency, 2)
+
+    def test_every_repeatable_option_collects_its_values(self) -> None:
+        self.patch(Options, "postOptions", lambda self: None)
+        for name in (setting.name for setting in SETTINGS if setting.kind.multiple):
+            with case(name):
+                options = Options()
+                options.parseOptions([f"--{name}=b", f"--{name}=a"])
+                self.assertEqual(options[name], ["b", "a"])
+
+    def test_the_help_describes_every_option_once(self) -> None:
+        text = self.output_of("--help")
+        self.assertLessEqual(max(map(len, text.splitlines())), 80)
+        text = "".join(text.split())
+        for setting in SETTINGS:
+            with case(setting.name):
+                equals = "" if setting.is_flag else "="
+                entry = f"--{setting.name}{equals} {setting.help_with_default}"
+                self.assertEqual(text.count("".join(entry.split())), 1)
+
+    def test_the_versions_of_txserf_and_twisted_are_shown(self) -> None:
+        ours, twisteds = self.output_of("--version").splitlines()
+        self.assertEqual(ours, f"txserf version: {txserf.__version__}")
+        self.assertIn("Twisted version: ", twisteds)
 
 
 class OptionsTests(OptionsCase):
-    def test_the_help_lists_the_options(self) -> None:
-        with contextlib.redirect_stdout(io.StringIO()) as out:
-            self.assertRaises(SystemExit, Options().parseOptions, ["--help"])
-        self.assertIn("--handler-timeout SECONDS", out.getvalue())
-
     def test_handlers_keep_their_order(self) -> None:
         router = self.load_options("--handler", "user:a=one", "--handler", "two").config.router
         self.assertEqual(routes_of(router).scripts, ["one", "two"])
@@ -50,14 +98,13 @@ class OptionsTests(OptionsCase):
     def test_under_twistd_a_mistake_exits_with_one_line(self) -> None:
         cases = {
             "--concurrency=0": "--concurrency must be a whole number above 0, not '0'",
-            "--agents": "No such option",
-            "members": "Got unexpected extra argument",
+            "--agents": "option --agents not recognized",
+            "--agent": "option --agent requires argument",
+            "members": "there is an argument that belongs to no option",
         }
         for argument, message in cases.items():
             with case(argument):
-                error = str(
-                    self.assertRaises(SystemExit, Options(ServerOptions()).parseOptions, [argument])
-                )
+                error = str(self.assertRaises(SystemExit, self.load_options, argument))
                 self.assertTrue(error.startswith(f"txserf: {message}"), error)
                 self.assertTrue(error.endswith("; see 'twistd txserf --help'"), error)
                 self.assertEqual(error.count("\n"), 0)
@@ -161,15 +208,31 @@ class OptionsTests(OptionsCase):
                 self.assertIn("begins or ends with a blank", message)
                 self.assertNotIn("t0ken", message)
 
-    def test_reprs_and_tracebacks_hide_the_key(self) -> None:
-        options = self.load_options("--agent", "serf://h?AuthKey=s3cret")
-        self.assertNotIn("s3cret", repr(options.config))
+    def test_reprs_hide_the_key(self) -> None:
+        options = Options()
+        options.parseOptions(["--agent", "serf://h?AuthKey=s3cret"])
+        self.assertNotIn("s3cret", f"{options} {options!r} {options.context.config!r}")
 
-        arguments = "--agent serf://h?AuthKey=s3cret --concurrency 1 --state s".split()
-        error = self.assertRaises(ConfigError, self.load_options, *arguments)
-        lines = traceback.TracebackException.from_exception(error, capture_locals=True).format()
-        leaks = "".join(line for line in lines if "s3cret" in line and str(PACKAGE) in line)
-        self.assertEqual(leaks, "")
+    def test_errors_and_their_tracebacks_hide_the_key(self) -> None:
+        host = "serf://h?AuthKey=s3cret"
+        cases = [
+            f"--agent {host} --state s",
+            f"--agent {host} --nonsense",
+            f"--agnet={host}",
+            host,
+            "--auth-key=s3cret",
+            "--http 9100 --http-token s3cret",
+        ]
+        for line in cases:
+            with case(line):
+                self.assertNotIn("s3cret", self.error_message(*line.split()))
+                with self.assertRaises(usage.UsageError) as raised:
+                    Options().parseOptions(line.split())
+                report = traceback.TracebackException.from_exception(
+                    raised.exception, capture_locals=True
+                )
+                self.assertEqual(report.stack.pop(0).filename, __file__)
+                self.assertNotIn("s3cret", "".join(report.format()))
 
     def test_a_json_log_conflicts_with_syslog_and_logger(self) -> None:
         for name in ("syslog", "logger"):
@@ -187,7 +250,9 @@ class OptionsTests(OptionsCase):
                 )
 
     def test_in_an_application_a_mistake_raises_and_the_log_cannot_be_changed(self) -> None:
-        error = self.assertRaises(UsageError, Options().parseOptions, ["--log-format", "json"])
+        error = self.assertRaises(
+            usage.UsageError, Options().parseOptions, ["--log-format", "json"]
+        )
         self.assertIn("cannot change the log of your application", str(error))
 
     def test_a_file_that_the_new_user_cannot_write_fails_the_start(self) -> None:

@@ -17,6 +17,7 @@ from zope.interface import implementer
 
 from tests.fakes import case, new_folder
 from tests.handlers.router_case import RouterCase
+from txserf._app.service.context import ServiceContext
 from txserf._app.service.options import Options
 from txserf._app.service.reload import Reloader
 
@@ -53,10 +54,10 @@ class ReloadCase(RouterCase):
         """Start a service with this configuration file, and return its reloader."""
         self.configure(*lines)
         self.options.parseOptions(["--config", "txserf.toml"])
-        self.router = self.options.config.router
+        self.router = self.options.context.config.router
         self.service = self.bind()
         reloader = Reloader(
-            self.options, self.serf, self.service, self.templates, reactor=FakeReactor()
+            self.options.context, self.serf, self.service, self.templates, reactor=FakeReactor()
         )
         reloader.startService()
         self.addCleanup(reloader.stopService)
@@ -120,7 +121,7 @@ class SignalTests(ReloadCase):
                 self.set_signal_handler(signal.SIGHUP, previous)
                 service = self.router.bind(self.serf)
                 reloader = Reloader(
-                    self.options, self.serf, service, self.templates, reactor=FakeReactor()
+                    ServiceContext({}), self.serf, service, self.templates, reactor=FakeReactor()
                 )
                 reloader.startService()
                 self.assertNotEqual(signal.getsignal(signal.SIGHUP), previous)
@@ -159,7 +160,7 @@ class ReloadTests(ReloadCase):
 
     def test_a_reload_with_a_mistake_changes_nothing(self) -> None:
         reloader = self.start_reloader("http = 9100")
-        previous = self.options.config
+        previous = self.options.context.config
         Path("token").write_text("t0ken")
         mistakes = [
             'handler = ["./missing.sh"]',
@@ -169,7 +170,7 @@ class ReloadTests(ReloadCase):
         for mistake in mistakes:
             self.configure("http = 9100", 'http-token-file = "token"', "concurrency = 7", mistake)
             reloader.reload()
-        self.assertIs(self.options.config, previous)
+        self.assertIs(self.options.context.config, previous)
         self.assertEqual(self.service.concurrency, 1)
         self.assert_logged("the reload failed and changed nothing", times=len(mistakes))
 
@@ -196,7 +197,7 @@ class SecretTests(ReloadCase):
         Path("token").write_text("new")
 
     def secrets(self) -> tuple[str | None, bytes | None]:
-        return self.serf.factory.hosts[0].auth_key, self.options.config.http_token
+        return self.serf.factory.hosts[0].auth_key, self.options.context.config.http_token
 
     def deny_access(self) -> None:
         """Make the secrets unreadable, even if root runs the tests."""
@@ -224,10 +225,10 @@ class SecretTests(ReloadCase):
     def test_deleting_the_token_file_revokes_the_token(self) -> None:
         Path("token").unlink()
         self.reload()
-        self.assertIsNone(self.options.config.http_token)
+        self.assertIsNone(self.options.context.config.http_token)
 
     def test_emptying_an_unreadable_token_file_revokes_the_token(self) -> None:
         Path("token").write_text("")
         self.deny_access()
         self.reload()
-        self.assertIsNone(self.options.config.http_token)
+        self.assertIsNone(self.options.context.config.http_token)

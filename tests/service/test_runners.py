@@ -86,6 +86,12 @@ def test_a_port_in_use_fails_the_start(runner: list[str], option: str, tmp_path:
     assert "Traceback" not in result.stderr
 
 
+def test_zsh_completes_the_options_of_the_plugin(tmp_path: Path) -> None:
+    result = run_python(tmp_path, *TWISTD, "txserf", "--", "--_shell-completion", "zsh:3")
+    assert "'(-a)--agent=[Connect to " in result.stdout
+    assert "'*--handler=[Run a script " in result.stdout
+
+
 def test_in_an_application_the_service_changes_nothing_global(tmp_path: Path) -> None:
     (tmp_path / "ops.py").write_text("import txserf\nrouter = txserf.Router()")
     (tmp_path / "mine.tac").write_text(APPLICATION)

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import new_folder
 from txserf import constant
-from txserf._app.service.options import Options
+from txserf._app.service.context import ServiceContext
 
 PAGE = (Path(__file__).parents[2] / "docs" / "service.rst").read_text()
 PRODUCTION = (Path(__file__).parents[2] / "docs" / "production.rst").read_text()
@@ -48,12 +48,12 @@ class DocumentationTests(SynchronousTestCase):
         path.chmod(mode)
         return str(path)
 
-    def parse(self, arguments: list[str]) -> Options:
-        """Parse the arguments with ``twistd``, and return txserf's options."""
+    def parse(self, arguments: list[str]) -> ServiceContext:
+        """Parse the arguments with ``twistd``, and return what txserf has loaded."""
         twistd: Any = ServerOptions()
         twistd.parseOptions(arguments)
-        options: Options = twistd.subOptions
-        return options
+        context: ServiceContext = twistd.subOptions.context
+        return context
 
     def test_the_config_file_is_accepted(self) -> None:
         for name in ("haproxy.cfg.j2", "deploy", "page-someone"):

@@ -24,7 +24,7 @@ from txserf._support import output
 
 class MakeServiceTests(OptionsCase):
     def make_service(self, *arguments: str) -> Any:
-        return tap.makeService(self.load_options(*arguments, nodaemon=1, logfile="x"))
+        return tap.make_service(self.load_options(*arguments, nodaemon=1, logfile="x"))
 
     def child_names(self, *arguments: str) -> list[str]:
         """Return the names of the services that the options make."""
@@ -104,7 +104,7 @@ class MakeServiceTests(OptionsCase):
         options = self.load_options(nodaemon=1, logfile="x")
         failures: list[BaseException] = []
         self.patch(MainService, "fail", failures.append)
-        service: Any = tap.makeService(options)
+        service: Any = tap.make_service(options)
         (printer,) = (child for child in service if isinstance(child, EventPrinter))
         for line in "ab":
             printer._write(line)
@@ -115,7 +115,7 @@ class MakeServiceTests(OptionsCase):
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.getsignal(signal.SIGUSR1))
         options = self.load_options("--log-format", "json", nodaemon=1, logfile="log")
         application = Application("txserf")
-        tap.makeService(options).setServiceParent(application)
+        tap.make_service(options).setServiceParent(application)
         self.assertTrue(ILogObserver.providedBy(application.getComponent(ILogObserver)))
         self.assertTrue((self.folder / "log").exists())
 
@@ -137,7 +137,7 @@ class TerminalTests(OptionsCase):
         return (self.folder / "error").read_text()
 
     def observer(self, *arguments: str, **twistd: Any) -> Any:
-        service: Any = tap.makeService(self.load_options(*arguments, **twistd))
+        service: Any = tap.make_service(self.load_options(*arguments, **twistd))
         return service._make_observer
 
     def test_the_demo_logs_only_warnings_and_errors(self) -> None:

@@ -67,7 +67,7 @@ class ConfigLoader:
     """
     Loads a `Config`. Except for the one import of ``--app``, loading has no side effects.
 
-    :param arguments: the command line, as click returns it for the parameters of `SETTINGS`.
+    :param arguments: the values on the command line, by the ``field`` of their row in `SETTINGS`.
     :param rundir: the directory in which scripts will run. Other paths start in the current one.
     :param umask: the ``--umask`` of ``twistd``, for new files of templates without a mode.
     :raises ConfigError: for a mistake, also from the methods.
@@ -86,7 +86,7 @@ class ConfigLoader:
         self._command_line: dict[str, Any] = {}
         for setting in SETTINGS:
             value = arguments.get(setting.field)
-            if value in (None, False, ()):
+            if value in (None, False, (), []):
                 continue
             if setting.name == "template":
                 value = tuple(templates.parse_option(text) for text in value)

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import attrs
-import click
 from msgspec import Meta, ValidationError, convert, toml
 
 from txserf import constant
@@ -107,27 +106,21 @@ class Setting:
             return f"{self.default:g}"
         return str(self.default)
 
-    def to_click_option(self) -> click.Option:
-        """Return the option for the command line."""
-        names = [f"--{self.name}"]
-        if self.short:
-            names.append(f"-{self.short}")
-        if self.kind is _FLAG:
-            return click.Option(names, is_flag=True, help=self.help)
-        help = self.help
+    @property
+    def is_flag(self) -> bool:
+        """Whether the option takes no value on the command line."""
+        return self.kind is _FLAG
+
+    @property
+    def help_with_default(self) -> str:
+        """The text for ``--help``."""
         if self.default:
-            help += f" [default: {self.default_text}]"
-        return click.Option(
-            names,
-            type=click.Path(readable=False),  # for the completion, because many options name a file
-            multiple=self.kind.multiple,
-            metavar=self.kind.metavar,
-            help=help,
-        )
+            return f"{self.help} [default: {self.default_text}]"
+        return self.help
 
     def parse(self, value: Any) -> Any:
         """
-        Convert a value from the command line, which is text or a tuple.
+        Convert a value from the command line, which is text or a sequence of texts.
 
         :raises ConfigError: for a value that the option does not accept.
         """

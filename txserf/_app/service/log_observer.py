@@ -19,12 +19,12 @@ from twisted.python.util import spewer
 
 from txserf._app.formatting.console import is_terminal
 from txserf._app.service import json_log
-from txserf._app.service.options import Options
+from txserf._app.service.context import ServiceContext
 from txserf._support.output import BackgroundWriter
 
 
 def log_observer_factory(
-    options: Options, stdout: BackgroundWriter
+    context: ServiceContext, stdout: BackgroundWriter
 ) -> Callable[[], ILogObserver] | None:
     """
     Return a function that creates the log observer, or None for the default.
@@ -32,7 +32,7 @@ def log_observer_factory(
     :param stdout: standard output. Only ``--logfile=-`` logs to it, so that the log does not mix
         with the events.
     """
-    twistd = options.twistd
+    twistd = context.twistd
     in_foreground = twistd.get("nodaemon")
     console: Any = None
     if twistd.get("logfile") == "-":
@@ -45,15 +45,15 @@ def log_observer_factory(
         # With --spew, the thread of a BackgroundWriter would log its own calls forever.
         console = sys.stderr
 
-    if options.config.log_format == "json":
+    if context.config.log_format == "json":
         if console is None:
             return partial(json_log.file_observer, twistd.get("logfile") or "twistd.log")
         return partial(FileLogObserver, console, json_log.format_line)
     if console is None or twistd.get("syslog") or twistd.get("logger"):
         return None
 
-    is_simulating = options.config.embedded is not None and not options.config.embedded_quiet
-    if is_simulating and console is not stdout and (options.is_demo or is_terminal(sys.stderr)):
+    is_simulating = context.config.embedded is not None and not context.config.embedded_quiet
+    if is_simulating and console is not stdout and (context.is_demo or is_terminal(sys.stderr)):
         return partial(_make_warning_observer, console)
     return partial(textFileLogObserver, console)
 

@@ -1,140 +1,94 @@
-"""The options of ``txserf run``, ``twistd txserf`` and ``twist txserf``."""
+"""The command line of ``twistd txserf`` and ``twist txserf``."""
 
 from __future__ import annotations
 
-import os
-import sys
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
-import click
-from twisted.application.app import ServerOptions
-from twisted.internet.interfaces import IStreamServerEndpoint
-from twisted.python.usage import UsageError
+from twisted.python import usage
 
-from txserf._app.config.loader import Config, ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError
-from txserf._support.reactors import reactor_or_global
+from txserf._app.service.context import ServiceContext
 from txserf._support.tracebacks import hides_arguments
+from txserf._version import __version__
 
-_HELP = (
-    "Run scripts and Python functions when events arrive. "
-    "'txserf run' does the same in the foreground."
-)
-
-_IGNORED = "twistd would ignore it; add txserf to your application instead"
-
-# The options of twistd that cannot work, and why.
-_UNSUPPORTED_OPTIONS = {
-    "chroot": "it hides the shell, modules and files; use a container or systemd's RootDirectory=",
-    "euid": "scripts would run as root; use --uid alone",
-    "python": _IGNORED,
-    "source": _IGNORED,
-    "encrypted": _IGNORED,
-}
+_REPEATABLE = [setting.name for setting in SETTINGS if setting.kind.multiple]
 
 
-class Options:
+class Options(usage.Options):
     """
     The options of the service, from `txserf._app.config.settings.SETTINGS`.
 
-    :param parent: the options of ``twistd`` or ``twist``, which set this attribute themselves.
-    :param is_demo: whether this is ``txserf demo``, which prints its steps instead of all events.
-    :ivar config: the configuration that is in use. A reload replaces it.
-    :ivar loader: loads the configuration.
-    :ivar http: the endpoint for ``--http``, or None.
+    The items are only what the command line says, as text. Defaults would hide the values in the
+    configuration file.
+
+    :ivar context: what `postOptions` has loaded, for ``makeService``.
     """
 
-    def __init__(self, parent: Mapping[str, Any] | None = None, *, is_demo: bool = False) -> None:
-        self.parent = parent
-        self.is_demo = is_demo
+    longdesc = (
+        "Run scripts and Python functions when events arrive. "
+        "'txserf run' does the same in the foreground."
+    )
+    optFlags = [
+        [setting.name, setting.short, setting.help] for setting in SETTINGS if setting.is_flag
+    ]
+    optParameters = [
+        [setting.name, setting.short, None, setting.help_with_default]
+        for setting in SETTINGS
+        if not setting.is_flag
+    ]
+    compData = usage.Completions(multiUse=_REPEATABLE)
 
-    @property
-    def twistd(self) -> Mapping[str, Any]:
-        """The options of ``twistd txserf`` before the word ``txserf``. They are empty elsewhere."""
-        if isinstance(self.parent, ServerOptions):
-            return self.parent
-        return {}
+    def __init__(self) -> None:
+        super().__init__()
+        for name in _REPEATABLE:
+            self[name] = []
+        # This turns off getopt's abbreviations, by making them ambiguous. Otherwise --auth-key=KEY
+        # would mean --auth-key-file, and the error about the missing file would show the key.
+        self.longOpt *= 2
 
-    @property
-    def owns_process(self) -> bool:
-        """Whether the process runs only txserf, and not somebody's application."""
-        # The class of twist's options is private.
-        is_twist = self.parent is not None and "fileLogObserverFactory" in self.parent
-        return is_twist or bool(self.twistd)
+    def __repr__(self) -> str:
+        return object.__repr__(self)  # that of a dict would show the RPC keys in --agent
+
+    # These three have no docstring, because it would replace their help.
+    def opt_handler(self, script: str) -> None:
+        self["handler"].append(script)
+
+    def opt_template(self, template: str) -> None:
+        self["template"].append(template)
+
+    def opt_http_allowed_host(self, name: str) -> None:
+        self["http-allowed-host"].append(name)
+
+    def opt_version(self) -> None:
+        """Display the versions of txserf and Twisted, and exit."""
+        print("txserf version:", __version__)
+        super().opt_version()
 
     @hides_arguments
-    def parseOptions(self, arguments: Sequence[str]) -> None:
+    def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """
         Read a command line.
 
-        :raises UsageError: for a mistake. If txserf owns the process, it exits with one line.
+        :raises usage.UsageError: for a mistake. As a plugin, it exits with one line instead,
+            because ``twistd`` and ``twist`` would bury that line in the whole help.
         """
-        parameters: list[click.Parameter] = [setting.to_click_option() for setting in SETTINGS]
-        command = click.Command("txserf", params=parameters, help=_HELP)
         try:
-            context = command.make_context("twistd txserf", list(arguments))
-            self.load(context.params)
-            return
-        except click.exceptions.Exit:  # after --help
-            raise SystemExit from None
-        except click.UsageError as error:
-            reason = error.format_message()
+            super().parseOptions(options)
+        except usage.UsageError as error:
+            if self.parent is None:
+                raise
+            plugin = self.parent.subCommand
+            raise SystemExit(f"{plugin}: {error}; see 'twistd {plugin} --help'") from None
+
+    def parseArgs(self, *arguments: str) -> None:
+        """Refuse arguments without repeating them, because one may be a host with its RPC key."""
+        if arguments:
+            raise usage.UsageError("there is an argument that belongs to no option")
+
+    def postOptions(self) -> None:
+        """Load the configuration, and check everything."""
+        arguments = {setting.field: self[setting.name] for setting in SETTINGS}
+        try:
+            self.context = ServiceContext(arguments, self.parent)
         except ConfigError as error:
-            reason = str(error)
-
-        if self.owns_process:
-            raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'")
-        raise UsageError(reason)
-
-    @hides_arguments
-    def load(self, arguments: Mapping[str, Any]) -> None:
-        """
-        Load the configuration, and check everything.
-
-        :param arguments: the command line, as click returns it.
-        :raises ConfigError: for a mistake.
-        """
-        self._check_twistd()
-        rundir = self.twistd.get("rundir", ".")
-        self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
-        if self.twistd and not os.access(rundir, os.X_OK):  # as after sudo -u
-            directory = os.path.abspath(rundir)
-            raise ConfigError(f"cannot enter the working directory {directory}; use another one")
-        self.config: Config = self.loader.load()
-        self._check_log_format()
-        self.http = self._parse_http_endpoint()
-        if self.owns_process and self.config.app is not None:
-            sys.path.insert(0, os.getcwd())  # for the modules that handlers import later
-
-    def check_access(self) -> None:
-        """Raise `ConfigError` if a file is inaccessible after a change of user or directory."""
-        changes_user = self.twistd.get("uid") is not None or self.twistd.get("gid") is not None
-        changes_directory = self.twistd.get("rundir", ".") != "."
-        if changes_user or changes_directory:
-            self.loader.reload(self.config)
-
-    def _check_twistd(self) -> None:
-        for name, reason in _UNSUPPORTED_OPTIONS.items():
-            if self.twistd.get(name):
-                raise ConfigError(f"twistd's --{name} is not supported, because {reason}")
-        if self.twistd.get("file", "twistd.tap") != "twistd.tap":
-            raise ConfigError(f"twistd's --file is not supported, because {_IGNORED}")
-
-    def _check_log_format(self) -> None:
-        if self.config.log_format != "json":
-            return
-        if not self.owns_process:
-            raise ConfigError("--log-format cannot change the log of your application; remove it")
-        if not self.twistd:
-            raise ConfigError("twist writes the log itself; run: twist --log-format=json txserf")
-        for name in ("syslog", "logger"):
-            if self.twistd.get(name):
-                raise ConfigError(f"use either --log-format json or twistd's --{name}, not both")
-
-    def _parse_http_endpoint(self) -> IStreamServerEndpoint | None:
-        if self.config.http is None:
-            return None
-        from txserf._app.web import service  # here, because only --http needs it
-
-        return service.parse_endpoint(reactor_or_global(), self.config.http)
+            raise usage.UsageError(str(error)) from None

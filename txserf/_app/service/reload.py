@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 
 from txserf._app.config.loader import Config
 from txserf._app.config.settings import ConfigError
-from txserf._app.service.options import Options
+from txserf._app.service.context import ServiceContext
 from txserf._app.service.templates import TemplateService
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.service import RouterService, replace_routes
@@ -33,7 +33,7 @@ class Reloader(Service):
     If the service was started on a terminal, SIGHUP can also mean that this terminal was closed.
     The service then stops.
 
-    :param options: the options. Their command line stays as it is.
+    :param context: receives the new configuration. Its command line stays as it is.
     :param serf: receives the new hosts.
     :param service: receives the new handlers and limits.
     :param templates: receives the new templates.
@@ -44,14 +44,14 @@ class Reloader(Service):
 
     def __init__(
         self,
-        options: Options,
+        context: ServiceContext,
         serf: Serf,
         service: RouterService,
         templates: TemplateService,
         reporting: Callable[[], AbstractContextManager[None]] = nullcontext,
         reactor: IReactorFromThreads | None = None,
     ) -> None:
-        self._options = options
+        self._context = context
         self._serf = serf
         self._router_service = service
         self._templates = templates
@@ -82,7 +82,7 @@ class Reloader(Service):
         """Use the new options. If they contain a mistake, log it and keep the old ones."""
         try:
             with self._reporting():
-                config = self._options.loader.reload(self._options.config)
+                config = self._context.loader.reload(self._context.config)
                 self._templates.replace(config.template)  # fails if a source has just changed
                 self._apply(config)
         except (ConfigError, InvalidRequest) as error:
@@ -90,7 +90,7 @@ class Reloader(Service):
 
     def _apply(self, config: Config) -> None:
         """Apply a configuration. Nothing here can fail, because the loader checked it."""
-        self._options.config = config
+        self._context.config = config
         if config.hosts:
             self._serf.factory.hosts = config.hosts
             self._templates.serf.factory.hosts = config.hosts  # views may have their own connection

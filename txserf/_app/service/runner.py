@@ -16,9 +16,9 @@ from typing import NoReturn
 from twisted.application.service import Application
 from twisted.logger import ILogObserver, globalLogBeginner
 
+from txserf._app.service.context import ServiceContext
 from txserf._app.service.lifecycle import MainService
-from txserf._app.service.options import Options
-from txserf._app.service.tap import makeService
+from txserf._app.service.tap import make_service
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.processes import kill_all
@@ -36,13 +36,13 @@ _DEBOUNCE_INTERVAL = 0.5
 _SignalHandler = Callable[[int, FrameType | None], object]
 
 
-def run_service(reactor: IReactor, options: Options) -> int:
+def run_service(reactor: IReactor, context: ServiceContext) -> int:
     """
     Run the reactor until the service has stopped, and return the exit code.
 
     :raises StartError: if the service cannot start.
     """
-    service = makeService(options)
+    service = make_service(context)
     assert isinstance(service, MainService)
     application = Application("txserf")
     service.setServiceParent(application)

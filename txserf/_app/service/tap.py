@@ -16,6 +16,7 @@ from txserf._app.config.agents import configure_connection
 from txserf._app.config.loader import Config
 from txserf._app.formatting.console import Console
 from txserf._app.formatting.records import line_format
+from txserf._app.service.context import ServiceContext
 from txserf._app.service.event_printer import EventPrinter
 from txserf._app.service.lifecycle import MainService, SequentialMultiService
 from txserf._app.service.log_observer import log_observer_factory
@@ -63,25 +64,30 @@ def makeService(options: Options) -> IService:
     In your own application, the service changes nothing global. It leaves the signals, the log,
     the reactor and systemd to you.
     """
+    return make_service(options.context)
+
+
+def make_service(context: ServiceContext) -> IService:
+    """Return the service, regardless of which parser has read the command line."""
     stdout = BackgroundWriter(sys.__stdout__)
     service: SequentialMultiService
-    if options.owns_process:
-        make_observer = log_observer_factory(options, stdout)
-        service = MainService(make_observer, options.check_access)
+    if context.owns_process:
+        make_observer = log_observer_factory(context, stdout)
+        service = MainService(make_observer, context.check_access)
     else:
         service = SequentialMultiService()
 
     write = partial(_write_line, stdout, service.fail)
-    for child in _make_children(options, write, service.fail):
+    for child in _make_children(context, write, service.fail):
         child.setServiceParent(service)
     return service
 
 
 def _make_children(
-    options: Options, write: Callable[[str], object], on_failure: _FailureCallback
+    context: ServiceContext, write: Callable[[str], object], on_failure: _FailureCallback
 ) -> list[Service]:
     """Return the services in the order in which they start."""
-    config = options.config
+    config = context.config
     cluster = _make_cluster(config)
     serf = _make_serf(config, cluster)
     children: list[Service] = [serf]
@@ -101,26 +107,26 @@ def _make_children(
 
     why_unhealthy: Callable[[], str | None] = why_not_working
     web = None
-    if options.http is not None:
+    if context.http is not None:
         from txserf._app.web.service import WebService
 
-        app = _make_web_app(options, serf, view_serf, router_service, metrics, why_not_working)
+        app = _make_web_app(context, serf, view_serf, router_service, metrics, why_not_working)
         why_unhealthy = app.why_unhealthy  # also covers the stream of the web server
-        web = WebService(options.http, app.site, on_failure)
+        web = WebService(context.http, app.site, on_failure)
         children += [app.monitor, web]
 
     # Handlers stop first, because a template's reload command may hang.
     children += [templates, router_service]
-    if not (config.handler or config.app or config.template or options.is_demo):
+    if not (config.handler or config.app or config.template or context.is_demo):
         children.append(_make_event_printer(config, view_serf, write))
     if cluster is not None:
-        children.insert(0, _make_demo(options, cluster, write, on_failure, web))
+        children.insert(0, _make_demo(context, cluster, write, on_failure, web))
 
-    if options.owns_process:
+    if context.owns_process:
         # A template must not fail the start, because systemd would then end the handlers, too.
         notifier = SystemdNotifier(serf, lambda: not router_service.why_not_ready, why_unhealthy)
         if hasattr(signal, "SIGHUP"):
-            children.append(Reloader(options, serf, router_service, templates, notifier.reloading))
+            children.append(Reloader(context, serf, router_service, templates, notifier.reloading))
         children.append(notifier)
     return children
 
@@ -189,7 +195,7 @@ def _make_handler_metrics(config: Config) -> HandlerMetrics | None:
 
 
 def _make_web_app(
-    options: Options,
+    context: ServiceContext,
     serf: Serf,
     view_serf: Serf,
     router_service: RouterService,
@@ -205,16 +211,16 @@ def _make_web_app(
         make_metrics = partial(Metrics, serf, router_service, handler_metrics)
     return WebApp(
         view_serf,
-        resync=options.config.resync or "auto",
+        resync=context.config.resync or "auto",
         why_not_ready=why_not_ready,
         make_metrics=make_metrics,
-        token=lambda: options.config.http_token,
-        allowed_hosts=lambda: options.config.http_allowed_host,
+        token=lambda: context.config.http_token,
+        allowed_hosts=lambda: context.config.http_allowed_host,
     )
 
 
 def _make_demo(
-    options: Options,
+    context: ServiceContext,
     cluster: EmbeddedCluster,
     write: Callable[[str], object],
     on_failure: _FailureCallback,
@@ -224,9 +230,9 @@ def _make_demo(
 
     return Demo(
         cluster,
-        port=options.config.embedded_port,
-        is_quiet=options.config.embedded_quiet,
-        narrate=options.is_demo,
+        port=context.config.embedded_port,
+        is_quiet=context.config.embedded_quiet,
+        narrate=context.is_demo,
         write=write,
         page=lambda: None if web is None else web.address,
         on_failure=on_failure,

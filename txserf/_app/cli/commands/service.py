@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click import Context, Parameter
 
 from txserf._app.cli.commands.decorator import format_examples
 from txserf._app.cli.options import cluster_option
+
+if TYPE_CHECKING:
+    from txserf._app.config.settings import Setting
 
 _RUN_EXAMPLES = ["run --app mypackage.ops:router", "run --handler 'user:deploy=./deploy.sh'"]
 _DEMO_EXAMPLES = ["demo", "demo --http 9100"]
@@ -24,7 +27,7 @@ class _ServiceCommand(click.Command):
     def get_params(self, ctx: Context) -> list[Parameter]:
         from txserf._app.config.settings import SETTINGS
 
-        options = [setting.to_click_option() for setting in SETTINGS]
+        options = [_make_option(setting) for setting in SETTINGS]
         options.append(cluster_option())
         if self.name == "demo":
             for option in options:
@@ -32,6 +35,21 @@ class _ServiceCommand(click.Command):
                 # All options also work here, but few people need them.
                 option.hidden = not option.name.startswith(("embedded", "http"))
         return [*options, *super().get_params(ctx)]
+
+
+def _make_option(setting: Setting) -> click.Option:
+    names = [f"--{setting.name}"]
+    if setting.short:
+        names.append(f"-{setting.short}")
+    if setting.is_flag:
+        return click.Option(names, is_flag=True, help=setting.help)
+    return click.Option(
+        names,
+        type=click.Path(readable=False),  # for the completion, because many options name a file
+        multiple=setting.kind.multiple,
+        metavar=setting.kind.metavar,
+        help=setting.help_with_default,
+    )
 
 
 @click.command(cls=_ServiceCommand, epilog=format_examples(_RUN_EXAMPLES))
@@ -57,7 +75,7 @@ def _run_service(values: dict[str, Any]) -> int:
     from twisted.application.app import ServerOptions
 
     from txserf._app.config.settings import ConfigError
-    from txserf._app.service.options import Options
+    from txserf._app.service.context import ServiceContext
     from txserf._app.service.runner import limit_wait_for_threads, run_service
     from txserf._support.reactors import reactor_or_global
 
@@ -73,11 +91,10 @@ def _run_service(values: dict[str, Any]) -> int:
 
     twistd_options = ServerOptions()
     twistd_options["nodaemon"] = True
-    options = Options(twistd_options, is_demo=ctx.command is demo)
     try:
         _apply_cluster_profile(values)
-        options.load(values)
-        return run_service(reactor, options)
+        context = ServiceContext(values, twistd_options, is_demo=ctx.command is demo)
+        return run_service(reactor, context)
     except BaseException as error:  # even sys.exit() in a task of asyncio
         limit_wait_for_threads()  # --app may have started some
         if isinstance(error, ConfigError):

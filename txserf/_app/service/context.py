@@ -1,0 +1,101 @@
+"""What the service runs with: its configuration, and the program that has started it."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from twisted.application.app import ServerOptions
+from twisted.internet.interfaces import IStreamServerEndpoint
+
+from txserf._app.config.loader import Config, ConfigLoader
+from txserf._app.config.settings import ConfigError
+from txserf._support.reactors import reactor_or_global
+from txserf._support.tracebacks import hides_arguments
+
+_IGNORED = "twistd would ignore it; add txserf to your application instead"
+
+# The options of twistd that cannot work, and why.
+_UNSUPPORTED_OPTIONS = {
+    "chroot": "it hides the shell, modules and files; use a container or systemd's RootDirectory=",
+    "euid": "scripts would run as root; use --uid alone",
+    "python": _IGNORED,
+    "source": _IGNORED,
+    "encrypted": _IGNORED,
+}
+
+
+class ServiceContext:
+    """
+    Loads the configuration, and checks that it suits the program that runs the service.
+
+    :param arguments: the command line, for `ConfigLoader`.
+    :param parent: the options of ``twistd``, ``twist`` or somebody's application, or None.
+    :param is_demo: whether this is ``txserf demo``, which prints its steps instead of all events.
+    :raises ConfigError: for a mistake.
+    :ivar owns_process: whether the process runs only txserf, and not somebody's application.
+    :ivar twistd: the options of ``twistd`` before the word ``txserf``. They are empty elsewhere.
+    :ivar loader: loads the configuration.
+    :ivar config: the configuration that is in use. A reload replaces it.
+    :ivar http: the endpoint for ``--http``, or None.
+    """
+
+    @hides_arguments
+    def __init__(
+        self,
+        arguments: Mapping[str, Any],
+        parent: Mapping[str, Any] | None = None,
+        *,
+        is_demo: bool = False,
+    ) -> None:
+        self.is_demo = is_demo
+        self.twistd: Mapping[str, Any] = parent if isinstance(parent, ServerOptions) else {}
+        # The class of twist's options is private.
+        is_twist = parent is not None and "fileLogObserverFactory" in parent
+        self.owns_process = is_twist or bool(self.twistd)
+        self._check_twistd()
+
+        rundir = self.twistd.get("rundir", ".")
+        self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
+        if self.twistd and not os.access(rundir, os.X_OK):  # as after sudo -u
+            directory = os.path.abspath(rundir)
+            raise ConfigError(f"cannot enter the working directory {directory}; use another one")
+        self.config: Config = self.loader.load()
+        self._check_log_format()
+        self.http = self._parse_http_endpoint()
+        if self.owns_process and self.config.app is not None:
+            sys.path.insert(0, os.getcwd())  # for the modules that handlers import later
+
+    def check_access(self) -> None:
+        """Raise `ConfigError` if a file is inaccessible after a change of user or directory."""
+        changes_user = self.twistd.get("uid") is not None or self.twistd.get("gid") is not None
+        changes_directory = self.twistd.get("rundir", ".") != "."
+        if changes_user or changes_directory:
+            self.loader.reload(self.config)
+
+    def _check_twistd(self) -> None:
+        for name, reason in _UNSUPPORTED_OPTIONS.items():
+            if self.twistd.get(name):
+                raise ConfigError(f"twistd's --{name} is not supported, because {reason}")
+        if self.twistd.get("file", "twistd.tap") != "twistd.tap":
+            raise ConfigError(f"twistd's --file is not supported, because {_IGNORED}")
+
+    def _check_log_format(self) -> None:
+        if self.config.log_format != "json":
+            return
+        if not self.owns_process:
+            raise ConfigError("--log-format cannot change the log of your application; remove it")
+        if not self.twistd:
+            raise ConfigError("twist writes the log itself; run: twist --log-format=json txserf")
+        for name in ("syslog", "logger"):
+            if self.twistd.get(name):
+                raise ConfigError(f"use either --log-format json or twistd's --{name}, not both")
+
+    def _parse_http_endpoint(self) -> IStreamServerEndpoint | None:
+        if self.config.http is None:
+            return None
+        from txserf._app.web import service  # here, because only --http needs it
+
+        return service.parse_endpoint(reactor_or_global(), self.config.http)
