@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import ipaddress
 import json
 import pickle
 from collections.abc import Callable, Mapping
@@ -106,10 +105,11 @@ class MemberTests(ModelCase):
         self.assertEqual(member.protocol, (1, 2, 3))
         self.assertEqual(member.delegate, (4, 5, 6))
 
-    def test_mapped_addresses_become_ipv4_and_invalid_ones_none(self) -> None:
+    def test_an_address_is_text_with_ipv4_unmapped_or_none_if_it_is_invalid(self) -> None:
         for packed, address in (
-            (bytes(15) + b"\x01", ipaddress.IPv6Address("::1")),
-            (bytes(10) + b"\xff\xff\x0a\x09\x08\x07", ipaddress.IPv4Address("10.9.8.7")),
+            (bytes(15) + b"\x01", "::1"),
+            (bytes(10) + b"\xff\xff\x0a\x09\x08\x07", "10.9.8.7"),
+            (b"\x0a\x09\x08\x07", "10.9.8.7"),
             (None, None),
             (bytes(5), None),
         ):

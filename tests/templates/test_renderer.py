@@ -36,6 +36,13 @@ class RenderTests(TemplateCase):
         address = self.read_members()["n2"].address
         self.assertEqual(self.file.read_text(), f"{address} ['n1', 'n2', 'n3'] [] n1")
 
+    def test_an_address_is_text(self) -> None:
+        self.source.write_text(
+            "{{ [agent.address] }} {{ agent.address | tojson }} {{ agent.address == '127.0.0.1' }}"
+        )
+        self.start_template()
+        self.assertEqual(self.file.read_text(), """['127.0.0.1'] "127.0.0.1" True""")
+
     def test_tags_can_have_the_names_of_dict_methods(self) -> None:
         self.nodes.add("items", {"items": "x", "get": "y"})
         self.source.write_text(

@@ -103,7 +103,7 @@ def _ansible_tags(member: Member, skipped: list[str]) -> dict[str, str]:
 def _ansible_variables(member: Member, tags: Mapping[str, str]) -> dict[str, Any]:
     variables: dict[str, Any] = {}
     if member.address is not None:
-        variables["ansible_host"] = _mark_unsafe(str(member.address))
+        variables["ansible_host"] = _mark_unsafe(member.address)
     variables["serf_address"] = _mark_unsafe(format_address(member))
     variables["serf_status"] = _mark_unsafe(str(member.status))
     variables["serf_tags"] = {encodable(key): _mark_unsafe(value) for key, value in tags.items()}
@@ -134,7 +134,7 @@ def prometheus_targets(
     for member in members:
         scrape_port = _scrape_port(member, port, port_tag)
         if member.address is not None and scrape_port is not None:
-            address = address_label(str(member.address), scrape_port)
+            address = address_label(member.address, scrape_port)
             targets.append({"targets": [address], "labels": _prometheus_labels(member)})
     return targets
 

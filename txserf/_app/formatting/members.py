@@ -42,7 +42,7 @@ def format_address(member: Member) -> str:
     """Return the address and port of a member, or an empty text if it has no address."""
     if member.address is None:
         return ""
-    return address_label(str(member.address), member.port)
+    return address_label(member.address, member.port)
 
 
 def tag_pairs(member: Member) -> list[str]:

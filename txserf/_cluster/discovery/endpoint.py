@@ -227,7 +227,7 @@ class ServiceEndpoint:
         """Return a member's address and port. Raise `ConnectError` if one of them is unknown."""
         if member.address is None:
             _reject(member, "its address is unknown")
-        return Host(str(member.address), self._port_of(member))
+        return Host(member.address, self._port_of(member))
 
     def _port_of(self, member: Member) -> int:
         if self._port_tag is None:

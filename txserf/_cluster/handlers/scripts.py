@@ -131,9 +131,7 @@ def standard_input(event: Event) -> bytes:
 
 
 def _member_line(member: Member) -> bytes:
-    address = "<nil>"
-    if member.address is not None:
-        address = str(member.address)
+    address = member.address or "<nil>"
     role = member.tags.get("role", "")
     tags = ",".join(f"{tag}={value}" for tag, value in member.tags.items())
 

@@ -116,17 +116,17 @@ class Member(Struct, frozen=True, gc=False, kw_only=True):
         )
 
     @property
-    def address(self) -> IPAddress | None:
+    def address(self) -> str | None:
         """
-        The IP address for gossip, or None if the agent sent none.
+        The IP address for gossip, such as ``"10.0.0.4"``, or None if the agent sent none.
 
-        IPv4 addresses are always an ``IPv4Address``, although some agents send them in IPv6 form.
+        An IPv4 address always has this form, although some agents send it in IPv6 form.
         """
         if len(self._addr) == 4:
-            return ipaddress.IPv4Address(self._addr)
+            return str(ipaddress.IPv4Address(self._addr))
         if len(self._addr) == 16:
             address = ipaddress.IPv6Address(self._addr)
-            return address.ipv4_mapped or address
+            return str(address.ipv4_mapped or address)
         return None
 
     @property
@@ -155,7 +155,7 @@ class Member(Struct, frozen=True, gc=False, kw_only=True):
         tags = {codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()}
         return {
             "name": codec.readable(self.name),
-            "address": self._address_text(),
+            "address": self.address,
             "port": self.port,
             "status": str(self.status),
             "tags": tags,
@@ -165,19 +165,12 @@ class Member(Struct, frozen=True, gc=False, kw_only=True):
             },
         }
 
-    def _address_text(self) -> str | None:
-        address = self.address
-        if address is None:
-            return None
-        return str(address)
-
     def __hash__(self) -> int:
         return hash(self.name)  # the tags are a dict, which has no hash
 
     def __repr__(self) -> str:
-        address = self._address_text()
         return (
-            f"Member.new({self.name!r}, {address!r}, port={self.port}, "
+            f"Member.new({self.name!r}, {self.address!r}, port={self.port}, "
             f"tags={self._tags}, status={str(self.status)!r})"
         )
 
