@@ -21,6 +21,10 @@ class TimeoutTests(CliCase):
         self.hosts = [Endpoint(), *self.hosts]
         self.run_command("members", "--timeout", "2", within=1.5)
 
+    def test_the_agent_behind_four_silent_hosts_is_reached(self) -> None:
+        self.hosts = [*[Endpoint()] * 4, *self.hosts]
+        self.run_command("members", within=6)
+
 
 class UsageErrorTests(CliCase):
     def test_usage_errors_are_reported_without_an_agent(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import traceback
 from typing import Any
+from unittest import mock
 
 from hypothesis import strategies as st
 from twisted.internet.endpoints import (
@@ -267,13 +268,35 @@ class LookupTests(SynchronousTestCase):
         error = self.failureResultOf(members, RequestTimeout).value
         self.assertIn("still looking up db1:7373", str(error))
 
-    def test_without_a_name_server_the_next_host_follows_after_eight_seconds(self) -> None:
+    def test_a_slow_lookup_is_not_cut_short_for_the_next_host(self) -> None:
+        factory = self.start_factory("db1,db2")
+        self.reactor.advance(5.5)
+        self.reactor.answer_lookup()
+        self.reactor.connectors[-1].accept().answer_handshake()
+        self.assertEqual(factory.connected_host, Host("db1"))
+
+    def test_a_silent_host_does_not_get_the_time_of_its_lookup(self) -> None:
+        self.start_factory("db1,db2")
+        with mock.patch.object(self.reactor, "connectTCP") as connect:
+            self.reactor.answer_lookup()
+        self.assertEqual(connect.call_args.kwargs["timeout"], 1.25)
+
+    def test_an_endpoint_gets_the_time_for_its_lookup_in_the_second_round(self) -> None:
+        names = ["db1", "db2"]
+        factory = self.start_factory([HostnameEndpoint(self.reactor, name, 7373) for name in names])
+        self.reactor.pump([1.25, 10, 5.5])
+        self.assertEqual([name for name, _ in self.reactor.lookups], [*names, "db1"])
+        self.reactor.answer_lookup()
+        self.reactor.connectors[-1].accept().answer_handshake()
+        self.successResultOf(factory.when_connected())
+
+    def test_without_a_name_server_the_next_host_follows(self) -> None:
         connected = self.start_factory("db1,10.0.0.2").when_connected()
-        self.reactor.advance(8)
+        self.reactor.advance(6.25)
         (connector,) = self.reactor.connectors
         self.assertEqual(connector.host, "10.0.0.2")
 
-        self.reactor.advance(5)
+        self.reactor.pump([5, 10, 5])
         error = self.failureResultOf(connected, ConnectError).value
         self.assertEqual(
             str(error),

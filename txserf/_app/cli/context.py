@@ -50,8 +50,7 @@ class CommandContext:
 
         if timeout is None:
             timeout = constant.SERF_TIMEOUT
-        time_per_host = timeout if len(hosts) == 1 else timeout / 2  # leaves time for a failover
-        connect_timeout = min(time_per_host, constant.CONNECT_TIMEOUT)
+        connect_timeout = min(timeout, constant.CONNECT_TIMEOUT)
         self.serf = Serf(hosts, reactor=reactor, timeout=timeout, connect_timeout=connect_timeout)
         configure_connection(self.serf)
 

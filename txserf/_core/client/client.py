@@ -230,8 +230,8 @@ class Client(BaseClient):
         every loss. Otherwise, a loss ends all pending requests, and the next request connects
         again.
     :param reactor: makes connections and measures time; the default is the global reactor.
-    :param connect_timeout: seconds to connect, and again for the handshake. The default is
-        `constant.CONNECT_TIMEOUT`.
+    :param connect_timeout: seconds to connect, and again for the handshake. Several hosts
+        :ref:`get less at first <silent-hosts>`. The default is `constant.CONNECT_TIMEOUT`.
     :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
         after a timeout. The default is `constant.HEARTBEAT`.
     :raises InvalidHostURL: immediately, if the host list is not valid.

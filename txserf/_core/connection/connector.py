@@ -28,10 +28,6 @@ from txserf._support.reactors import ReactorLike, reactor_or_global
 
 _log = Logger(namespace="txserf.connection")
 
-# Additional seconds for a host name. A resolver waits five seconds for a silent name server before
-# it asks the next one. Much more would leave no time for the next host within a call's ten seconds.
-_LOOKUP_TIME = 3.0
-
 
 class _NameTimeout(error.TimeoutError):
     """The timeout of an attempt to connect to a host name."""
@@ -40,11 +36,19 @@ class _NameTimeout(error.TimeoutError):
         return "the lookup of the name or the connection timed out"
 
 
-def attempt_limit(host: Host, timeout: float) -> tuple[float, error.TimeoutError]:
-    """Return the seconds that an attempt to connect may take, and its error after that."""
-    if needs_lookup(host):
-        return timeout + _LOOKUP_TIME, _NameTimeout()
-    return timeout, error.TimeoutError()
+def attempt_limit(host: Host, timeout: float, share: float = 1) -> tuple[float, error.TimeoutError]:
+    """
+    Return the seconds that an attempt to connect may take, and its error after that.
+
+    :param share: the part of *timeout* for the connection. A lookup gets all of it, because a
+        resolver waits five seconds for a silent name server before it asks the next one.
+    """
+    if not needs_lookup(host):
+        return timeout * share, error.TimeoutError()
+    if host.endpoint is not None and share < 1:
+        # Unlike ours, this endpoint would spend the time of the lookup on a silent host.
+        return timeout * share, _NameTimeout()
+    return timeout + timeout * share, _NameTimeout()
 
 
 def connect_to(
@@ -152,10 +156,11 @@ class FailoverConnector:
             self.factory.doStart()
 
         timeout = connect_timeout_or_default(self.factory.connect_timeout)
+        share = self.factory._policy.time_share
         attempt = self._attempt = Deferred()
         build = partial(self._build, attempt)
-        attempt.addCallback(connect_to, self.factory._reactor, timeout, build)
-        limit, timeout_error = attempt_limit(self.target, timeout)
+        attempt.addCallback(connect_to, self.factory._reactor, timeout * share, build)
+        limit, timeout_error = attempt_limit(self.target, timeout, share)
         self._abort_after(limit, Failure(timeout_error))
         self.factory.startedConnecting(self)
         if attempt is self._attempt:  # the factory may have stopped the attempt

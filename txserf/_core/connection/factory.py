@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import attrs
+from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
 from twisted.internet.protocol import ReconnectingClientFactory
@@ -74,6 +75,13 @@ class _Attempt:
         return None if self.protocol is None else self.protocol._opened_at
 
     @property
+    def timed_out(self) -> bool:
+        """Whether it has failed because the host did not answer in time."""
+        if self.protocol is None:
+            return isinstance(self.error, network.TimeoutError)
+        return self.protocol._handshake_timed_out
+
+    @property
     def ended_at_exit(self) -> bool:
         """Whether the connection has ended because the reactor has stopped."""
         return self.protocol is not None and self.protocol._ended_at_exit
@@ -89,7 +97,8 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     When all hosts have failed, the factory waits before the next round. ``initialDelay``,
     ``maxDelay``, ``factor`` and ``jitter`` control the delay. ``maxRetries`` is the number of
-    rounds after a failed first round or a loss; None means no limit.
+    rounds after a failed first round or a loss; None means no limit. A round does not count if a
+    host has run out of its :ref:`shortened time <silent-hosts>`.
 
     :param hosts: a host list, see :doc:`/connecting`.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
@@ -99,8 +108,8 @@ class SerfClientFactory(ReconnectingClientFactory):
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 
-    #: Seconds to connect, and again for the handshake. A host name gets three more for its lookup.
-    #: If None, `constant.CONNECT_TIMEOUT`.
+    #: Seconds to look up a name, again to connect, and again for the handshake. Several hosts
+    #: :ref:`get less at first <silent-hosts>`. If None, `constant.CONNECT_TIMEOUT`.
     connect_timeout: float | None = None
     #: Seconds between two checks of the connection; ``math.inf`` to check it only after a timeout.
     #: If None, `constant.HEARTBEAT`.
@@ -246,6 +255,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             next_seq=self._next_seq,
             key_advice=self._key_advice,
         )
+        protocol._handshake_share = self._policy.time_share
 
         self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`
         protocol._handshake_result.addCallback(self._handshake_ended, protocol, host)
@@ -341,7 +351,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _report_to_policy(self, attempt: _Attempt) -> None:
         error: Any = attempt.error or ConnectError("the connection failed")
         if attempt.opened_at is None:
-            self._policy.attempt_failed(self._current_host, error)
+            self._policy.attempt_failed(self._current_host, error, attempt.timed_out)
         elif isinstance(error, AuthenticationError):
             # Without an RPC key, the handshake succeeds, and the agent refuses the first command.
             self._policy.attempt_failed(self._current_host, error)

@@ -10,6 +10,10 @@ from typing import Protocol
 from txserf._core.connection.hosts import Host, unreachable_text
 from txserf.errors import AuthenticationError, ConnectError, SerfError
 
+# The part of ``connect_timeout`` that a host gets in a quick round. By default, that is enough for
+# a round trip of a second or a lost SYN, and four silent hosts take half of the time of a call.
+_QUICK_SHARE = 0.25
+
 # A connection that is lost within this many seconds does not reset the delay.
 _MIN_UPTIME = 1.0
 
@@ -33,10 +37,13 @@ class FailoverPolicy:
     """
     Tries all hosts without a delay, which is one round, and backs off between rounds.
 
+    The first round of an outage is quick: every host but the last gets only a part of the time. If
+    a host has run out of that part, the round does not count, and is repeated at once.
+
     :param get_hosts: returns the hosts of a round, which may change at any time.
     :ivar next_index: the next host to try, modulo the number of hosts.
     :ivar failed_rounds: the number of rounds that have failed in this outage.
-    :ivar last_round: a pair (host, reason) for every host of the last of these rounds.
+    :ivar last_round: a pair (host, reason) for every host of the last round, counted or not.
     """
 
     def __init__(self, settings: Settings, get_hosts: Callable[[], Sequence[Host]]) -> None:
@@ -47,6 +54,8 @@ class FailoverPolicy:
         self._get_hosts = get_hosts
         self._round: list[tuple[str, BaseException]] = []  # the failures of the current round
         self._loss: SerfError | None = None  # what began this outage
+        self._attempt_count = 0  # in this outage
+        self._was_cut_short = False  # whether an attempt of this round ran out of a shortened time
         self._flap_count = 0  # consecutive connections that were lost almost immediately
 
     def reset(self) -> None:
@@ -59,13 +68,22 @@ class FailoverPolicy:
         hosts = self._get_hosts()
         host = hosts[self.next_index % len(hosts)]
         self.next_index += 1
+        self._attempt_count += 1
         return host
 
-    def attempt_failed(self, host: Host, reason: BaseException) -> None:
+    @property
+    def time_share(self) -> float:
+        """The part of ``connect_timeout`` that the latest attempt gets."""
+        return _QUICK_SHARE if 0 < self._attempt_count < len(self._get_hosts()) else 1
+
+    def attempt_failed(self, host: Host, reason: BaseException, timed_out: bool = False) -> None:
         """Record that a host was unreachable, or refused the handshake or the RPC key."""
         self._round.append((host.label, reason))
+        self._was_cut_short |= timed_out and self.time_share < 1
         if len(self._round) >= len(self._get_hosts()):
-            self.failed_rounds += 1
+            if not self._was_cut_short:
+                self.failed_rounds += 1
+            self._was_cut_short = False
             self.last_round = tuple(self._round)
             self._round = []
 
@@ -79,7 +97,7 @@ class FailoverPolicy:
 
     def next_delay(self) -> float:
         """Return the seconds until the next attempt, or raise the reason to give up."""
-        if self._round:
+        if self._round or (self.last_round and not self.failed_rounds):
             return 0
         if self._loss is not None and not self.last_round:
             return self._delay_after_loss(self._loss)
@@ -128,6 +146,8 @@ class FailoverPolicy:
 
     def _begin_outage(self, loss: SerfError | None) -> None:
         self._loss = loss
+        self._attempt_count = 0
+        self._was_cut_short = False
         self._round = []
         self.last_round = ()
         self.failed_rounds = 0

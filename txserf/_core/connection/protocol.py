@@ -108,6 +108,8 @@ class SerfProtocol(Protocol):
         # Fires with None after the handshake, or with the reason why the connection ended first.
         self._handshake_result: Deferred[SerfError | None] = Deferred()
         self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
+        self._handshake_share: float = 1  # the part of ``connect_timeout`` that it gets
+        self._handshake_timed_out = False
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()
@@ -193,10 +195,8 @@ class SerfProtocol(Protocol):
 
     async def _handshake(self) -> None:
         """Send the handshake and the RPC key together, then wait until both are accepted."""
-        timeout = connect_timeout_or_default(self._connect_timeout)
-        message = f"no answer to the handshake within {timeout} s{_NOT_SERF_HINT}"
-        timeout_error = connection_lost_error(self.host, message)
-        self._timer = self._clock.callLater(timeout, self._abort, timeout_error)
+        timeout = connect_timeout_or_default(self._connect_timeout) * self._handshake_share
+        self._timer = self._clock.callLater(timeout, self._abort_handshake, timeout)
 
         self._handshake_calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
         if self.auth_key is not None:
@@ -212,6 +212,11 @@ class SerfProtocol(Protocol):
             for call in self._handshake_calls:  # after the first error, nobody awaits the rest
                 call.result.addErrback(lambda _: None)
         self._cancel_timer()
+
+    def _abort_handshake(self, timeout: float) -> None:
+        self._handshake_timed_out = True
+        message = f"no answer to the handshake within {timeout} s{_NOT_SERF_HINT}"
+        self._abort(connection_lost_error(self.host, message))
 
     def _handshake_error(self, refusal: RpcError) -> SerfError:
         message = commands.AUTH.redact_message(refusal.message, {"AuthKey": self.auth_key})

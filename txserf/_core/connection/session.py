@@ -50,7 +50,7 @@ class Session:
     The requests of one client, which are sent on whichever connection is open.
 
     :param reconnect: whether to stay connected until `disconnect`. Otherwise, every host is tried
-        once for each connection.
+        once for each connection, and again if the first round was too quick for one.
     :param timeout: seconds for every wait that has no limit of its own.
     :param report_state: called with the state of the connection whenever it may have changed.
     :ivar next_seq: returns the next Seq.

@@ -104,8 +104,8 @@ class Serf(Service):
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
         `constant.SERF_TIMEOUT`.
-    :param connect_timeout: seconds to connect, and again for the handshake. The default is
-        `constant.CONNECT_TIMEOUT`.
+    :param connect_timeout: seconds to connect, and again for the handshake. Several hosts
+        :ref:`get less at first <silent-hosts>`. The default is `constant.CONNECT_TIMEOUT`.
     :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
         after a timeout. The default is `constant.HEARTBEAT`.
     :raises InvalidHostURL: immediately, if the host list is not valid.

@@ -1,0 +1,96 @@
+"""Hosts that neither answer nor refuse, and hosts that are only slow."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.connection.test_factory import FactoryCase
+from tests.fakes import Endpoint, Log, case
+from txserf._core.connection.factory import SerfClientFactory
+from txserf.errors import AuthenticationError, ConnectError
+
+
+class QuickRoundTests(FactoryCase):
+    def start_without_retries(self, hosts: Any = None) -> SerfClientFactory:
+        factory = self.make_factory(hosts)
+        factory.maxRetries = 0
+        factory.start()
+        return factory
+
+    def assert_next_attempt(self, host: Endpoint, *, after: float) -> None:
+        self.clock.advance(after - 0.125)
+        self.assertEqual(host.waiting, 0)
+        self.clock.advance(0.125)
+        self.assertEqual(host.waiting, 1)
+
+    def test_the_first_round_is_quick_except_for_its_last_host(self) -> None:
+        self.start_factory(connect_timeout=8)
+        for host, seconds in ((self.b, 2), (self.c, 2), (self.a, 8), (self.b, 8), (self.c, 8)):
+            self.assert_next_attempt(host, after=seconds)
+
+    def test_the_first_round_after_a_loss_is_quick_again(self) -> None:
+        self.start_factory()
+        self.clock.pump([1.25, 1.25, 5])
+        self.a.accept_and_handshake().lose()
+        self.assert_next_attempt(self.c, after=1.25)
+
+    def test_a_frozen_agent_gets_the_short_time_for_the_handshake(self) -> None:
+        self.start_factory()
+        frozen = self.a.accept()
+        self.clock.advance(1.25)
+        frozen.finish_closing()
+        self.assertEqual(self.b.waiting, 1)
+
+    def test_round_trips_of_a_second_fit_into_the_short_time(self) -> None:
+        factory = self.start_factory()
+        self.clock.advance(1)
+        agent = self.a.accept()
+        self.clock.advance(1)
+        agent.answer_handshake()
+        self.successResultOf(factory.when_connected())
+
+    def test_a_heartbeat_keeps_the_full_time(self) -> None:
+        self.start_factory()
+        agent = self.a.accept_and_handshake()
+        self.clock.pump([30, 4.9])
+        self.assertFalse(agent.closed_by_client)
+
+    def test_a_slow_host_gets_the_full_time_even_without_retries(self) -> None:
+        log = Log(self)
+        for slow_step in ("connection", "handshake"):
+            with case(slow_step):
+                factory = self.start_without_retries([self.a, self.b])
+                hurried = self.a.accept() if slow_step == "handshake" else None
+                self.clock.advance(1.25)
+                if hurried is not None:
+                    hurried.finish_closing()
+                self.b.refuse()
+
+                self.clock.advance(4)
+                agent = self.a.accept()
+                self.clock.advance(4)
+                agent.answer_handshake()
+                self.successResultOf(factory.when_connected())
+        self.assertNotIn("cannot connect", log.everything)
+
+    def test_without_retries_the_full_round_is_the_last(self) -> None:
+        connected = self.start_without_retries().when_connected()
+        self.clock.pump([1.25] * 2 + [5] * 4)
+        self.assertEqual(len(self.error_of(connected, ConnectError).failures), 3)
+        self.assertEqual(self.attempts, [2, 2, 2])
+
+    def test_a_round_without_a_timeout_is_not_repeated(self) -> None:
+        connected = self.start_without_retries(self.hosts_with_key()).when_connected()
+        for host in self.hosts:
+            self.refuse_key(host)
+        self.error_of(connected, AuthenticationError)
+        self.assertEqual(self.attempts, [1, 1, 1])
+
+    def test_a_subclass_that_connects_by_itself_also_gets_the_full_time(self) -> None:
+        class Impatient(SerfClientFactory):
+            def clientConnectionFailed(self, connector: Any, reason: Any) -> None:
+                connector.connect()
+
+        Impatient(self.hosts, reactor=self.clock).start()
+        self.clock.pump([1.25, 1.25, 5])
+        self.assert_next_attempt(self.b, after=5)
