@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from tests.connection.test_factory import FactoryCase
-from tests.fakes import Endpoint, Log, case
+from tests.fakes import Endpoint, Log, Reactor, case
 from txserf._core.connection.factory import SerfClientFactory
-from txserf.errors import AuthenticationError, ConnectError
+from txserf._core.serf.serf import Serf
+from txserf.errors import AuthenticationError, ConnectError, RequestTimeout
 
 
 class QuickRoundTests(FactoryCase):
@@ -94,3 +95,19 @@ class QuickRoundTests(FactoryCase):
         Impatient(self.hosts, reactor=self.clock).start()
         self.clock.pump([1.25, 1.25, 5])
         self.assert_next_attempt(self.b, after=5)
+
+
+class MessageTests(FactoryCase):
+    def test_a_timeout_names_the_hosts_that_were_tried(self) -> None:
+        first = "cannot connect to 10.0.0.1:7373: no answer in time"
+        for timeout, expected in (
+            (1.0, "still connecting to 10.0.0.1:7373"),
+            (2.0, f"{first}; still connecting to 10.0.0.2:7373"),
+            (7.0, f"{first}; 10.0.0.2:7373: no answer in time"),
+        ):
+            with case(timeout):
+                reactor = Reactor()
+                members = Serf("10.0.0.1,10.0.0.2", reactor=reactor).members(timeout=timeout)
+                reactor.pump([0.25] * int(timeout * 4))
+                error = self.error_of(members, RequestTimeout)
+                self.assertEqual(str(error), f"members: no answer within {timeout} s ({expected})")

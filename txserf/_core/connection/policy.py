@@ -87,6 +87,11 @@ class FailoverPolicy:
             self.last_round = tuple(self._round)
             self._round = []
 
+    @property
+    def failures(self) -> tuple[tuple[str, BaseException], ...]:
+        """`last_round`, or the failures so far if the first round has not ended."""
+        return self.last_round or tuple(self._round)
+
     def connection_lost(self, reason: SerfError, uptime: float) -> None:
         """Record the end of a connection that was open for *uptime* seconds."""
         self._begin_outage(reason)

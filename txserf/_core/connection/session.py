@@ -116,8 +116,8 @@ class Session:
 
     @property
     def last_failures(self) -> tuple[tuple[str, BaseException], ...]:
-        """A pair (host, reason) for every host of the last failed round; empty while connected."""
-        return self.factory._policy.last_round if self.factory._connection is None else ()
+        """A pair (host, reason) for every host that has failed; empty while connected."""
+        return self.factory._policy.failures if self.factory._connection is None else ()
 
     @property
     def other_hosts(self) -> list[Host]:
@@ -150,10 +150,16 @@ class Session:
             connection._heartbeat.wake_up()
             return RequestTimeout(message)
 
-        if self.last_failures:
-            message += f" ({unreachable_text(self.last_failures)})"
-        elif self.factory._is_dialling and needs_lookup(host := self.factory._current_host):
-            message += f" (still looking up {host.label}, or connecting to it)"
+        factory = self.factory
+        notes = [unreachable_text(self.last_failures)] if self.last_failures else []
+        if factory._is_active and not factory._policy.last_round:
+            host = factory._current_host
+            if factory._is_dialling and needs_lookup(host):
+                notes.append(f"still looking up {host.label}, or connecting to it")
+            else:
+                notes.append(f"still connecting to {host.label}")
+        if notes:
+            message += f" ({'; '.join(notes)})"
         return RequestTimeout(message)
 
     def add_timeout(self, deferred: Deferred[_T], timeout: float | None, what: str) -> Deferred[_T]:
