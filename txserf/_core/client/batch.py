@@ -175,8 +175,10 @@ class Batch:
         self._pending_batches = pending_batches
         self._waits_for_queries = timeout is None or watch
         self._extra_time = 0.0  # for slow commands, once the default timeout has passed
+        self._connect_time = 0.0  # what is left of the time to connect, which does not count
         if timeout is None and not watch:
             timeout = constant.DEFAULT_TIMEOUT
+            self._connect_time = constant.SERF_TIMEOUT
             for queued in queue:
                 if queued.command.slow:
                     self._extra_time += constant.SERF_TIMEOUT
@@ -211,6 +213,9 @@ class Batch:
 
     def expired(self) -> None:
         """Handle the timeout: fail if an answer is missing, and stop collecting records."""
+        if self._postpone_for_connecting():
+            return
+
         overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
         if overdue and self._extra_time:
             self._extend_timeout()
@@ -226,6 +231,19 @@ class Batch:
                 self._close_command(queued)
         if not self._unfinished:
             self.finish()
+
+    def _postpone_for_connecting(self) -> bool:
+        """Wait longer if the connection has not had the whole default timeout yet."""
+        missing = constant.DEFAULT_TIMEOUT - self.session.connection_age
+        delay = round(min(missing, self._connect_time), 3)
+        if delay <= 0:
+            return False
+
+        assert self._timeout is not None
+        self.session.deadlines.add(delay, self)
+        self._connect_time -= delay
+        self._timeout = round(self._timeout + delay, 1)  # for the message
+        return True
 
     def _extend_timeout(self) -> None:
         assert self._timeout is not None

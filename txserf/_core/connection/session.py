@@ -120,6 +120,15 @@ class Session:
         return self.factory._policy.failures if self.factory._connection is None else ()
 
     @property
+    def connection_age(self) -> float:
+        """Seconds since the handshake. Without one, 0 until a round has failed, then infinite."""
+        connection = self.open_connection
+        if connection is not None:
+            assert connection._opened_at is not None
+            return self.clock.seconds() - connection._opened_at
+        return math.inf if self.factory._policy.failed_rounds else 0.0
+
+    @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
         hosts = self.factory._hosts_in_use()
