@@ -47,6 +47,7 @@ from txserf.errors import (
     InvalidRequest,
     JoinError,
     Overloaded,
+    ProtocolError,
     RpcError,
 )
 
@@ -329,16 +330,25 @@ class Serf(Service):
 
         :returns: a Deferred of a `Member`.
 
-        Wire: ``stats`` for the name of the node, then ``members-filtered``.
+        Wire: ``stats`` for the name of the node, then ``members-filtered``. Both are sent again if
+        the connection is lost between them.
         """
+        if timeout is not None:
+            check_seconds(timeout, "me: timeout")
 
         async def find_member() -> Member:
-            stats = await self.stats(timeout=timeout)
-            name = stats["agent"]["name"]
-            (member,) = await self.members(name=re.escape(name), timeout=timeout)
-            return member
+            while True:
+                name = (await self.stats(timeout=math.inf))["agent"]["name"]
+                connections = self.connections
+                members = await self.members(name=re.escape(name), timeout=math.inf)
+                if self.connections != connections:
+                    continue  # the name may be that of another agent
+                if not members:
+                    raise ProtocolError(f"me: the agent does not list its own node {name!r}")
+                return members[0]
 
-        return Deferred.fromCoroutine(find_member())
+        found = Deferred.fromCoroutine(find_member())
+        return self._session.add_timeout(found, timeout, "me: no answer")
 
     def join(
         self, addresses: Iterable[str], *, replay: bool = False, timeout: float | None = None
