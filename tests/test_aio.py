@@ -318,7 +318,21 @@ async def a_stream_ends_when_its_reader_is_gone(serf: Serf, cluster: EmbeddedClu
     reader = asyncio.create_task(read())
     await serf.ping()
     reader.cancel()
-    await from_twisted(opened[0]._finished)
+    await from_twisted(opened[0].when_done())
+
+
+@scenario
+async def when_done_waits_for_the_end_of_a_stream(serf: Serf, cluster: EmbeddedCluster) -> None:
+    stream = serf.stream("user").add_callback(print)
+    done = asyncio.create_task(stream.when_done())
+    await stream.when_active()
+    assert not done.done()
+    await stream.stop()
+    await done
+
+    await serf.monitor().add_callback(id).when_active()
+    with pytest.raises(txserf.RpcError):
+        await serf.monitor().when_done()  # an agent allows only one
 
 
 @scenario

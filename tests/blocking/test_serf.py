@@ -86,6 +86,19 @@ def test_callbacks_make_calls_in_one_thread_that_ends_with_the_stream(blocking_s
     assert holds_in_time(lambda: not thread.is_alive())
 
 
+def test_when_done_waits_for_the_end_of_a_stream(blocking_serf: Serf) -> None:
+    def stop(_: object) -> None:
+        raise txserf.StopReceiveData
+
+    stream = blocking_serf.stream("user").add_callback(stop)
+    blocking_serf.event("deploy")
+    stream.when_done()
+    assert not stream.is_active
+
+    with blocking_serf.monitor(), pytest.raises(txserf.RpcError):
+        blocking_serf.monitor().when_done()  # an agent allows only one
+
+
 def test_a_callback_has_the_context_of_its_owner(blocking_serf: Serf) -> None:
     owner = ContextVar("owner", default="nobody")
     seen: Queue[str] = Queue()

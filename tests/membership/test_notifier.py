@@ -68,6 +68,15 @@ class ListenerTests(ViewCase):
         self.assertEqual([change.name for change in received], ["n1", "n2", "n3"])
         self.assertEqual([change.old for change in received], [None] * 3)
 
+    def test_changes_are_done_when_their_view_stops(self) -> None:
+        view = self.ready_view()
+        done = view.changes().add_callback(lambda _: None).when_done()
+        self.run_for(0.5)
+        self.assertNoResult(done)
+        view.stopService()
+        self.run_for(0.5)
+        self.assertIsNone(self.successResultOf(done))
+
     def test_a_slow_reader_drops_the_oldest_changes(self) -> None:
         view = self.new_view()
         small = view.changes(buffer=1)

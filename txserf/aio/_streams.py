@@ -57,6 +57,7 @@ class _EndlessFeed(_Feed[T]):
     """A feed that stops after ``async with``, or when it has neither a reader nor a callback."""
 
     dropped = ForwardedAttribute[int]()
+    when_done = forward_and_wait(feed.EndlessFeed.when_done)
 
     def __init__(self, twisted: streams.Stream[Any] | TwistedChanges, owner: CallbackGroup) -> None:
         super().__init__(twisted, CallbackGroup(owner, endless=True))

@@ -112,6 +112,7 @@ class Feed(Generic[T]):
     dropped = ForwardedAttribute[int]()
     unreadable = ForwardedAttribute[int]()
     error = ForwardedAttribute[BaseException | None]()
+    when_done = forward_and_wait(feed.EndlessFeed.when_done)
 
     def __init__(
         self,
@@ -126,8 +127,9 @@ class Feed(Generic[T]):
         self._owner = owner  # a reference, because garbage collection would close the owner
         self._repr = repr(target)
         self._callbacks = CallbackGroup(callbacks, endless=True)
-        self._workers = WorkerPool()
-        feed.call_at_end(target, self._workers.close)
+        workers = self._workers = WorkerPool()
+        # No reference to `self`, so that a feed without a reader is still collected.
+        target.when_done().addBoth(lambda _: workers.close())
         # Items wait here, because Ctrl-C would lose them if they were the result of a call.
         self._received: deque[T] = deque()
 

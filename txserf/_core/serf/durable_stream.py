@@ -13,7 +13,6 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, QueryEvent, UserEvent
-from txserf._core.serf.feed import call_at_end
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.streams import EventStream
 from txserf.errors import RpcError, SerfError
@@ -99,7 +98,7 @@ class DurableStream:
 
         self._streams[stream] = Counter()
         stream.add_callback(partial(self._received, stream))
-        call_at_end(stream, partial(self._ended, stream))
+        stream.when_done().addBoth(lambda _: self._ended(stream))
 
     async def _replace_with(self, stream: EventStream) -> None:
         await stream.when_active(math.inf)

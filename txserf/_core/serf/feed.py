@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import copy
 from collections import deque
-from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 from typing_extensions import Self
 
@@ -40,7 +39,7 @@ class Feed(Generic[T]):
         )
         self._readers: Waiters[None] = Waiters()
         self._ended = False
-        self._finished: Deferred[None] = Deferred()
+        self._end_waiters: Waiters[None] = Waiters()
         self._error: BaseException | None = None
 
     @property
@@ -133,7 +132,11 @@ class Feed(Generic[T]):
             self._items.clear()
             self._chain.close()
         self._readers.fire(None)
-        self._finished.callback(None)
+        self._end_waiters.fire(None)
+
+    def _when_ended(self) -> Deferred[None]:
+        """Wait until no more items are accepted. There may still be some for the readers."""
+        return succeed(None) if self._ended else self._end_waiters.wait()
 
     def _stop_receiving(self) -> None:
         """Stop, because a callback has raised `StopReceiveData`."""
@@ -145,11 +148,6 @@ class Feed(Generic[T]):
             self._stop_receiving()
         elif not interrupted_by_close:
             _log.failure("a callback of {feed!r} failed", failure, feed=self)
-
-
-def call_at_end(feed: Feed[Any], function: Callable[[], object]) -> None:
-    """Call a function when *feed* accepts no more items. It may still have some for its readers."""
-    feed._finished.addCallback(lambda _: function())
 
 
 def check_not_timed_out(feed: Feed[Any]) -> None:
@@ -178,3 +176,16 @@ class EndlessFeed(Feed[T]):
         """
         self._add_functions(functions)
         return self
+
+    def when_done(self) -> Deferred[None]:
+        """
+        Wait until no more items arrive. Callbacks may still be busy with earlier ones.
+
+        :returns: a Deferred of None, which you can cancel. It fails with the ``error``, such as
+            `AuthenticationError`, unless ``stop()`` or ``close()`` was the reason.
+        """
+        return self._when_ended().addCallback(self._raise_if_failed)
+
+    def _raise_if_failed(self, _: None) -> None:
+        if self._error is not None and not isinstance(self._error, Closed):
+            raise copy.copy(self._error)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults, succeed
+from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
 from typing_extensions import Self
 
@@ -22,7 +22,6 @@ from txserf._core.serf.call import Call
 from txserf._core.serf.feed import Feed
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
-from txserf._support.waiters import Waiters
 from txserf.errors import ConnectionLost, ProtocolError, SerfError
 
 _log = Logger(namespace="txserf.serf")
@@ -265,7 +264,6 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
         Deferred.__init__(self, self._cancel)
         self.name: str = pending.values["Name"]
         self._result: QueryResult | None = None
-        self._waiters: Waiters[None] = Waiters()
         self._pending = pending
         pending.listen(self._deliver, self._skip_unreadable, self._finish)
 
@@ -296,16 +294,14 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
         Callbacks of the query do not change its result, and cancelling it does not cancel the
         query.
         """
-        if self._ended:
-            return succeed(None).addCallback(self._result_or_raise)
-        return self._waiters.wait().addCallback(self._result_or_raise)
+        return self._when_ended().addCallback(self._result_or_raise)
 
     def __await__(self) -> Generator[Any, None, QueryResult]:
         # Twisted consumes the result of a Deferred that is awaited before it fires. Waiting for
         # another Deferred first keeps the result for the next `await`.
         if not self.called:
             try:
-                yield from self._waiters.wait()
+                yield from self._end_waiters.wait()
             except CancelledError:
                 self.cancel()
             except asyncio.CancelledError:  # in a task, see `from_twisted`
@@ -330,7 +326,6 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
             self._fail(outcome)
 
         self._end(self._error, discard)
-        self._waiters.fire(None)
 
     def _fail(self, error: BaseException) -> None:
         self._error = error
@@ -339,7 +334,7 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
             self._mark_error_handled()
         elif self._iterated or self._chain.functions:
             self._mark_error_handled()
-            if not self._waiters and not self._readers:
+            if not self._end_waiters and not self._readers:
                 _log.warn("{query!r} failed: {reason}", query=self, reason=str(error))
 
     def _result_or_raise(self, _: None) -> QueryResult:

@@ -31,7 +31,6 @@ from txserf._core.rpc.model import Coordinate, Event, Gap, KeyReply, Member, Mem
 from txserf._core.serf.advertise import Advertisement, Advertiser
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call, Ping
-from txserf._core.serf.feed import call_at_end
 from txserf._core.serf.logs import LogStream
 from txserf._core.serf.query import PendingQuery, Query, member_filters
 from txserf._core.serf.streams import EventStream
@@ -600,7 +599,7 @@ class Serf(Service):
         self._session.check_capacity()
         stream: EventStream = EventStream(self._session, self._script_guard, values, buffer, gaps)
         self._parts.pinned_by.add(stream)
-        call_at_end(stream, lambda: self._parts.pinned_by.discard(stream))
+        stream.when_done().addBoth(lambda _: self._parts.pinned_by.discard(stream))
         return stream
 
     def monitor(self, level: str = "INFO", *, buffer: int | None = None) -> LogStream:
