@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import traceback
 from typing import Any
-from unittest import mock
 
 from hypothesis import strategies as st
 from twisted.internet.endpoints import (
@@ -277,9 +276,9 @@ class LookupTests(SynchronousTestCase):
 
     def test_a_silent_host_does_not_get_the_time_of_its_lookup(self) -> None:
         self.start_factory("db1,db2")
-        with mock.patch.object(self.reactor, "connectTCP") as connect:
-            self.reactor.answer_lookup()
-        self.assertEqual(connect.call_args.kwargs["timeout"], 1.25)
+        self.reactor.answer_lookup()
+        self.reactor.advance(1.25)
+        self.assertEqual([name for name, _ in self.reactor.lookups], ["db2"])
 
     def test_an_endpoint_gets_the_time_for_its_lookup_in_the_second_round(self) -> None:
         names = ["db1", "db2"]

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.components import proxyForInterface
+
 from tests.connection.test_factory import FactoryCase
 from tests.fakes import Endpoint, Log, Reactor, case
 from txserf._core.connection.factory import SerfClientFactory
@@ -111,3 +114,31 @@ class MessageTests(FactoryCase):
                 reactor.pump([0.25] * int(timeout * 4))
                 error = self.error_of(members, RequestTimeout)
                 self.assertEqual(str(error), f"members: no answer within {timeout} s ({expected})")
+
+
+class BlockedReactorTests(FactoryCase):
+    """For a reactor, unlike for a `Clock`, a jump in time means that the program has blocked it."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        reactor = proxyForInterface(IReactorTime)(self.clock)  # type: ignore[type-abstract]
+        self.factory = SerfClientFactory(self.hosts, reactor=reactor)
+        self.factory.start()
+
+    def test_a_program_that_blocks_its_reactor_does_not_skip_a_healthy_host(self) -> None:
+        self.clock.pump([60, 0.25, 0.25, 0.25])
+        agent = self.a.accept()
+        self.clock.pump([60, 0.25, 0.25, 0.25])
+        agent.answer_handshake()
+        self.assertEqual(self.factory.connected_host, self.factory.hosts[0])
+
+    def test_an_answer_that_waits_in_the_socket_is_read_first(self) -> None:
+        agent = self.a.accept()
+        self.clock.pump([0.25] * 4)
+        self.clock.callLater(0.25, agent.answer_handshake)
+        self.clock.advance(0.25)
+        self.assertEqual(self.factory.connected_host, self.factory.hosts[0])
+
+    def test_a_silent_host_is_skipped_after_the_block(self) -> None:
+        self.clock.pump([60, 0.25, 0.25, 0.25, 0.25])
+        self.assertEqual(self.attempts, [1, 1, 0])

@@ -51,7 +51,7 @@ class AdditionalConnections:
         protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
 
         timeout = connect_timeout_or_default(factory.connect_timeout)
-        attempt = connect_to(host, factory._reactor, timeout, lambda _: protocol)
+        attempt = connect_to(host, factory._reactor, lambda _: protocol)
         limit, timeout_error = attempt_limit(host, timeout)
         attempt.addTimeout(limit, factory._get_clock(), lambda *_: Failure(timeout_error))
         return Deferred.fromCoroutine(_wait_until_open(protocol, attempt))

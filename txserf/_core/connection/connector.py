@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -9,20 +10,15 @@ from typing import Any
 from twisted.internet import error
 from twisted.internet.abstract import isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
-from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import (
-    IAddress,
-    IConnector,
-    IDelayedCall,
-    IProtocol,
-)
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.interfaces import IAddress, IConnector, IProtocol
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from txserf._core.connection.hosts import Host, make_endpoint, needs_lookup
 from txserf._core.connection.protocol import SerfProtocol
-from txserf._core.connection.timeouts import connect_timeout_or_default
+from txserf._core.connection.timeouts import connect_timeout_or_default, start_timer
 from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, reactor_or_global
 
@@ -52,11 +48,20 @@ def attempt_limit(host: Host, timeout: float, share: float = 1) -> tuple[float, 
 
 
 def connect_to(
-    host: Host, reactor: ReactorLike | None, timeout: float, build: Callable[[IAddress], object]
+    host: Host,
+    reactor: ReactorLike | None,
+    build: Callable[[IAddress], object],
+    on_dial: Callable[[], None] = lambda: None,
 ) -> Deferred[IProtocol]:
-    """Connect the protocol that *build* returns. A custom endpoint may fail with any error."""
+    """
+    Connect the protocol that *build* returns, without a time limit.
+
+    :param on_dial: called after the lookup of a name, for every address that is tried.
+    :returns: a Deferred of the protocol. A custom endpoint may fail with any error.
+    """
     try:
-        return make_endpoint(host, reactor_or_global(reactor), timeout).connect(_Builder(build))
+        endpoint = make_endpoint(host, reactor_or_global(reactor), math.inf)
+        return endpoint.connect(_Builder(build, on_dial))
     except Exception:
         return fail()
 
@@ -66,8 +71,13 @@ class _Builder(Factory):
 
     noisy = False
 
-    def __init__(self, build: Callable[[IAddress], object]) -> None:
+    def __init__(self, build: Callable[[IAddress], object], on_dial: Callable[[], None]) -> None:
         self._build = build
+        self._on_dial = on_dial
+
+    def doStart(self) -> None:
+        super().doStart()
+        self._on_dial()
 
     def buildProtocol(self, addr: Any) -> Any:
         return self._build(addr)
@@ -121,7 +131,7 @@ class FailoverConnector:
         self.target: Host = factory.hosts[0]
         self._attempt: Deferred[Any] | None = None  # until its connection has ended
         self._protocol: Any = None
-        self._timer: IDelayedCall  # ends the attempt
+        self._timer: Deferred[None] = succeed(None)  # ends the attempt
 
     def __repr__(self) -> str:
         return f"<FailoverConnector: {self.target.label}, {self.state}>"
@@ -157,11 +167,16 @@ class FailoverConnector:
 
         timeout = connect_timeout_or_default(self.factory.connect_timeout)
         share = self.factory._policy.time_share
-        attempt = self._attempt = Deferred()
-        build = partial(self._build, attempt)
-        attempt.addCallback(connect_to, self.factory._reactor, timeout * share, build)
         limit, timeout_error = attempt_limit(self.target, timeout, share)
         self._abort_after(limit, Failure(timeout_error))
+
+        def dialling() -> None:
+            if self.target.endpoint is None:  # the rest of the lookup's time is not for the host
+                self._abort_after(timeout * share, Failure(error.TimeoutError()))
+
+        attempt = self._attempt = Deferred()
+        build = partial(self._build, attempt)
+        attempt.addCallback(connect_to, self.factory._reactor, build, dialling)
         self.factory.startedConnecting(self)
         if attempt is self._attempt:  # the factory may have stopped the attempt
             attempt.callback(self.target)
@@ -177,7 +192,6 @@ class FailoverConnector:
             if self.transport is not None:
                 self.transport.loseConnection()
             elif inside_connect:
-                self._cancel_timer()
                 self._abort_after(0, reason)
             else:
                 self._end(reason)
@@ -213,7 +227,7 @@ class FailoverConnector:
             _log.failure("buildProtocol() failed for {host}", host=self.target.label)
             self.state = "connecting"  # Twisted reports this as a failed attempt
             raise
-        self._cancel_timer()
+        self._timer.cancel()
         if protocol is None:
             return None
         if isinstance(protocol, SerfProtocol):
@@ -232,7 +246,7 @@ class FailoverConnector:
         was_connected = self.state == "connected"
         self.state = "disconnected"
         self._attempt = self._protocol = None
-        self._cancel_timer()
+        self._timer.cancel()
 
         if was_connected:
             self.factory.clientConnectionLost(self, reason)
@@ -242,8 +256,5 @@ class FailoverConnector:
             self.factory.doStop()
 
     def _abort_after(self, delay: float, reason: Failure) -> None:
-        self._timer = self.factory._get_clock().callLater(delay, self._abort, reason)
-
-    def _cancel_timer(self) -> None:
-        if self._timer.active():
-            self._timer.cancel()
+        self._timer.cancel()
+        self._timer = start_timer(self.factory._get_clock(), delay, partial(self._abort, reason))

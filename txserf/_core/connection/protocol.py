@@ -17,7 +17,7 @@ from typing import Any
 
 from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, ITCPTransport, ITransport
+from twisted.internet.interfaces import IReactorTime, ITCPTransport, ITransport
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.policies import WrappingFactory
 from twisted.python.failure import Failure
@@ -26,7 +26,7 @@ from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.multiplexer import Multiplexer
-from txserf._core.connection.timeouts import check_timeouts, connect_timeout_or_default
+from txserf._core.connection.timeouts import check_timeouts, connect_timeout_or_default, start_timer
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, check_callables
@@ -113,7 +113,7 @@ class SerfProtocol(Protocol):
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()
-        self._timer: IDelayedCall | None = None  # limits the handshake, and later the closing
+        self._timer: Deferred[None] = succeed(None)  # limits the handshake, and later the closing
         self._has_socket = False  # like ``connected``, which subclasses often set themselves
         self._reactor_was_running = False
         self._ended_at_exit = False
@@ -196,7 +196,7 @@ class SerfProtocol(Protocol):
     async def _handshake(self) -> None:
         """Send the handshake and the RPC key together, then wait until both are accepted."""
         timeout = connect_timeout_or_default(self._connect_timeout) * self._handshake_share
-        self._timer = self._clock.callLater(timeout, self._abort_handshake, timeout)
+        self._timer = start_timer(self._clock, timeout, partial(self._abort_handshake, timeout))
 
         self._handshake_calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
         if self.auth_key is not None:
@@ -211,7 +211,7 @@ class SerfProtocol(Protocol):
         finally:
             for call in self._handshake_calls:  # after the first error, nobody awaits the rest
                 call.result.addErrback(lambda _: None)
-        self._cancel_timer()
+        self._timer.cancel()
 
     def _abort_handshake(self, timeout: float) -> None:
         self._handshake_timed_out = True
@@ -326,9 +326,9 @@ class SerfProtocol(Protocol):
 
         self._multiplexer.flush()
         self._multiplexer.close()
-        self._cancel_timer()
+        self._timer.cancel()
         # An unreachable agent never takes the remaining data, so the socket would stay open.
-        self._timer = self._clock.callLater(CLOSE_TIMEOUT, self._abort_transport)
+        self._timer = start_timer(self._clock, CLOSE_TIMEOUT, self._abort_transport)
         self.transport.loseConnection()
 
     def _abort(self, reason: SerfError) -> None:
@@ -348,10 +348,6 @@ class SerfProtocol(Protocol):
             self.transport.loseConnection()
             self._clock.callLater(0, self.connectionLost, connectionDone)
 
-    def _cancel_timer(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the pending calls, and fire `when_closed`. A subclass has to call this."""
         if not self._has_socket:  # `_abort_transport` has already called this method
@@ -360,7 +356,7 @@ class SerfProtocol(Protocol):
         if self.close_reason is None:
             self.close_reason = self._explain_loss(reason)
         self._multiplexer.close()
-        self._cancel_timer()
+        self._timer.cancel()
         self._heartbeat.wake_up()  # the heartbeat then ends, so `_serve` returns
 
         if self._reactor_was_running and not getattr(self._clock, "running", False):

@@ -1,14 +1,23 @@
 """
-The arguments ``connect_timeout`` and ``heartbeat``.
+The arguments ``connect_timeout`` and ``heartbeat``, and the timer that waits for a host.
 
-They are passed on as None if the program has left them out, so that the constants are read only
-when they are used.
+The arguments are passed on as None if the program has left them out, so that the constants are
+read only when they are used.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import Clock, deferLater
+
 from txserf import constant
 from txserf._support.checks import check_seconds, check_time_limit
+
+# A host's time passes in this many steps.
+_STEPS = 5
 
 
 def check_timeouts(connect_timeout: float | None, heartbeat: float | None) -> None:
@@ -27,3 +36,24 @@ def connect_timeout_or_default(seconds: float | None) -> float:
 def heartbeat_or_default(seconds: float | None) -> float:
     """Return the argument if it was passed, else the constant."""
     return constant.HEARTBEAT if seconds is None else seconds
+
+
+def start_timer(
+    clock: IReactorTime, seconds: float, on_timeout: Callable[[], None]
+) -> Deferred[None]:
+    """
+    Call *on_timeout* after a host has had *seconds* to answer. Cancel the Deferred to prevent that.
+
+    A reactor that is blocked or not running yet cannot hear the host. So the time passes in steps,
+    and a block of any length uses up only one of them.
+    """
+    delays = [seconds / _STEPS] * _STEPS + [0]  # the last turn reads what has arrived
+    if isinstance(clock, Clock):  # it is never blocked, so that a jump is time that has passed
+        delays = [seconds]
+
+    async def wait() -> None:
+        for delay in delays:
+            await deferLater(clock, delay)
+
+    timer = Deferred.fromCoroutine(wait())
+    return timer.addCallbacks(lambda _: on_timeout(), lambda failure: failure.trap(CancelledError))
