@@ -174,14 +174,13 @@ class Batch:
         self._parts = _split_into_parts(queue)  # only the first part has been sent
         self._pending_batches = pending_batches
         self._waits_for_queries = timeout is None or watch
-        self._extra_time = 0.0  # for slow commands, once the default timeout has passed
-        self._connect_time = 0.0  # what is left of the time to connect, which does not count
-        if timeout is None and not watch:
+        self._has_default_timeout = timeout is None and not watch
+        self._slow_time = 0.0  # what slow commands add to the default timeout
+        if self._has_default_timeout:
             timeout = constant.DEFAULT_TIMEOUT
-            self._connect_time = constant.SERF_TIMEOUT
             for queued in queue:
                 if queued.command.slow:
-                    self._extra_time += constant.SERF_TIMEOUT
+                    self._slow_time += constant.SERF_TIMEOUT
         self._timeout = timeout
 
         if len(self._parts) > 1:  # a later request must not overtake the parts that wait
@@ -213,13 +212,11 @@ class Batch:
 
     def expired(self) -> None:
         """Handle the timeout: fail if an answer is missing, and stop collecting records."""
-        if self._postpone_for_connecting():
+        if self._postpone(constant.DEFAULT_TIMEOUT):
             return
 
         overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
-        if overdue and self._extra_time:
-            self._extend_timeout()
-        elif overdue:
+        if overdue and not self._postpone(constant.DEFAULT_TIMEOUT + self._slow_time):
             self.finish(self._timeout_error(overdue))
             return
         if self.watch:
@@ -232,24 +229,26 @@ class Batch:
         if not self._unfinished:
             self.finish()
 
-    def _postpone_for_connecting(self) -> bool:
-        """Wait longer if the connection has not had the whole default timeout yet."""
-        missing = constant.DEFAULT_TIMEOUT - self.session.connection_age
-        delay = round(min(missing, self._connect_time), 3)
-        if delay <= 0:
+    def _postpone(self, seconds: float) -> bool:
+        """Let the default timeout end *seconds* after connecting. Return whether that is later."""
+        if not self._has_default_timeout:
             return False
 
         assert self._timeout is not None
-        self.session.deadlines.add(delay, self)
-        self._connect_time -= delay
-        self._timeout = round(self._timeout + delay, 1)  # for the message
-        return True
+        requested_at = self.deadline - self._timeout
+        now = self.session.clock.seconds()
+        connected_at = self.session.connected_at
+        if connected_at is None:
+            connected_at = now  # at the earliest
 
-    def _extend_timeout(self) -> None:
-        assert self._timeout is not None
-        self.session.deadlines.add(self._extra_time, self)
-        self._timeout += self._extra_time
-        self._extra_time = 0.0
+        time_to_connect = min(connected_at - requested_at, constant.SERF_TIMEOUT)
+        timeout = round(max(0, time_to_connect) + seconds, 1)
+        if timeout <= self._timeout:
+            return False
+
+        self._timeout = timeout
+        self.session.deadlines.add(requested_at + timeout - now, self)
+        return True
 
     def _is_overdue(self, queued: QueuedCommand) -> bool:
         if not queued.opened:

@@ -120,13 +120,10 @@ class Session:
         return self.factory._policy.failures if self.factory._connection is None else ()
 
     @property
-    def connection_age(self) -> float:
-        """Seconds since the handshake. Without one, 0 until a round has failed, then infinite."""
+    def connected_at(self) -> float | None:
+        """When the handshake of `open_connection` has succeeded, or None."""
         connection = self.open_connection
-        if connection is not None:
-            assert connection._opened_at is not None
-            return self.clock.seconds() - connection._opened_at
-        return math.inf if self.factory._policy.failed_rounds else 0.0
+        return None if connection is None else connection._opened_at
 
     @property
     def other_hosts(self) -> list[Host]:
