@@ -159,9 +159,7 @@ class WaitTests(CliCase):
             with case(argv):
                 command = self.start(*argv, "--timeout", "2")
                 self.assertEqual(command.exit_code(within=2.2), 1)
-                self.assertEqual(
-                    command.errors, "txserf: no agent answered within 2 s: not connected\n"
-                )
+                self.assertRegex(command.errors, "^txserf: no agent answered within 2 s: .*n1")
 
 
 class RoundTripTests(CliCase):

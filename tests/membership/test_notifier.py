@@ -136,7 +136,7 @@ class WaitTests(ViewCase):
 
         self.run_for(0.2)
         failure = self.failureResultOf(waiting, RequestTimeout)
-        self.assertEqual(str(failure.value), "wait_for: 3 of 5 members matched within 2.0 s")
+        self.assertIn("wait_for: 3 of 5 members matched within 2.0 s", str(failure.value))
 
     def test_cancelling_leaves_no_timer_and_spares_other_calls(self) -> None:
         view = self.ready_view()

@@ -8,6 +8,13 @@ The ``ReconnectingClientFactory``. Its methods are in the order in which they ar
 5. Twisted's ``clientConnectionLost`` or ``clientConnectionFailed`` calls `retry`, which asks the
    `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
 
+The factory is in one of four states:
+
+- *idle*: it was never started, or it has given up, and `_final_error` says why;
+- *connecting*: `_attempt` has not finished its handshake;
+- *connected*: `_connection` is set, until its socket is closed;
+- *waiting*: `_retry_timer` runs, and begins the next attempt.
+
 With ``connectTCP()``, Twisted's own connector takes the place of ours. With ``endpoint.connect()``,
 there is no connector, and nobody calls `retry`.
 
@@ -24,7 +31,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import attrs
-from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
 from twisted.internet.protocol import ReconnectingClientFactory
@@ -33,7 +39,15 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.connector import FailoverConnector
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.hosts import Host, Hosts, dialled_host, parse_hosts, peer_label
+from txserf._core.connection.hosts import (
+    Host,
+    Hosts,
+    dialled_host,
+    needs_lookup,
+    parse_hosts,
+    peer_label,
+    unreachable_text,
+)
 from txserf._core.connection.policy import FailoverPolicy
 from txserf._core.connection.protocol import SerfProtocol, factory_of, require_init
 from txserf._core.connection.timeouts import check_timeouts
@@ -75,11 +89,14 @@ class _Attempt:
         return None if self.protocol is None else self.protocol._opened_at
 
     @property
-    def timed_out(self) -> bool:
-        """Whether it has failed because the host did not answer in time."""
-        if self.protocol is None:
-            return isinstance(self.error, network.TimeoutError)
-        return self.protocol._handshake_timed_out
+    def close_reason(self) -> SerfError | None:
+        """Why its socket is closing or closed; None if it is open, or was never connected."""
+        return None if self.protocol is None else self.protocol.close_reason
+
+    @property
+    def key_was_refused(self) -> bool:
+        """Whether the RPC key is wrong or missing. A missing one only shows after the handshake."""
+        return isinstance(self.close_reason, AuthenticationError)
 
     @property
     def ended_at_exit(self) -> bool:
@@ -177,13 +194,12 @@ class SerfClientFactory(ReconnectingClientFactory):
 
         if self.connector is None:
             self.connector = FailoverConnector(self)
-        protocol = self._attempt.protocol
         if self._connector_is_idle:
             self._policy.reset()
             # If ``clientConnectionLost`` has called `start`, the connector skips `doStart`.
             self._begin_attempt()
             self.connector.connect()
-        elif protocol is not None and protocol.close_reason is not None:
+        elif self._attempt.close_reason is not None:
             # As in ``disconnect(); start()``: connect again as soon as the old socket is closed.
             self._attempt.restart = True
 
@@ -341,7 +357,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             # The factory had given up, and the program calls `retry`, maybe with a new RPC key.
             return self._policy.delay_after_round()
 
-        if self._attempt.restart and not isinstance(self._attempt.error, AuthenticationError):
+        if self._attempt.restart and not self._attempt.key_was_refused:
             self._policy.reset()
             return 0
 
@@ -350,10 +366,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def _report_to_policy(self, attempt: _Attempt) -> None:
         error: Any = attempt.error or ConnectError("the connection failed")
-        if attempt.opened_at is None:
-            self._policy.attempt_failed(self._current_host, error, attempt.timed_out)
-        elif isinstance(error, AuthenticationError):
-            # Without an RPC key, the handshake succeeds, and the agent refuses the first command.
+        if attempt.opened_at is None or attempt.key_was_refused:
             self._policy.attempt_failed(self._current_host, error)
         else:
             uptime = self._get_clock().seconds() - attempt.opened_at
@@ -487,13 +500,11 @@ class SerfClientFactory(ReconnectingClientFactory):
         return not self._connector_is_idle or self._retry_timer is not None
 
     @property
-    def _is_dialling(self) -> bool:
-        return getattr(self.connector, "state", None) == "connecting"
-
-    @property
     def _connector_is_idle(self) -> bool:
         # The connector may be None, or that of a ``MemoryReactor``, which has no state.
         return getattr(self.connector, "state", "disconnected") == "disconnected"
+
+    # What a ``Session`` asks
 
     @property
     def _is_active(self) -> bool:
@@ -502,9 +513,40 @@ class SerfClientFactory(ReconnectingClientFactory):
             return False
         if self._attempt.opened_at is None or self._retry_timer is not None:
             return True  # it is trying a host, or waiting for the next attempt
+        if self._attempt.key_was_refused:
+            return True  # the round continues with the next host
 
         # It has a connection. It reconnects after a loss, unless the program wants no retries.
         return self.maxRetries != 0 or self._attempt.restart
+
+    @property
+    def _why_disconnected(self) -> str:
+        """The hosts that have failed, and the one that is being tried; empty if there are none."""
+        notes = []
+        if self._connection is None and self._policy.failures:
+            notes.append(unreachable_text(self._policy.failures))
+
+        if self._is_active and not self._policy.last_round:
+            host = self._current_host
+            if self._attempt.protocol is None and needs_lookup(host):
+                notes.append(f"still looking up {host.label}, or connecting to it")
+            else:
+                notes.append(f"still connecting to {host.label}")
+        return "; ".join(notes)
+
+    @property
+    def _other_hosts(self) -> list[Host]:
+        """The hosts except for the connected one, in the order of a failover."""
+        current = self._current_host
+        return [host for host in self._policy.upcoming_hosts if host.label != current.label]
+
+    def _switch_to(self, host: Host, reason: SerfError) -> None:
+        """Drop the connection because of *reason*, and try *host* next."""
+        if host not in self.hosts:
+            return  # a reload has replaced the host since the caller chose it
+        self._policy.try_next(host)
+        if self.open_connection is not None:
+            self.open_connection._abort(reason)
 
     @property
     def _summary(self) -> str:

@@ -7,6 +7,8 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from twisted.internet import error as network
+
 from txserf._core.connection.hosts import Host, unreachable_text
 from txserf.errors import AuthenticationError, ConnectError, SerfError
 
@@ -38,24 +40,22 @@ class FailoverPolicy:
     Tries all hosts without a delay, which is one round, and backs off between rounds.
 
     The first round of an outage is quick: every host but the last gets only a part of the time. If
-    a host has run out of that part, the round does not count, and is repeated at once.
+    a host has run out of that part, the round does not count, and is repeated immediately.
 
     :param get_hosts: returns the hosts of a round, which may change at any time.
-    :ivar next_index: the next host to try, modulo the number of hosts.
     :ivar failed_rounds: the number of rounds that have failed in this outage.
     :ivar last_round: a pair (host, reason) for every host of the last round, counted or not.
     """
 
     def __init__(self, settings: Settings, get_hosts: Callable[[], Sequence[Host]]) -> None:
-        self.next_index = 0
         self.failed_rounds = 0
         self.last_round: tuple[tuple[str, BaseException], ...] = ()
         self._settings = settings
         self._get_hosts = get_hosts
+        self._next_index = 0  # modulo the number of hosts
         self._round: list[tuple[str, BaseException]] = []  # the failures of the current round
         self._loss: SerfError | None = None  # what began this outage
         self._attempt_count = 0  # in this outage
-        self._was_cut_short = False  # whether an attempt of this round ran out of a shortened time
         self._flap_count = 0  # consecutive connections that were lost almost immediately
 
     def reset(self) -> None:
@@ -63,11 +63,23 @@ class FailoverPolicy:
         self._begin_outage(None)
         self._reset_delay()
 
+    @property
+    def upcoming_hosts(self) -> list[Host]:
+        """All hosts, in the order in which they will be tried."""
+        hosts = self._get_hosts()
+        index = self._next_index % len(hosts)
+        return [*hosts[index:], *hosts[:index]]
+
+    def try_next(self, host: Host) -> None:
+        """Let the next attempt go to *host*, unless the program has removed it."""
+        hosts = self._get_hosts()
+        if host in hosts:
+            self._next_index = hosts.index(host)
+
     def next_host(self) -> Host:
         """Return the host for a new attempt."""
-        hosts = self._get_hosts()
-        host = hosts[self.next_index % len(hosts)]
-        self.next_index += 1
+        host = self.upcoming_hosts[0]
+        self._next_index += 1
         self._attempt_count += 1
         return host
 
@@ -76,16 +88,18 @@ class FailoverPolicy:
         """The part of ``connect_timeout`` that the latest attempt gets."""
         return _QUICK_SHARE if 0 < self._attempt_count < len(self._get_hosts()) else 1
 
-    def attempt_failed(self, host: Host, reason: BaseException, timed_out: bool = False) -> None:
+    def attempt_failed(self, host: Host, reason: BaseException) -> None:
         """Record that a host was unreachable, or refused the handshake or the RPC key."""
         self._round.append((host.label, reason))
-        self._was_cut_short |= timed_out and self.time_share < 1
-        if len(self._round) >= len(self._get_hosts()):
-            if not self._was_cut_short:
-                self.failed_rounds += 1
-            self._was_cut_short = False
-            self.last_round = tuple(self._round)
-            self._round = []
+        if len(self._round) < len(self._get_hosts()):
+            return
+
+        was_quick = not self.last_round
+        self.last_round = tuple(self._round)
+        self._round = []
+        was_too_quick = was_quick and any(_is_timeout(error) for _, error in self.last_round[:-1])
+        if not was_too_quick:
+            self.failed_rounds += 1
 
     @property
     def failures(self) -> tuple[tuple[str, BaseException], ...]:
@@ -102,8 +116,10 @@ class FailoverPolicy:
 
     def next_delay(self) -> float:
         """Return the seconds until the next attempt, or raise the reason to give up."""
-        if self._round or (self.last_round and not self.failed_rounds):
-            return 0
+        if self._round:
+            return 0  # the round continues
+        if self.last_round and not self.failed_rounds:
+            return 0  # the round was too quick, and is repeated
         if self._loss is not None and not self.last_round:
             return self._delay_after_loss(self._loss)
 
@@ -152,7 +168,6 @@ class FailoverPolicy:
     def _begin_outage(self, loss: SerfError | None) -> None:
         self._loss = loss
         self._attempt_count = 0
-        self._was_cut_short = False
         self._round = []
         self.last_round = ()
         self.failed_rounds = 0
@@ -161,3 +176,8 @@ class FailoverPolicy:
         self._flap_count = 0
         self._settings.delay = self._settings.initialDelay
         self._settings.retries = 0
+
+
+def _is_timeout(reason: BaseException) -> bool:
+    """Return whether the connection or the handshake has run out of time."""
+    return isinstance(reason.__cause__ or reason, network.TimeoutError)

@@ -109,7 +109,6 @@ class SerfProtocol(Protocol):
         self._handshake_result: Deferred[SerfError | None] = Deferred()
         self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
         self._handshake_share: float = 1  # the part of ``connect_timeout`` that it gets
-        self._handshake_timed_out = False
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()
@@ -214,9 +213,10 @@ class SerfProtocol(Protocol):
         self._timer.cancel()
 
     def _abort_handshake(self, timeout: float) -> None:
-        self._handshake_timed_out = True
         message = f"no answer to the handshake within {timeout} s{_NOT_SERF_HINT}"
-        self._abort(connection_lost_error(self.host, message))
+        reason = connection_lost_error(self.host, message)
+        reason.__cause__ = network.TimeoutError()  # the `FailoverPolicy` looks for it
+        self._abort(reason)
 
     def _handshake_error(self, refusal: RpcError) -> SerfError:
         message = commands.AUTH.redact_message(refusal.message, {"AuthKey": self.auth_key})

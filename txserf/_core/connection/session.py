@@ -21,7 +21,7 @@ from txserf._core.connection.command_queues import CommandQueues
 from txserf._core.connection.deadlines import Deadlines
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
-from txserf._core.connection.hosts import Host, Hosts, needs_lookup, unreachable_text
+from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
@@ -115,9 +115,9 @@ class Session:
         return constant.SERF_TIMEOUT if self._timeout is None else self._timeout
 
     @property
-    def last_failures(self) -> tuple[tuple[str, BaseException], ...]:
-        """A pair (host, reason) for every host that has failed; empty while connected."""
-        return self.factory._policy.failures if self.factory._connection is None else ()
+    def why_disconnected(self) -> str:
+        """The hosts that have failed, and the one that is being tried; empty if there are none."""
+        return self.factory._why_disconnected
 
     @property
     def connected_at(self) -> float | None:
@@ -128,10 +128,7 @@ class Session:
     @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
-        hosts = self.factory._hosts_in_use()
-        index = self.factory._policy.next_index % len(hosts)
-        current = self.factory._current_host
-        return [host for host in hosts[index:] + hosts[:index] if host.label != current.label]
+        return self.factory._other_hosts
 
     def set_key_advice(self, advice: str) -> None:
         """Set what the error says to do if an agent requires an RPC key, and there is none."""
@@ -143,29 +140,16 @@ class Session:
 
     def switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""
-        if host not in self.factory.hosts:
-            return  # a reload has replaced the host since the caller chose it
-        self.factory._policy.next_index = self.factory.hosts.index(host)
-        if self.open_connection is not None:
-            self.open_connection._abort(reason)
+        self.factory._switch_to(host, reason)
 
     def timeout_error(self, message: str) -> RequestTimeout:
         """Return the error of a wait that took too long, and check an open connection."""
         connection = self.open_connection
         if connection is not None:
             connection._heartbeat.wake_up()
-            return RequestTimeout(message)
-
-        factory = self.factory
-        notes = [unreachable_text(self.last_failures)] if self.last_failures else []
-        if factory._is_active and not factory._policy.last_round:
-            host = factory._current_host
-            if factory._is_dialling and needs_lookup(host):
-                notes.append(f"still looking up {host.label}, or connecting to it")
-            else:
-                notes.append(f"still connecting to {host.label}")
-        if notes:
-            message += f" ({'; '.join(notes)})"
+            return RequestTimeout(f"{message} (connected to {connection.host})")
+        if self.why_disconnected:
+            return RequestTimeout(f"{message} ({self.why_disconnected})")
         return RequestTimeout(message)
 
     def add_timeout(self, deferred: Deferred[_T], timeout: float | None, what: str) -> Deferred[_T]:
@@ -203,8 +187,9 @@ class Session:
     def check_capacity(self, number: int = 1) -> None:
         """Raise `Overloaded` if *number* more calls would exceed `constant.CALLS_LIMIT`."""
         pending = len(self._waiting) + len(self.command_queues.submitted)
-        if self.factory._connection is not None:
-            pending += len(self.factory._connection._multiplexer.calls)
+        connection = self.factory.open_connection
+        if connection is not None:
+            pending += len(connection._multiplexer.calls)
 
         limit = constant.CALLS_LIMIT
         if limit is not None and pending + number > limit:
@@ -302,16 +287,16 @@ class Session:
 
     def _may_retry(self, exchange: Exchange, reason: SerfError) -> bool:
         """Return whether an exchange may be repeated after a loss because of *reason*."""
-        if isinstance(reason, Closed) or not self.factory.continueTrying:
+        if isinstance(reason, Closed):
             return False  # this program closed the connection
+        if not self.factory._is_active:
+            return False  # a retry would restart the factory, and without a backoff
         if exchange.invalid_reply:
             return False  # the agent would send the same invalid reply again
-        if self.factory._final_error is not None:
-            return False  # the factory has given up; a retry would restart it without a backoff
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
         may_have_effect = exchange.connection is not None and exchange.command.mutates
-        return self.factory._is_active and not may_have_effect
+        return not may_have_effect
 
     def _requeue(self, exchange: Exchange) -> None:
         lost_connection = exchange.connection
@@ -366,7 +351,7 @@ class Session:
 
     def disconnect(self) -> Deferred[None]:
         """Close all connections. The Deferred fires when they are closed."""
-        if self.factory.connector is None and self.factory._connection is None:
+        if self.factory.connector is None and not self.factory.connections:
             return self.factory.disconnect()  # never used, so do not install a reactor
 
         waiting = [*self._waiting, *self.command_queues.clear()]

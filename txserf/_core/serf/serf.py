@@ -38,7 +38,6 @@ from txserf._core.serf.watcher import MemberWatcher
 from txserf._support.callbacks import Callback, close_at_exit
 from txserf._support.checks import check_positive_int, check_seconds
 from txserf._support.reactors import ReactorLike
-from txserf._support.reasons import failures_text
 from txserf._support.tracebacks import hides_arguments
 from txserf._support.waiters import shield
 from txserf.errors import (
@@ -282,9 +281,8 @@ class Serf(Service):
         """The reason why there is no connection, or None if there is one."""
         if self.factory.open_connection is not None:
             return None
-        failures = failures_text(self._session.last_failures)
-        if failures:
-            return f"not connected: {failures}"
+        if self._session.why_disconnected:
+            return f"not connected: {self._session.why_disconnected}"
         return "not connected"
 
     # Members
