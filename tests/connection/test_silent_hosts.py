@@ -56,7 +56,7 @@ class QuickRoundTests(FactoryCase):
     def test_a_heartbeat_keeps_the_full_time(self) -> None:
         self.start_factory()
         agent = self.a.accept_and_handshake()
-        self.clock.pump([30, 4.9])
+        self.clock.pump([3, 4.9])
         self.assertFalse(agent.closed_by_client)
 
     def test_a_slow_host_gets_the_full_time_even_without_retries(self) -> None:

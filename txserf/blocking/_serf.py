@@ -84,7 +84,7 @@ class Serf:
     :param connect_timeout: seconds to connect, and again for the handshake. Several hosts
         :ref:`get less at first <silent-hosts>`. The default is `constant.CONNECT_TIMEOUT`.
     :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
-        after a timeout. The default is `constant.HEARTBEAT`.
+        after a timeout. The default is `constant.HEARTBEAT`, or a tenth of it with several hosts.
     :raises InvalidHostURL: if the host list is not valid.
     """
 

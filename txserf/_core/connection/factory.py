@@ -129,7 +129,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     #: :ref:`get less at first <silent-hosts>`. If None, `constant.CONNECT_TIMEOUT`.
     connect_timeout: float | None = None
     #: Seconds between two checks of the connection; ``math.inf`` to check it only after a timeout.
-    #: If None, `constant.HEARTBEAT`.
+    #: If None, `constant.HEARTBEAT`, or a tenth of it with several hosts.
     heartbeat: float | None = None
 
     # Twisted's own attributes

@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.multiplexer import Multiplexer
-from txserf._core.connection.timeouts import connect_timeout_or_default, heartbeat_or_default
+from txserf._core.connection.timeouts import connect_timeout_or_default
 from txserf.errors import ConnectionLost, SerfError
 
 # Seconds that an agent may take for a slow command of `SerfProtocol.call`. It answers nothing else
@@ -30,7 +30,8 @@ class Heartbeat:
     The regular check of one connection.
 
     :param abort: closes the connection with a reason.
-    :param interval: seconds between two checks; ``math.inf`` to check only after `wake_up`.
+    :param get_interval: returns the seconds until the next check; ``math.inf`` to check only after
+        `wake_up`.
     :param timeout: seconds to wait for the answer to a ping.
     """
 
@@ -39,20 +40,20 @@ class Heartbeat:
         connection: Multiplexer,
         abort: Callable[[SerfError], None],
         clock: IReactorTime,
-        interval: float | None,
+        get_interval: Callable[[], float],
         timeout: float | None,
     ) -> None:
         self._connection = connection
         self._abort_connection = abort
         self._clock = clock
-        self._interval = interval
+        self._get_interval = get_interval
         self._timeout = timeout
         self._sleep: Deferred[None] = succeed(None)
 
     async def check_periodically(self) -> None:
         """Check the connection at every interval, until it is closed."""
         while self._connection.is_open:
-            interval = heartbeat_or_default(self._interval)
+            interval = self._get_interval()
             if interval < math.inf:
                 self._sleep = deferLater(self._clock, interval)
             else:

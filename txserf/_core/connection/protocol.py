@@ -26,7 +26,12 @@ from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.multiplexer import Multiplexer
-from txserf._core.connection.timeouts import check_timeouts, connect_timeout_or_default, start_timer
+from txserf._core.connection.timeouts import (
+    check_timeouts,
+    connect_timeout_or_default,
+    heartbeat_or_default,
+    start_timer,
+)
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, check_callables
@@ -145,7 +150,7 @@ class SerfProtocol(Protocol):
             self._multiplexer,
             abort=self._abort,
             clock=self._clock,
-            interval=self._heartbeat_interval,
+            get_interval=self._get_heartbeat_interval,
             timeout=self._connect_timeout,
         )
         self._reactor_was_running = getattr(self._clock, "running", False)
@@ -178,6 +183,10 @@ class SerfProtocol(Protocol):
             self._heartbeat_interval = heartbeat
         self._next_seq = next_seq  # a request keeps its Seq when it moves to another connection
         self._key_advice = key_advice
+
+    def _get_heartbeat_interval(self) -> float:
+        can_fail_over = self._reports_to is not None and len(self._reports_to._hosts_in_use()) > 1
+        return heartbeat_or_default(self._heartbeat_interval, can_fail_over=can_fail_over)
 
     async def _serve(self) -> None:
         """Shake hands, then check regularly that the agent still answers."""

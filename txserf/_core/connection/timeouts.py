@@ -33,9 +33,15 @@ def connect_timeout_or_default(seconds: float | None) -> float:
     return constant.CONNECT_TIMEOUT if seconds is None else seconds
 
 
-def heartbeat_or_default(seconds: float | None) -> float:
-    """Return the argument if it was passed, else the constant."""
-    return constant.HEARTBEAT if seconds is None else seconds
+def heartbeat_or_default(seconds: float | None, *, can_fail_over: bool) -> float:
+    """
+    Return the argument if it was passed, else the constant, or a tenth of it for several hosts.
+
+    With a single host, there is nowhere to go, and closing a connection early only loses events.
+    """
+    if seconds is not None:
+        return seconds
+    return constant.HEARTBEAT / 10 if can_fail_over else constant.HEARTBEAT
 
 
 def start_timer(
