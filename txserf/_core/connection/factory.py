@@ -412,7 +412,14 @@ class SerfClientFactory(ReconnectingClientFactory):
     # Stopping
 
     def disconnect(self) -> Deferred[None]:
-        """Close the connection or stop connecting. The Deferred fires when it is closed."""
+        """
+        Close the connection or stop connecting. The next `start` begins with the same host.
+
+        :returns: a Deferred of None, which fires when the socket is closed.
+        """
+        if not self._connector_is_idle and self._attempt.close_reason is None:
+            self._policy.try_next(self._current_host)  # it has not failed
+
         protocol = self._attempt.protocol
         self.stopTrying()
         if protocol is None or not protocol._has_socket:
