@@ -64,7 +64,7 @@ CLOSE_TIMEOUT = 1.0
 # connection.
 _OTHER_PROTOCOLS = {b"HTTP/": "HTTP", b"SSH-": "SSH", b"\x15\x03": "TLS", b"-": "Redis"}
 
-_NOT_SERF_HINT = "; is it another program or a TLS proxy?"
+_NOT_SERF_HINT = "is it another program or a TLS proxy?"
 
 
 class SerfProtocol(Protocol):
@@ -222,7 +222,8 @@ class SerfProtocol(Protocol):
         self._timer.cancel()
 
     def _abort_handshake(self, timeout: float) -> None:
-        message = f"no answer to the handshake within {timeout} s{_NOT_SERF_HINT}"
+        message = f"no answer to the handshake within {timeout} s"
+        message += f"; is the agent frozen, or {_NOT_SERF_HINT}"
         reason = connection_lost_error(self.host, message)
         reason.__cause__ = network.TimeoutError()  # the `FailoverPolicy` looks for it
         self._abort(reason)
@@ -399,7 +400,8 @@ class SerfProtocol(Protocol):
         # Other failures, such as those of TLS, explain themselves.
         closed_by_peer = reason.check(network.ConnectionDone, network.ConnectionLost)
         if closed_by_peer and not self._handshake_result.called:
-            message += _NOT_SERF_HINT
+            # A proxy such as Docker's accepts connections even while its agent is down.
+            message += f"; is the agent behind it down, or {_NOT_SERF_HINT}"
         return connection_lost_error(self.host, message)
 
     def when_closed(self) -> Deferred[SerfError]:
