@@ -20,6 +20,7 @@ from txserf._core.client.requests import (
 )
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.session import Session
+from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
 from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
@@ -180,7 +181,7 @@ class Batch:
             timeout = constant.DEFAULT_TIMEOUT
             for queued in queue:
                 if queued.command.slow:
-                    self._slow_time += constant.SERF_TIMEOUT
+                    self._slow_time += default_timeout(queued.command, queued.values)
         self._timeout = timeout
 
         if len(self._parts) > 1:  # a later request must not overtake the parts that wait

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Callable, Sequence
-from typing import NoReturn, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NoReturn, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -25,7 +25,9 @@ from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
+from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
+from txserf._core.rpc.commands import Command
 from txserf._support.checks import check_seconds
 from txserf._support.reactors import IReactor, ReactorLike
 from txserf._support.waiters import shield
@@ -113,6 +115,10 @@ class Session:
     def timeout(self) -> float:
         """Seconds for every wait that has no limit of its own."""
         return constant.SERF_TIMEOUT if self._timeout is None else self._timeout
+
+    def timeout_for(self, command: Command, values: Mapping[str, Any]) -> float:
+        """Return the seconds for a call that has no limit of its own."""
+        return default_timeout(command, values) if self._timeout is None else self._timeout
 
     @property
     def why_disconnected(self) -> str:

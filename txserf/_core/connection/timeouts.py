@@ -1,19 +1,21 @@
 """
-The arguments ``connect_timeout`` and ``heartbeat``, and the timer that waits for a host.
+The defaults of time limits, and the timer that waits for a host.
 
-The arguments are passed on as None if the program has left them out, so that the constants are
-read only when they are used.
+``connect_timeout`` and ``heartbeat`` are passed on as None if the program has left them out, so
+that the constants are read only when they are used.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import Clock, deferLater
 
 from txserf import constant
+from txserf._core.rpc.commands import JOIN, Command
 from txserf._support.checks import check_seconds, check_time_limit
 
 # A host's time passes in this many steps.
@@ -42,6 +44,13 @@ def heartbeat_or_default(seconds: float | None, *, can_fail_over: bool) -> float
     if seconds is not None:
         return seconds
     return constant.HEARTBEAT / 10 if can_fail_over else constant.HEARTBEAT
+
+
+def default_timeout(command: Command, values: Mapping[str, Any]) -> float:
+    """Return the seconds for a command with these arguments, if the program has set no limit."""
+    if command is JOIN:  # the agent waits ten seconds for every silent address, one after another
+        return constant.SERF_TIMEOUT * (1 + len(values["Existing"]))
+    return constant.SERF_TIMEOUT
 
 
 def start_timer(

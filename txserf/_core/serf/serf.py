@@ -354,9 +354,11 @@ class Serf(Service):
         Make the agent join a cluster.
 
         :param addresses: gossip addresses of members, as ``HOST:PORT``. An address that does not
-            answer can take 10 seconds or more. Other calls do not have to wait, but an agent
-            carries out one join after another.
+            answer takes 10 seconds, or 30 with the profile ``wan``. Other calls do not have to
+            wait, but an agent carries out one join after another.
         :param replay: whether streams also receive past user events.
+        :param timeout: seconds. If this `Serf` has no *timeout* either, every address adds another
+            `constant.SERF_TIMEOUT`.
         :returns: a Deferred of the number of joined addresses. It fails with `JoinError` unless all
             of them were joined.
 
@@ -726,7 +728,7 @@ class Serf(Service):
         if command.args:
             values = command.typed_arguments(arguments)
         if timeout is None:
-            timeout = self._session.timeout
+            timeout = self._session.timeout_for(command, values)
         else:
             timeout = check_seconds(timeout, f"{command.name}: timeout")
 
