@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet import error
 from twisted.internet.abstract import isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IAddress, IConnector, IProtocol
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
@@ -18,7 +18,7 @@ from zope.interface import implementer
 
 from txserf._core.connection.hosts import Host, make_endpoint, needs_lookup
 from txserf._core.connection.protocol import SerfProtocol
-from txserf._core.connection.timeouts import connect_timeout_or_default, start_timer
+from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, reactor_or_global
 
@@ -131,7 +131,7 @@ class FailoverConnector:
         self.target: Host = factory.hosts[0]
         self._attempt: Deferred[Any] | None = None  # until its connection has ended
         self._protocol: Any = None
-        self._timer: Deferred[None] = succeed(None)  # ends the attempt
+        self._timer = HostTimer()  # ends the attempt
 
     def __repr__(self) -> str:
         return f"<FailoverConnector: {self.target.label}, {self.state}>"
@@ -256,5 +256,4 @@ class FailoverConnector:
             self.factory.doStop()
 
     def _abort_after(self, delay: float, reason: Failure) -> None:
-        self._timer.cancel()
-        self._timer = start_timer(self.factory._get_clock(), delay, partial(self._abort, reason))
+        self._timer.start(self.factory._get_clock(), delay, partial(self._abort, reason))

@@ -27,10 +27,10 @@ from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import (
+    HostTimer,
     check_timeouts,
     connect_timeout_or_default,
     heartbeat_or_default,
-    start_timer,
 )
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
@@ -117,7 +117,7 @@ class SerfProtocol(Protocol):
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()
-        self._timer: Deferred[None] = succeed(None)  # limits the handshake, and later the closing
+        self._timer = HostTimer()  # limits the handshake, and later the closing
         self._has_socket = False  # like ``connected``, which subclasses often set themselves
         self._reactor_was_running = False
         self._ended_at_exit = False
@@ -204,7 +204,7 @@ class SerfProtocol(Protocol):
     async def _handshake(self) -> None:
         """Send the handshake and the RPC key together, then wait until both are accepted."""
         timeout = connect_timeout_or_default(self._connect_timeout) * self._handshake_share
-        self._timer = start_timer(self._clock, timeout, partial(self._abort_handshake, timeout))
+        self._timer.start(self._clock, timeout, partial(self._abort_handshake, timeout))
 
         self._handshake_calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
         if self.auth_key is not None:
@@ -336,9 +336,8 @@ class SerfProtocol(Protocol):
 
         self._multiplexer.flush()
         self._multiplexer.close()
-        self._timer.cancel()
         # An unreachable agent never takes the remaining data, so the socket would stay open.
-        self._timer = start_timer(self._clock, CLOSE_TIMEOUT, self._abort_transport)
+        self._timer.start(self._clock, CLOSE_TIMEOUT, self._abort_transport)
         self.transport.loseConnection()
 
     def _abort(self, reason: SerfError) -> None:

@@ -10,16 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import Clock, deferLater
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import Clock
 
 from txserf import constant
 from txserf._core.rpc.commands import JOIN, Command
 from txserf._support.checks import check_seconds, check_time_limit
 
-# A host's time passes in this many steps.
-_STEPS = 5
+_STEPS = 5  # see `HostTimer`
 
 
 def check_timeouts(connect_timeout: float | None, heartbeat: float | None) -> None:
@@ -53,22 +51,35 @@ def default_timeout(command: Command, values: Mapping[str, Any]) -> float:
     return constant.SERF_TIMEOUT
 
 
-def start_timer(
-    clock: IReactorTime, seconds: float, on_timeout: Callable[[], None]
-) -> Deferred[None]:
+class HostTimer:
     """
-    Call *on_timeout* after a host has had *seconds* to answer. Cancel the Deferred to prevent that.
+    Limits the wait for a host.
 
     A reactor that is blocked or not running yet cannot hear the host. So the time passes in steps,
     and a block of any length uses up only one of them.
     """
-    delays = [seconds / _STEPS] * _STEPS + [0]  # the last turn reads what has arrived
-    if isinstance(clock, Clock):  # it is never blocked, so that a jump is time that has passed
-        delays = [seconds]
 
-    async def wait() -> None:
-        for delay in delays:
-            await deferLater(clock, delay)
+    _call: IDelayedCall | None = None
 
-    timer = Deferred.fromCoroutine(wait())
-    return timer.addCallbacks(lambda _: on_timeout(), lambda failure: failure.trap(CancelledError))
+    def start(self, clock: IReactorTime, seconds: float, on_timeout: Callable[[], None]) -> None:
+        """Call *on_timeout* after the host has had *seconds*. This cancels an earlier start."""
+        if isinstance(clock, Clock):  # it is never blocked, so a jump is time that has passed
+            delays = [seconds]
+        else:
+            delays = [seconds / _STEPS] * _STEPS + [0]  # the last turn reads what has arrived
+
+        self.cancel()
+        self._wait(clock, delays, on_timeout)
+
+    def _wait(
+        self, clock: IReactorTime, delays: list[float], on_timeout: Callable[[], None]
+    ) -> None:
+        if delays:
+            self._call = clock.callLater(delays[0], self._wait, clock, delays[1:], on_timeout)
+        else:
+            on_timeout()
+
+    def cancel(self) -> None:
+        """Stop the timer, if it is running."""
+        if self._call is not None and self._call.active():
+            self._call.cancel()
