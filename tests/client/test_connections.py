@@ -39,11 +39,37 @@ class LossWithoutReconnectTests(ClientCase):
         self.successResultOf(waiting)
 
 
+class NextHostTests(ClientCase):
+    def test_our_own_disconnect_does_not_lead_to_the_next_host(self) -> None:
+        client = self.make_client()
+        for _ in range(3):
+            waiting = client.members().disconnect(wait=True).request()
+            agent = self.hosts[0].accept_and_handshake()
+            agent.reply(agent.expect_request("members").seq, MEMBERS)
+            agent.finish_closing()
+            self.successResultOf(waiting)
+
+    def test_an_attempt_that_we_interrupt_is_repeated_with_the_same_host(self) -> None:
+        client = self.make_client().connect().disconnect().connect()
+        self.hosts[0].accept()
+        client.disconnect().connect()
+        self.hosts[0].agents[0].finish_closing()
+        self.assertEqual([host.attempts for host in self.hosts], [3, 0])
+
+    def test_a_disconnect_does_not_lead_back_to_a_silent_host(self) -> None:
+        client = self.make_client().connect()
+        frozen = self.hosts[0].accept()
+        self.clock.advance(1.25)
+        client.disconnect().connect()
+        frozen.finish_closing()
+        self.assertEqual([host.attempts for host in self.hosts], [1, 1])
+
+
 class ReconnectTests(ClientCase):
     def setUp(self) -> None:
         super().setUp()
         self.client, self.agent = self.connect_client(auto_reconnect=True)
-        self.clock.advance(10)
+        self.clock.advance(2)
 
     def fail_over(self) -> Agent:
         """Lose the connection, and return the next agent."""

@@ -121,7 +121,7 @@ class BlockedReactorTests(FactoryCase):
 
     def setUp(self) -> None:
         super().setUp()
-        reactor = proxyForInterface(IReactorTime)(self.clock)  # type: ignore[type-abstract]
+        reactor = proxyForInterface(IReactorTime)(self.clock)
         self.factory = SerfClientFactory(self.hosts, reactor=reactor)
         self.factory.start()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -126,6 +127,8 @@ class ReconnectTests(ViewCase):
 
 class FakeAgentTests(SerfCase):
     """Tests that send every reply of the agent by hand."""
+
+    heartbeat = math.inf
 
     def setUp(self) -> None:
         super().setUp()

@@ -71,7 +71,7 @@ class ViewCase(ClusterTestCase):
 
     def new_serf(self, *names: str) -> Serf:
         hosts = [self.nodes.agents[name].endpoint() for name in names]
-        serf = Serf(hosts, reactor=self.clock, timeout=10.0)
+        serf = Serf(hosts, reactor=self.clock)
         serf.factory.jitter = 0  # Reconnect without a random delay.
         self.addCleanup(self.close_and_check_timers, serf)
         return serf

@@ -39,6 +39,8 @@ class LargeAgentCase(SerfCase):
         return commands
 
     def _answer(self, command: str) -> object:
+        if command == "stop":  # a heartbeat
+            return None
         if command == "stats":
             by_status = Counter(self.statuses.values())
             counts = {name: str(by_status[name]) for name in ("failed", "left")}

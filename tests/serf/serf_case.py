@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator
 from typing import Any, TypeVar
 
@@ -24,10 +23,12 @@ class SerfCase(SynchronousTestCase):
     :ivar agent: the agent's end of the latest connection.
     """
 
+    heartbeat: float | None = None
+
     def setUp(self) -> None:
         self.clock = Clock()
         self.endpoint = Endpoint(clock=self.clock)
-        self.serf = Serf([self.endpoint], reactor=self.clock, timeout=10.0, heartbeat=math.inf)
+        self.serf = Serf([self.endpoint], reactor=self.clock, heartbeat=self.heartbeat)
         self.serf.factory.jitter = 0  # reconnect without a delay
         self.serf.startService()
         self.agent = self.endpoint.accept_and_handshake()

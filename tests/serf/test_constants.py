@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Endpoint
+from tests.fakes import Endpoint, case
 from txserf import Client, Host, RequestTimeout, Serf, SerfClientFactory, constant
 
 
@@ -35,6 +35,17 @@ class ConstantTests(SynchronousTestCase):
             for seconds in (2.0, 30.0):
                 seen = self.seconds_until_heartbeat(client_class, heartbeat=seconds)
                 self.assertEqual(seen, seconds, client_class)
+
+    def test_with_several_hosts_only_the_default_heartbeat_is_shorter(self) -> None:
+        for heartbeat, expected in ((None, 3), (30, 30)):
+            with case(heartbeat):
+                clock = Clock()
+                hosts = [self.endpoint, Endpoint()]
+                SerfClientFactory(hosts, reactor=clock, heartbeat=heartbeat).start()
+                agent = self.endpoint.accept_and_handshake()
+                while not agent.read_requests():
+                    clock.advance(1)
+                self.assertEqual(clock.seconds(), expected)
 
     def test_a_changed_timeout_counts_unless_there_is_an_argument(self) -> None:
         default = Serf([self.endpoint], reactor=self.clock)

@@ -8,11 +8,10 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.fakes import MEMBER, Endpoint, case, user_event
+from tests.fakes import MEMBER, case, user_event
 from tests.serf.serf_case import SerfCase
 from txserf._cluster.handlers.router import Router
 from txserf._cluster.membership.view import ClusterView
-from txserf._core.serf.serf import Serf
 from txserf.errors import Closed, Disconnected, RequestTimeout
 
 
@@ -117,21 +116,6 @@ class WaitTests(SerfCase):
         self.assertNoResult(second)
         second.addErrback(lambda _: None)
         view.stopService()
-
-
-class HungAgentTests(SerfCase):
-    def test_failover_takes_one_timeout_and_one_check(self) -> None:
-        other = Endpoint()
-        serf = Serf([self.endpoint, other], reactor=self.clock, timeout=10.0, connect_timeout=5.0)
-        call = serf.members()
-        hung = self.endpoint.accept_and_handshake()
-        self.clock.advance(10)
-        self.failureResultOf(call, RequestTimeout)
-        self.clock.advance(5)
-        hung.finish_closing()
-        other.accept_and_handshake()
-        serf.close()
-        other.agents[0].finish_closing()
 
 
 class RestartTests(SerfCase):
