@@ -64,6 +64,19 @@ class NextHostTests(ClientCase):
         frozen.finish_closing()
         self.assertEqual([host.attempts for host in self.hosts], [1, 1])
 
+    def test_after_all_hosts_have_failed_a_disconnect_keeps_their_order(self) -> None:
+        client = self.make_client().connect()
+        for host in self.hosts:
+            host.refuse()
+        client.disconnect().connect()
+        self.assertEqual([host.waiting for host in self.hosts], [1, 0])
+
+    def test_a_timeout_names_the_host_that_is_being_tried(self) -> None:
+        waiting = self.make_client().members().request(timeout=1)
+        self.clock.advance(1)
+        error = self.error_of(waiting, RequestTimeout)
+        self.assertIn(f"(still connecting to {self.hosts[0]!r})", str(error))
+
 
 class ReconnectTests(ClientCase):
     def setUp(self) -> None:
