@@ -54,6 +54,12 @@ class UsageTests(OptionsCase):
         self.assertEqual(options.context.config.agent, "serf.paris")
         self.assertEqual(options.context.config.concurrency, 2)
 
+    def test_as_a_command_of_another_program_a_mistake_raises(self) -> None:
+        class Program(usage.Options):
+            subCommands = [["serf", None, Options, "Follow the cluster."]]
+
+        self.assertRaises(usage.UsageError, Program().parseOptions, ["serf", "--nonsense"])
+
     def test_every_repeatable_option_collects_its_values(self) -> None:
         self.patch(Options, "postOptions", lambda self: None)
         for name in (setting.name for setting in SETTINGS if setting.kind.multiple):
@@ -99,6 +105,7 @@ class OptionsTests(OptionsCase):
         cases = {
             "--concurrency=0": "--concurrency must be a whole number above 0, not '0'",
             "--agents": "option --agents not recognized",
+            "--auth-key=k": "option --auth-key not recognized; see",
             "--agent": "option --agent requires argument",
             "members": "there is an argument that belongs to no option",
         }

@@ -27,6 +27,13 @@ _UNSUPPORTED_OPTIONS = {
 }
 
 
+def is_twistd_or_twist(options: Mapping[str, Any] | None) -> bool:
+    """Return whether these are the options of one of the two programs."""
+    # The class of twist's options is private.
+    is_twist = options is not None and "fileLogObserverFactory" in options
+    return is_twist or isinstance(options, ServerOptions)
+
+
 class ServiceContext:
     """
     Loads the configuration, and checks that it suits the program that runs the service.
@@ -52,9 +59,7 @@ class ServiceContext:
     ) -> None:
         self.is_demo = is_demo
         self.twistd: Mapping[str, Any] = parent if isinstance(parent, ServerOptions) else {}
-        # The class of twist's options is private.
-        is_twist = parent is not None and "fileLogObserverFactory" in parent
-        self.owns_process = is_twist or bool(self.twistd)
+        self.owns_process = is_twistd_or_twist(parent)
         self._check_twistd()
 
         rundir = self.twistd.get("rundir", ".")

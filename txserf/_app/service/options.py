@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 from twisted.python import usage
 
 from txserf._app.config.settings import SETTINGS, ConfigError
-from txserf._app.service.context import ServiceContext
+from txserf._app.service.context import ServiceContext, is_twistd_or_twist
 from txserf._support.tracebacks import hides_arguments
 from txserf._version import __version__
 
@@ -75,10 +76,12 @@ class Options(usage.Options):
         try:
             super().parseOptions(options)
         except usage.UsageError as error:
-            if self.parent is None:
-                raise
+            # An abbreviation is only ambiguous because `longOpt` contains every option twice.
+            reason = re.sub("not a unique prefix.*", "not recognized", str(error))
+            if self.parent is None or not is_twistd_or_twist(self.parent):
+                raise usage.UsageError(reason) from None
             plugin = self.parent.subCommand
-            raise SystemExit(f"{plugin}: {error}; see 'twistd {plugin} --help'") from None
+            raise SystemExit(f"{plugin}: {reason}; see 'twistd {plugin} --help'") from None
 
     def parseArgs(self, *arguments: str) -> None:
         """Refuse arguments without repeating them, because one may be a host with its RPC key."""
