@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.service.test_runners import TWISTD, run_python
+from tests.service.test_runners import TWIST, TWISTD, run_python
 
 pytestmark = pytest.mark.subprocess
 
@@ -17,7 +17,7 @@ OPTIONS = ["--embedded", "1", "--embedded-quiet", "--app", "ops:router", "--drai
 
 # Its handler starts with the service, because the agent reports its own member.
 APP = """
-import asyncio, atexit, multiprocessing, os, signal, threading, time, txserf
+import asyncio, atexit, logging.handlers, multiprocessing, os, signal, sys, threading, time, txserf
 from twisted.internet import reactor, task, threads
 from txserf._app.service import runner
 
@@ -33,6 +33,12 @@ def send(*signals):
 
 def fail():
     router.serf.parent.fail(OSError())
+
+def buffer_output():
+    atexit.register(print, "buffered", file=sys.__stdout__)
+    handler = logging.handlers.MemoryHandler(10, target=logging.FileHandler("app.log"))
+    logging.root.addHandler(handler)
+    logging.warning("buffered")
 
 def hang():
     reactor.callFromThread(send, signal.SIGTERM)
@@ -98,9 +104,12 @@ def test_a_normal_end_skips_no_cleanup(start: str, exit_code: int, tmp_path: Pat
     assert result.stderr.endswith("] cleaned up\n")
 
 
-def test_a_failure_also_ends_twistd(tmp_path: Path) -> None:
-    result = run_app(tmp_path, "fail()", runner=[*TWISTD, "-n", "txserf"])
-    assert "Server Shut Down" in result.stderr
+@pytest.mark.parametrize("runner", [[*TWISTD, "-n"], TWIST], ids=["twistd", "twist"])
+def test_a_plugin_that_fails_cleans_up_and_exits_with_1(runner: list[str], tmp_path: Path) -> None:
+    result = run_app(tmp_path, "buffer_output() or fail()", runner=[*runner, "txserf"])
+    assert result.returncode == 1
+    assert "buffered" in result.stdout
+    assert (tmp_path / "app.log").read_text() == "buffered\n"
     assert not (tmp_path / "twistd.pid").exists()
 
 

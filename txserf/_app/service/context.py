@@ -47,6 +47,7 @@ class ServiceContext:
     :ivar loader: loads the configuration.
     :ivar config: the configuration that is in use. A reload replaces it.
     :ivar http: the endpoint for ``--http``, or None.
+    :ivar has_failed: whether the service has stopped the reactor, because a part cannot work.
     """
 
     @hides_arguments
@@ -58,6 +59,7 @@ class ServiceContext:
         is_demo: bool = False,
     ) -> None:
         self.is_demo = is_demo
+        self.has_failed = False
         self.twistd: Mapping[str, Any] = parent if isinstance(parent, ServerOptions) else {}
         self.owns_process = is_twistd_or_twist(parent)
         self._check_twistd()

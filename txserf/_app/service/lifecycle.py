@@ -12,6 +12,7 @@ from twisted.internet.error import CannotListenError, ReactorNotRunning
 from twisted.logger import ILogObserver
 
 from txserf._app.config.settings import ConfigError
+from txserf._app.service.context import ServiceContext
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global, use_steady_clock
@@ -88,17 +89,14 @@ class MainService(SequentialMultiService):
     The service of a process that runs nothing else. It sets the clock and the log.
 
     :param make_observer: returns the log observer. None keeps the observer of ``twistd``.
-    :param check_access: called after ``twistd`` has changed the user. It may raise `ConfigError`.
-    :ivar has_failed: whether the service has stopped the reactor, because a child cannot work.
     """
 
     def __init__(
-        self, make_observer: Callable[[], ILogObserver] | None, check_access: Callable[[], None]
+        self, context: ServiceContext, make_observer: Callable[[], ILogObserver] | None
     ) -> None:
         super().__init__()
-        self.has_failed = False
+        self._context = context
         self._make_observer = make_observer
-        self._check_access = check_access
 
     def setServiceParent(self, parent: Any) -> None:
         """Add this service to an application, and set the application's log observer."""
@@ -115,7 +113,7 @@ class MainService(SequentialMultiService):
 
     def startService(self) -> None:
         with self._exit_on_error():
-            self._check_access()
+            self._context.check_access()  # twistd has changed the user by now
             super().startService()
 
     @contextmanager
@@ -126,9 +124,9 @@ class MainService(SequentialMultiService):
             raise StartError(reason_text(error)) from None
 
     def fail(self, reason: BaseException) -> None:
-        """Stop the reactor."""
+        """Stop the reactor, so that the process exits with 1."""
         super().fail(reason)
         if self.running:
-            self.has_failed = True
+            self._context.has_failed = True
             with suppress(ReactorNotRunning):  # it is already stopping
                 reactor_or_global().stop()

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import atexit
+import logging
+import os
 import re
+import sys
 from collections.abc import Sequence
 
 from twisted.python import usage
@@ -90,8 +94,24 @@ class Options(usage.Options):
 
     def postOptions(self) -> None:
         """Load the configuration, and check everything."""
+        if is_twistd_or_twist(self.parent):
+            # Exit functions run in reverse order, so this one follows those of --app.
+            atexit.register(self._exit_if_failed)
+
         arguments = {setting.field: self[setting.name] for setting in SETTINGS}
         try:
             self.context = ServiceContext(arguments, self.parent)
         except ConfigError as error:
             raise usage.UsageError(str(error)) from None
+
+    def _exit_if_failed(self) -> None:
+        """Exit with 1 after a failure, because a plugin cannot pass an exit code to its runner."""
+        if not hasattr(self, "context") or not self.context.has_failed:
+            return
+
+        try:
+            logging.shutdown()  # it was registered before this function, so it would be skipped
+            if sys.__stdout__ is not None:
+                sys.__stdout__.flush()
+        finally:
+            os._exit(1)  # Python ignores SystemExit in an exit function

@@ -17,7 +17,6 @@ from twisted.application.service import Application
 from twisted.logger import ILogObserver, globalLogBeginner
 
 from txserf._app.service.context import ServiceContext
-from txserf._app.service.lifecycle import MainService
 from txserf._app.service.tap import make_service
 from txserf._support import output
 from txserf._support.log import Logger
@@ -43,7 +42,6 @@ def run_service(reactor: IReactor, context: ServiceContext) -> int:
     :raises StartError: if the service cannot start.
     """
     service = make_service(context)
-    assert isinstance(service, MainService)
     application = Application("txserf")
     service.setServiceParent(application)
     globalLogBeginner.beginLoggingTo([application.getComponent(ILogObserver)])
@@ -54,7 +52,7 @@ def run_service(reactor: IReactor, context: ServiceContext) -> int:
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
     reactor.run()
 
-    if service.has_failed:
+    if context.has_failed:
         return 1
     return 128 + signal.SIGINT if signals.first == signal.SIGINT else 0
 

@@ -72,8 +72,7 @@ def make_service(context: ServiceContext) -> IService:
     stdout = BackgroundWriter(sys.__stdout__)
     service: SequentialMultiService
     if context.owns_process:
-        make_observer = log_observer_factory(context, stdout)
-        service = MainService(make_observer, context.check_access)
+        service = MainService(context, log_observer_factory(context, stdout))
     else:
         service = SequentialMultiService()
 
