@@ -138,6 +138,7 @@ class Advertiser:
         self._subscriber = Subscriber(on_stats=self._stats_received, on_error=self._notify_all)
         self._advertisements: list[AdvertisementState] = []
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
+        self._closing: Deferred[None] = succeed(None)  # all calls of `close` share one wait
         self._shutdown_trigger = ShutdownTrigger(self.close)
 
     def add(self, tags: Mapping[str, str]) -> Advertisement:
@@ -169,11 +170,17 @@ class Advertiser:
         return deleted
 
     def close(self) -> Deferred[None]:
-        """Withdraw all advertisements. Wait at most a second, because the agent may be down."""
+        """
+        Withdraw all advertisements. Wait at most a second, because the agent may be down.
+
+        A call never finishes before an earlier one. So if a program closes its `Serf` during the
+        shutdown, the reactor always stops first.
+        """
         if self._advertisements:
             self.withdraw(*self._advertisements).addErrback(_log_deletion_failure)
-        closed = Deferred.fromCoroutine(self._end_withdrawals())
-        return closed.addCallback(self._remove_shutdown_trigger)
+        if self._closing.called:
+            self._closing = Deferred.fromCoroutine(self._end_withdrawals())
+        return shield(self._closing).addCallback(self._remove_shutdown_trigger)
 
     async def _end_withdrawals(self) -> None:
         """
