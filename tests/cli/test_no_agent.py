@@ -21,6 +21,13 @@ class TimeoutTests(CliCase):
         self.hosts = [Endpoint(), *self.hosts]
         self.run_command("members", "--timeout", "2", within=1.5)
 
+    def test_an_agent_that_dies_directly_after_the_handshake_is_replaced(self) -> None:
+        dying = Endpoint()
+        self.hosts = [dying, *self.hosts]
+        command = self.start("members")
+        dying.accept_and_handshake().lose()
+        self.assertEqual(command.exit_code(within=1), 0, command.errors)
+
     def test_the_agent_behind_four_silent_hosts_is_reached(self) -> None:
         self.hosts = [*[Endpoint()] * 4, *self.hosts]
         self.run_command("members", within=6)

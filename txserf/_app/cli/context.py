@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeAlias
 
@@ -58,7 +57,7 @@ class CommandContext:
         """Connect, run the command, and return its exit code."""
         # Fail quickly if no agent is running, but reconnect after a connection is lost.
         self.serf.factory.maxRetries = 0
-        connected = self.serf.when_connected(math.inf)
+        connected = self.serf.factory.when_connected()
         connected.addCallbacks(
             callback=lambda _: self.enable_retries(),
             errback=lambda _: None,  # the command fails with the same error
