@@ -120,12 +120,10 @@ class Reply(NamedTuple):
     body: Mapping[str, Any] | None
 
     def __repr__(self) -> str:
-        # The values are hidden, because the body of ``list-keys`` contains all gossip keys.
-        body = None
-        if self.body is not None:
-            fields = ", ".join(f"{name!r}: ..." for name in self.body)
-            body = "{" + fields + "}"
-        return f"Reply(seq={self.seq}, body={body})"
+        body = self.body
+        if body is not None and body.get("Keys"):  # the gossip keys of ``list-keys``
+            body = {**body, "Keys": "***"}
+        return f"Reply(seq={self.seq}, body={body!r})"
 
 
 class RawCall(Exchange):
