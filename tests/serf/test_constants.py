@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Endpoint
+from tests.fakes import Endpoint, case
 from txserf import Client, Host, RequestTimeout, Serf, SerfClientFactory, constant
 
 
@@ -53,6 +54,13 @@ class ConstantTests(SynchronousTestCase):
         serf.startService()
         self.clock.advance(1)
         self.assertEqual(self.endpoint.cancelled, 1)
+
+    def test_an_invalid_timeout_is_refused_immediately(self) -> None:
+        for name in ("DEFAULT", "SERF", "CONNECT", "HANDLER", "DRAIN"):
+            self.patch(constant, f"{name}_TIMEOUT", math.inf)
+            for value in (None, 0, "5"):
+                with case(f"{name}: {value!r}"), self.assertRaisesRegex(ValueError, "math.inf"):
+                    setattr(constant, f"{name}_TIMEOUT", value)
 
     def test_a_changed_default_host_counts(self) -> None:
         self.patch(constant, "DEFAULT_HOST", "127.0.0.2")
