@@ -265,6 +265,11 @@ class LifecycleTests(RouterCase):
         self.failureResultOf(ended, Disconnected)
         self.successResultOf(service.stopService())
 
+    def test_none_restores_the_default_timeout(self) -> None:
+        service = self.bind(handler_timeout=math.inf)
+        service.handler_timeout = None
+        self.assertEqual(service.handler_timeout, 60.0)
+
     def test_new_limits_apply_to_queued_events(self) -> None:
         pending = self.add_slow_handler()
         service = self.bind(handler_timeout=math.inf)

@@ -50,6 +50,13 @@ class ReconnectTests(ViewCase):
         self.run_for(4.0)
         self.assertEqual(list(view.members), ["n4"])
 
+    def test_a_grace_of_none_is_a_minute(self) -> None:
+        view = self.view_after_agent_restart(grace=None)
+        self.run_for(57.0)
+        self.assertEqual(len(view.members), 4)
+        self.run_for(4.0)
+        self.assertEqual(list(view.members), ["n4"])
+
     def test_without_grace_unlisted_members_are_removed_immediately(self) -> None:
         self.assertEqual(list(self.view_after_agent_restart(grace=0).members), ["n4"])
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 import os
 import shlex
 from pathlib import Path
@@ -36,7 +37,7 @@ class SchedulingTests(TemplateCase):
             self.nodes.add(f"w{number:02}")
         self.run_for(EVENT_DELAY)
         view = self.ready_view()
-        self.start_template(view=view, settle=4.0, at_most=20.0)
+        self.start_template(view=view, settle=4.0, at_most=math.inf)
         self.commands.clear()
 
         change_times: list[float] = []

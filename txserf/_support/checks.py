@@ -26,9 +26,11 @@ def check_positive_seconds(value: object, name: str) -> float:
 
 def check_time_limit(value: object, name: str) -> float:
     """Return a positive number, or ``math.inf`` for no limit; raise `InvalidRequest` otherwise."""
-    if value == math.inf:
-        return math.inf
-    return check_positive_seconds(value, name)
+    if isinstance(value, (int, float)) and not isinstance(value, bool) and value > 0:
+        return float(value)
+    raise InvalidRequest(
+        f"{name} must be a number of seconds above 0, or math.inf for no limit, not {value!r}"
+    )
 
 
 def check_positive_int(value: Any, name: str) -> int:

@@ -49,7 +49,7 @@ class ClusterView(Wrapper[view.ClusterView]):
         status: str | None = None,
         tags: Mapping[str, TagMatch] | None = None,
         resync: float | Literal["auto"] = "auto",
-        grace: float = DEFAULT_GRACE,
+        grace: float | None = DEFAULT_GRACE,
     ) -> None:
         if not isinstance(serf, Serf):
             raise InvalidRequest("ClusterView: serf must be a txserf.aio.Serf")

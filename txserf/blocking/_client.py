@@ -154,8 +154,8 @@ class Client(BaseClient):
         To end them, raise `StopReceiveData` in a callback, or call `disconnect` in a callback or a
         signal handler.
 
-        :param timeout: seconds for the first replies; None for no limit. It never ends an open
-            stream.
+        :param timeout: seconds for the first replies. By default, there is no limit. It never ends
+            an open stream.
         :returns: the first replies.
         """
         return self.request(timeout, watch=True)

@@ -62,7 +62,7 @@ class ClusterView:
         status: str | None = None,
         tags: Mapping[str, TagMatch] | None = None,
         resync: float | Literal["auto"] = "auto",
-        grace: float = DEFAULT_GRACE,
+        grace: float | None = DEFAULT_GRACE,
     ) -> None:
         if not isinstance(serf, Serf):
             raise InvalidRequest("ClusterView: serf must be a txserf.blocking.Serf")

@@ -11,6 +11,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import deferLater
 
+from txserf import constant
 from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._cluster.handlers.dispatcher import Dispatcher
 from txserf._cluster.handlers.handler import Context
@@ -244,11 +245,13 @@ class RouterService(Service):
 
     @property
     def handler_timeout(self) -> float:
-        """Seconds for each handler, or ``math.inf`` for no limit. You can change it."""
+        """The *handler_timeout* of `Router.bind`. You can change it."""
         return self._dispatcher.timeout
 
     @handler_timeout.setter
-    def handler_timeout(self, timeout: float) -> None:
+    def handler_timeout(self, timeout: float | None) -> None:
+        if timeout is None:
+            timeout = constant.HANDLER_TIMEOUT
         self._dispatcher.timeout = check_time_limit(timeout, "handler_timeout")
 
     @property

@@ -82,7 +82,7 @@ class ClusterView(Service):
         status: str | None = None,
         tags: Mapping[str, TagMatch] | None = None,
         resync: float | Literal["auto"] = "auto",
-        grace: float = DEFAULT_GRACE,
+        grace: float | None = DEFAULT_GRACE,
     ) -> None:
         if not isinstance(serf, Serf):
             raise InvalidRequest(
@@ -92,6 +92,8 @@ class ClusterView(Service):
         self._matcher = MemberMatcher("ClusterView", status, tags)
         if resync != "auto":
             resync = check_positive_seconds(resync, "ClusterView: resync")
+        if grace is None:
+            grace = DEFAULT_GRACE
 
         self.serf = serf
         self._parts = parts_of(serf)

@@ -12,9 +12,11 @@ from txserf._cluster.membership.view import ClusterView
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import TemplateRenderer
 from txserf._cluster.templates.runner import TemplateRunner
-from txserf._support.checks import check_positive_seconds, check_seconds
+from txserf._support.checks import check_seconds, check_time_limit
 from txserf._support.processes import require_posix
 from txserf.errors import InvalidRequest
+
+_DEFAULT_AT_MOST = 10.0
 
 
 class Template(Service):
@@ -74,7 +76,7 @@ class Template(Service):
         check: str | None = None,
         reload: str | None = None,
         settle: float = 0.0,
-        at_most: float = 10.0,
+        at_most: float | None = _DEFAULT_AT_MOST,
         mode: int | None = None,
     ) -> None:
         if not isinstance(view, ClusterView):
@@ -177,9 +179,11 @@ def _check_commands(**commands: object) -> None:
         require_posix()
 
 
-def _check_delays(settle: float, at_most: float) -> tuple[float, float]:
+def _check_delays(settle: float, at_most: float | None) -> tuple[float, float]:
+    if at_most is None:
+        at_most = _DEFAULT_AT_MOST
     min_delay = check_seconds(settle, "Template: settle")
-    max_delay = check_positive_seconds(at_most, "Template: at_most")
+    max_delay = check_time_limit(at_most, "Template: at_most")
     if min_delay > max_delay:
         raise InvalidRequest(
             f"Template: settle ({settle!r}) must not be greater than at_most ({at_most!r})"
