@@ -410,7 +410,8 @@ class Serf(Service):
         """
         Change tags of the agent's node. Other tags stay as they are.
 
-        Changes take effect in :ref:`the order of the calls <order-of-calls>`.
+        Changes take effect in :ref:`the order of the calls <order-of-calls>`. A later `members` or
+        `event` can overtake a change, so wait for the result first if they depend on it.
 
         :param tags: tags and their values.
         :param delete: tags to delete. A tag that is also in *tags* is set.
