@@ -20,7 +20,7 @@ import pytest
 
 import txserf
 from tests.agents import PRELUDE, Agent, cluster, holds_in_time
-from tests.apps.program import run_program
+from tests.apps.program import Program, run_program
 from txserf import constant, embedded
 from txserf._app.cli.main import PROGRAM
 from txserf._core.client.requests import Request
@@ -338,28 +338,32 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
     readme = (ROOT / "README.rst").read_text()
     (twistd,) = re.findall(r"^    (twistd .+)", readme, re.MULTILINE)
     deploys = tmp_path / "deploys.txt"
+    deploys.touch()
 
     with cluster(2, rpc_auth="s3cret") as agents, ExitStack() as stack:
-        name_program = with_addresses(agents, readme_program("auth_key="))
-        protocol_program = with_addresses(agents, readme_program("SerfProtocol"))
-        assert run_python(name_program, tmp_path, environment()) == "n1\n"
+
+        def start(containing: str) -> Program:
+            code = PRELUDE + with_addresses(agents, readme_program(containing))
+            return stack.enter_context(
+                run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[], log=containing)
+            )
 
         monkeypatch.setenv("SERF_RPC_AUTH", "s3cret")
-        printer = stack.enter_context(
-            run_program(sys.executable, "-uc", protocol_program, folder=tmp_path, agents=[])
-        )
+        client, printer = start("add_callback"), start("SerfProtocol")
         stack.enter_context(
             run_program(*shlex.split(twistd), folder=tmp_path, agents=agents[1:], log="twistd")
         )
 
         def receive(version: str) -> bool:
             agents[1].serf("event", "-coalesce=false", "deploy", version)
-            return version in printer.output and deploys.exists() and version in deploys.read_text()
+            outputs = client.output, printer.output, deploys.read_text()
+            return all(version in output for output in outputs)
 
-        assert holds_in_time(lambda: receive("v1")), printer.output
+        client.wait_for_output("'n1'", "'n2'")
+        assert holds_in_time(lambda: receive("v1")), client.output + printer.output
         agents[0].kill()
-        assert holds_in_time(lambda: receive("v2")), printer.output
-        assert run_python(name_program, tmp_path, environment()) == "n2\n"
+        assert holds_in_time(lambda: receive("v2")), client.output + printer.output
+        assert client.terminate() == 0
 
 
 @pytest.mark.subprocess
