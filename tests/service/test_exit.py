@@ -35,6 +35,7 @@ def fail():
     router.serf.parent.fail(OSError())
 
 def buffer_output():
+    sys.__stdout__.reconfigure(write_through=False)
     atexit.register(print, "buffered", file=sys.__stdout__)
     handler = logging.handlers.MemoryHandler(10, target=logging.FileHandler("app.log"))
     logging.root.addHandler(handler)
