@@ -173,8 +173,8 @@ class Advertiser:
         """
         Withdraw all advertisements. Wait at most a second, because the agent may be down.
 
-        A call never finishes before an earlier one. So if a program closes its `Serf` during the
-        shutdown, the reactor always stops first.
+        A call never finishes before an earlier one. Otherwise, a program that closes its `Serf`
+        during the shutdown would only sometimes end before the reactor.
         """
         if self._advertisements:
             self.withdraw(*self._advertisements).addErrback(_log_deletion_failure)
