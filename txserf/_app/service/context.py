@@ -27,6 +27,13 @@ _UNSUPPORTED_OPTIONS = {
 }
 
 
+def is_twistd_or_twist(options: Mapping[str, Any] | None) -> bool:
+    """Return whether these are the options of one of the two programs."""
+    # The class of twist's options is private.
+    is_twist = options is not None and "fileLogObserverFactory" in options
+    return is_twist or isinstance(options, ServerOptions)
+
+
 class ServiceContext:
     """
     Loads the configuration, and checks that it suits the program that runs the service.
@@ -40,6 +47,7 @@ class ServiceContext:
     :ivar loader: loads the configuration.
     :ivar config: the configuration that is in use. A reload replaces it.
     :ivar http: the endpoint for ``--http``, or None.
+    :ivar has_failed: whether the service has stopped the reactor, because a part cannot work.
     """
 
     @hides_arguments
@@ -51,10 +59,9 @@ class ServiceContext:
         is_demo: bool = False,
     ) -> None:
         self.is_demo = is_demo
+        self.has_failed = False
         self.twistd: Mapping[str, Any] = parent if isinstance(parent, ServerOptions) else {}
-        # The class of twist's options is private.
-        is_twist = parent is not None and "fileLogObserverFactory" in parent
-        self.owns_process = is_twist or bool(self.twistd)
+        self.owns_process = is_twistd_or_twist(parent)
         self._check_twistd()
 
         rundir = self.twistd.get("rundir", ".")

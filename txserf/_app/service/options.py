@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import atexit
+import logging
+import os
+import re
+import sys
 from collections.abc import Sequence
 
 from twisted.python import usage
 
 from txserf._app.config.settings import SETTINGS, ConfigError
-from txserf._app.service.context import ServiceContext
+from txserf._app.service.context import ServiceContext, is_twistd_or_twist
 from txserf._support.tracebacks import hides_arguments
 from txserf._version import __version__
 
@@ -75,10 +80,12 @@ class Options(usage.Options):
         try:
             super().parseOptions(options)
         except usage.UsageError as error:
-            if self.parent is None:
-                raise
+            # An abbreviation is only ambiguous because `longOpt` contains every option twice.
+            reason = re.sub("not a unique prefix.*", "not recognized", str(error))
+            if self.parent is None or not is_twistd_or_twist(self.parent):
+                raise usage.UsageError(reason) from None
             plugin = self.parent.subCommand
-            raise SystemExit(f"{plugin}: {error}; see 'twistd {plugin} --help'") from None
+            raise SystemExit(f"{plugin}: {reason}; see 'twistd {plugin} --help'") from None
 
     def parseArgs(self, *arguments: str) -> None:
         """Refuse arguments without repeating them, because one may be a host with its RPC key."""
@@ -87,8 +94,24 @@ class Options(usage.Options):
 
     def postOptions(self) -> None:
         """Load the configuration, and check everything."""
+        if is_twistd_or_twist(self.parent):
+            # Exit functions run in reverse order, so this one follows those of --app.
+            atexit.register(self._exit_if_failed)
+
         arguments = {setting.field: self[setting.name] for setting in SETTINGS}
         try:
             self.context = ServiceContext(arguments, self.parent)
         except ConfigError as error:
             raise usage.UsageError(str(error)) from None
+
+    def _exit_if_failed(self) -> None:
+        """Exit with 1 after a failure, because a plugin cannot pass an exit code to its runner."""
+        if not hasattr(self, "context") or not self.context.has_failed:
+            return
+
+        try:
+            logging.shutdown()  # it was registered before this function, so it would be skipped
+            if sys.__stdout__ is not None:
+                sys.__stdout__.flush()
+        finally:
+            os._exit(1)  # Python ignores SystemExit in an exit function
