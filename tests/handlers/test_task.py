@@ -229,7 +229,8 @@ class UserErrorTests(RouterCase):
 
         self.send("a")
         self.advance(1.0)
-        self.assert_logged("took too long and was cancelled after 0.500 s: no route")
+        self.assert_logged("took too long (see --handler-timeout or handler_timeout=)")
+        self.assert_logged("was cancelled after 0.500 s: no route")
 
     def test_the_message_of_an_rpc_error_is_logged(self) -> None:
         @self.router.user_event()

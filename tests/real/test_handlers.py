@@ -269,6 +269,22 @@ async def test_a_long_answer_is_cut_to_the_limit_of_the_agent(
 
 
 @in_reactor
+async def test_the_output_of_a_script_is_logged_unless_it_is_empty_or_an_answer(
+    new_harness: NewHarness, agent: Agent, log: list[str]
+) -> None:
+    harness = new_harness(agent)
+    await harness.start("member-join=cut -f1", "user,query=cat; echo warning >&2", "user=echo")
+    await harness.serf.event("hello", b"\x1b[2J")
+    await harness.serf.query("ask", b"answer", expect="all", timeout=HANG_TIMEOUT)
+    await harness.outcomes.wait_for(4)
+
+    assert [line.partition(": ")[2] for line in log if "printed" in line] == [
+        "cut -f1: printed: n1",
+        r"cat; echo warning >&2: printed: \x1b[2J\nwarning",
+    ]
+
+
+@in_reactor
 async def test_scripts_report_their_status(
     new_harness: NewHarness, agent: Agent, log: list[str]
 ) -> None:

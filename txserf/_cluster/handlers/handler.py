@@ -156,13 +156,8 @@ class ScriptHandler:
             reactor = cast(IReactor, context.clock)  # a test's Clock cannot run scripts
             return run_script(reactor, self.command, event, node, rpc_auth=self.rpc_auth)
 
-        def to_response(output: bytes) -> bytes | None:
-            # As in Serf, a script without output does not answer.
-            if output and isinstance(event, QueryEvent):
-                return output
-            return None
-
-        return context.local_node().addCallback(spawn).addCallback(to_response)
+        # As in Serf, a script without output does not answer.
+        return context.local_node().addCallback(spawn).addCallback(lambda output: output or None)
 
 
 Handler = FunctionHandler | ScriptHandler

@@ -6,7 +6,7 @@ import math
 import types
 from collections.abc import Callable, Coroutine, Generator
 from inspect import iscoroutine
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -151,6 +151,8 @@ class HandlerTask:
             self._response = _as_response(self.handler, result)
             if self._respond:
                 await self._response.send(self.event)
+        elif isinstance(self.handler, ScriptHandler):
+            self._log_output(cast(bytes, result))
         elif is_generator(result):
             raise HandlerFailed("returned a generator, which did not run; use 'await', not 'yield'")
 
@@ -171,10 +173,19 @@ class HandlerTask:
         if timer.active():
             timer.cancel()
 
+    def _log_output(self, output: bytes) -> None:
+        if output.strip():
+            _log.info(
+                "{event}: {handler}: {output}",
+                event=describe(self.event),
+                handler=self.handler.label,
+                output=with_last_output("printed", output),
+            )
+
     def _log_cancellation(self, duration: float) -> None:
         fields = self._log_fields(duration)
         if self._cancel_outcome is Outcome.TIMEOUT:
-            what = "took too long and was cancelled"
+            what = "took too long (see --handler-timeout or handler_timeout=) and was cancelled"
         else:
             what = "was cancelled"
 
