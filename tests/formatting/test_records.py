@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.cli_case import Terminal
 from tests.fakes import case
 from txserf._app.formatting.console import Console
-from txserf._app.formatting.records import as_json, as_text, line_format
+from txserf._app.formatting.records import ColumnFormatter, as_json, as_text, line_format
 from txserf._core.rpc.model import (
     Answer,
     Gap,
@@ -107,6 +107,29 @@ class ColumnTests(SynchronousTestCase):
                 "12:00:00  log            INFO      agent: hello",
             ],
         )
+
+    def test_further_lines_of_an_answer_are_aligned_with_the_first(self) -> None:
+        self.assertEqual(
+            self.format(Answer("database-1", b"  used\tfree\r\n12:00:00  answer\r\x1b[A")),
+            "12:00:00  answer         database-1    used  free\n"
+            r"                                     12:00:00  answer\r\x1b[A",
+        )
+        self.assertEqual(
+            self.format(Answer("n1", b"txserf-error: exit code 1: a\nb")),
+            "12:00:00  error          n1          exit code 1: a\n"
+            "                                     b",
+        )
+
+    def test_a_wide_table_begins_below_the_name_of_its_node(self) -> None:
+        row = "x" * 60
+        lines = self.format(Answer("n1", f"head\n{row}".encode())).splitlines()
+        self.assertEqual(
+            [line.rstrip() for line in lines], ["12:00:00  answer         n1", "  head", f"  {row}"]
+        )
+
+    def test_an_answer_stays_one_line_in_a_pipe(self) -> None:
+        format = ColumnFormatter(Console(io.StringIO(), {}), lambda: NOON)
+        self.assertEqual(format(Answer("n1", b"a\nb")), r"12:00:00  answer         n1        a\nb")
 
     def test_a_member_event_names_all_its_members(self) -> None:
         self.assertEqual(self.format(MemberEvent("join", (WEB,) * 30)).count("n1"), 30)

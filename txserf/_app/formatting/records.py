@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Sequence
 from datetime import datetime, timezone
 from typing import Any, TypeAlias
@@ -39,6 +40,7 @@ Record: TypeAlias = "Member | Event | Gap | LogLine | Answer"
 Format = Callable[[Record], str]
 
 # Column widths on a terminal. The column of names grows with the names that it has shown.
+_TIME_WIDTH = 8
 _KIND_WIDTH = 13
 _MIN_NAME_WIDTH = 8
 _MAX_NAME_WIDTH = 24
@@ -95,7 +97,7 @@ class ColumnFormatter:
         self._name_width = _MIN_NAME_WIDTH
 
     def __call__(self, record: Record) -> str:
-        """Return the line of a record."""
+        """Return the line of a record. On a terminal, an answer can have several."""
         kind, name, details = _columns(record)
         if details:
             needed = min(display_width(printable(name)), _MAX_NAME_WIDTH)
@@ -106,8 +108,22 @@ class ColumnFormatter:
             self._console.format_cell(Styled(kind, kind), _KIND_WIDTH),
             self._console.format_cell(name, self._name_width),
         ]
-        cells += [self._console.format_cell(cell) for cell in details if cell]
+        if isinstance(record, Answer) and self._console.is_terminal:
+            cells.append(self._indent_lines(str(details[0])))
+        else:
+            cells += [self._console.format_cell(cell) for cell in details if cell]
         return COLUMN_GAP.join(cells).rstrip()
+
+    def _indent_lines(self, text: str) -> str:
+        """Indent the lines of an answer, so that none looks like the answer of another node."""
+        lines = [printable(line.expandtabs()) for line in re.split("\r?\n", text)]
+        indent = _TIME_WIDTH + _KIND_WIDTH + self._name_width + 3 * len(COLUMN_GAP)
+
+        fits_beside_name = indent + max(map(display_width, lines)) <= self._console.size.columns
+        if len(lines) > 1 and not fits_beside_name:
+            lines.insert(0, "")  # a table such as that of df then begins below the name
+            indent = len(COLUMN_GAP)
+        return ("\n" + " " * indent).join(lines)
 
 
 def _columns(record: Record) -> tuple[str, str, Sequence[Cell]]:
