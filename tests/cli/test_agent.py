@@ -25,6 +25,15 @@ class AgentTests(CliCase):
         self.assertEqual(command.lines, ["n1 joined 1 of 1"])
         self.assertIn("outsider", self.run_command("members", "-o", "names").lines)
 
+    def test_join_fails_only_if_no_address_answers(self) -> None:
+        outsider = self.cluster.add("outsider", join=False)
+        command = self.start("join", "127.0.0.1:1", outsider.bind)
+        self.assertEqual(command.exit_code(within=3), 0)
+        self.assertEqual(command.lines, ["n1 joined 1 of 2"])
+        self.assertEqual(command.errors, "txserf: only 1 of 2 addresses were joined\n")
+
+        self.assertEqual(self.start("join", "127.0.0.1:1", "127.0.0.1:2").exit_code(within=3), 1)
+
     def test_leave_makes_the_agent_leave_and_names_its_node(self) -> None:
         command = self.start("leave")
         self.assertEqual(command.exit_code(within=5), 0)

@@ -59,13 +59,22 @@ async def monitor(context: CommandContext, level: str) -> None:
 async def join(context: CommandContext, address: tuple[str, ...], replay: bool) -> None:
     """
     Make the agent join a cluster. ADDRESS is the gossip address of a member, as HOST or HOST:PORT.
+    The command succeeds if at least one of them answers.
     """
+    from txserf.errors import JoinError
+
     check_one_agent(context)
 
     # The agent may need 10 seconds for each address.
     timeout = context.timeout or constant.SERF_TIMEOUT * (1 + len(address))
     node = (await context.serf.me()).name
-    joined = await context.serf.join(address, replay=replay, timeout=timeout)
+    try:
+        joined = await context.serf.join(address, replay=replay, timeout=timeout)
+    except JoinError as error:
+        if not error.joined:
+            raise
+        joined = error.joined
+        context.log.write(error.message)
 
     result = {"node": node, "joined": joined, "addresses": address}
     context.output.write_result(result, f"{printable(node)} joined {joined} of {len(address)}")
