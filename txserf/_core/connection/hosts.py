@@ -36,10 +36,10 @@ from txserf.errors import ConnectError, InvalidHostURL, InvalidRequest
 # It is never only digits, because that is a port in the wrong place.
 _NAME = r"(?!\d+(?![\w.-]))[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 # An entry of a host list. Only a URL can contain an RPC key, whose special characters must be
-# percent-encoded.
+# percent-encoded. As for the serf command, ":PORT" means this machine.
 _ENTRY = rf"""(?xs)
     (?P<scheme> (?i:serf):// )?
-    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> {_NAME} ) )
+    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> {_NAME} ) | (?= : ) )
     (?: : (?P<port> [0-9]{{1,5}} ) )?
     /?
     (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{{2}} )* ) )? )
@@ -339,7 +339,7 @@ def _parse_text(text: str) -> Iterator[Host]:
 
 
 def _host_from_match(match: re.Match[str]) -> Host:
-    address = match["name"] or match["ipv6"]
+    address = match["name"] or match["ipv6"] or constant.DEFAULT_HOST
     if match["scheme"]:
         address = address.replace("%25", "%")  # RFC 6874
 
