@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError
 
 from tests.cli.cli_case import CliCase
-from tests.fakes import new_folder
+from tests.fakes import case, new_folder
 
 
 class TemplateTests(CliCase):
@@ -23,6 +23,16 @@ class TemplateTests(CliCase):
         self.run_command(*self.argv("--mode", "0600"))
         self.assertEqual(self.destination.read_text().split(), ["n1", "n2", "n3"])
         self.assertEqual(self.destination.stat().st_mode & 0o777, 0o600)
+
+    def test_a_dash_prints_the_result(self) -> None:
+        self.assertEqual(self.run_command("template", str(self.source), "-").output, "n1\nn2\nn3\n")
+
+    def test_a_dash_does_not_go_with_options_that_need_a_file(self) -> None:
+        for option in ("--watch", "--check=test %s", "--reload=true", "--mode=0600"):
+            with case(option):
+                command = self.start("template", str(self.source), "-", option)
+                self.assertEqual(command.exit_code(within=1), 2)
+                self.assertIn("need a file", command.errors)
 
     def test_watch_keeps_the_file_up_to_date(self) -> None:
         command = self.start(*self.argv("--watch"))

@@ -70,6 +70,7 @@ class OptionTests(OptionsCase):
             "t.j2": "--template must be SRC:DEST or SRC:DEST:RELOAD, not 't.j2'",
             ":out": "--template must be SRC:DEST",
             "t.j2:": "--template must be SRC:DEST",
+            "t.j2:-": "to print the result, run: txserf template SRC -",
             "t.j2:nowhere/out": "there is no directory",
             "none.j2:out": "none.j2: No such file",
             "wrong.j2:out": "wrong.j2, line 2: ",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -35,6 +36,17 @@ class RenderTests(TemplateCase):
         self.start_template()
         address = self.read_members()["n2"].address
         self.assertEqual(self.file.read_text(), f"{address} ['n1', 'n2', 'n3'] [] n1")
+
+    def test_a_template_reads_the_environment_without_the_rpc_key(self) -> None:
+        environ = {"ZONE": "é", "SERF_RPC_AUTH": "k", "SERF_RPC_ADDR": "serf://a?AuthKey=k"}
+        self.patch(os, "environ", environ)
+        self.source.write_text("{{ env.ZONE }} {{ env.get('PORT', 80) }} {{ env | list }}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "é 80 ['ZONE']")
+
+    def test_a_template_cannot_change_the_environment(self) -> None:
+        self.source.write_text("{{ env.update(ZONE='west') }}")
+        self.assertIn("unsafe", str(self.start_template().error))
 
     def test_an_address_is_text(self) -> None:
         self.source.write_text(

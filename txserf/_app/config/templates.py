@@ -78,6 +78,8 @@ def load_tables(
         configs = convert(tables, list[TemplateConfig])
     except ValidationError as error:
         raise ConfigError(f"template: {error}") from None
+    if any(config.destination == "-" for config in configs):
+        raise ConfigError("template: name a file; to print the result, run: txserf template SRC -")
     configs = [config.resolve(directory, umask) for config in configs]
 
     destinations = [os.path.realpath(config.destination) for config in configs]

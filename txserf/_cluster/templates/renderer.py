@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import re
 import traceback
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.membership.view import ClusterView, wait_while_joining
 from txserf._core.rpc import codec
 from txserf._core.rpc.model import Member
 from txserf._support.files import special_file_type
 from txserf._support.log import Logger
+from txserf._support.processes import inherited_environment
 from txserf._support.reasons import reason_text
-from txserf.errors import InvalidRequest, SerfError
+from txserf.errors import Disconnected, InvalidRequest, SerfError
 
 if TYPE_CHECKING:
     import jinja2
@@ -44,14 +46,24 @@ class TemplateRenderer:
         self._template = _compile(source)
         self._unsafe_names: set[str] = set()
 
-    def render(self, agent: Member) -> bytes:
-        """Return the content of the file, or raise `RenderError`."""
+    async def render(self) -> bytes:
+        """
+        Return the content of the file, as soon as the agent has learned its cluster.
+
+        :raises RenderError: if the template fails.
+        :raises Disconnected: if the agent is unreachable.
+        """
+        agent = await self._view.serf.me()
+        await wait_while_joining(self._view)
+        if self._view.stale:  # the last list may have been a partial one
+            raise Disconnected("the agent is unreachable")
+
         members = self._safe_members()
 
         def select(**criteria: Any) -> list[Member]:
             return [member for member in self._view.select(**criteria) if member.name in members]
 
-        variables: dict[str, object] = {"members": members, "select": select}
+        variables: dict[str, object] = {"members": members, "select": select, "env": _environment()}
         if _is_safe(agent):
             variables["agent"] = agent
 
@@ -82,6 +94,12 @@ class TemplateRenderer:
             if frame.filename == self._template.filename:
                 return f"{self.source}, line {frame.lineno}"
         return str(self.source)
+
+
+def _environment() -> dict[str, str]:
+    """Return the environment without the RPC key. Jinja2's sandbox makes it read-only."""
+    environment = inherited_environment(rpc_auth=False)
+    return {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
 
 
 def _is_safe(member: Member) -> bool:

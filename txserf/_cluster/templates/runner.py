@@ -32,12 +32,7 @@ from twisted.python.failure import Failure
 from txserf import constant
 from txserf._cluster.membership.changes import Change
 from txserf._cluster.membership.trust import Trust
-from txserf._cluster.membership.view import (
-    ClusterView,
-    trust_of,
-    wait_for_trust,
-    wait_while_joining,
-)
+from txserf._cluster.membership.view import ClusterView, trust_of, wait_for_trust
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import RenderError, TemplateRenderer
 from txserf._support.log import Logger
@@ -253,11 +248,7 @@ class TemplateRunner:
     async def _update(self) -> None:
         """Render, check and write the file, and run the reload. Raise if a step fails."""
         async with self._write_lock:
-            agent = await self.view.serf.me()
-            await wait_while_joining(self.view)
-            if self.view.stale:  # the last list may have been a partial one
-                raise Disconnected("the agent is unreachable")
-            content = self._renderer.render(agent)
+            content = await self._renderer.render()
             try:
                 await self.output.write(content, self._validate)
             except OSError as error:

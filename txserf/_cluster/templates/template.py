@@ -44,9 +44,10 @@ class Template(Service):
 
     :param view: the view that contains the members.
     :param source: the file name of a Jinja2 template in UTF-8. The template can use ``members``
-        (all members by name), ``select`` (see `ClusterView.select`) and ``agent`` (the `Member` of
-        the agent's own node). It can include templates from the same folder. It runs in Jinja2's
-        sandbox, and blocks the reactor until it is rendered.
+        (all members by name), ``select`` (see `ClusterView.select`), ``agent`` (the `Member` of the
+        agent's own node) and ``env`` (the environment variables, without the RPC key). It can
+        include templates from the same folder. It runs in Jinja2's sandbox, and blocks the reactor
+        until it is rendered.
     :param destination: the name of the file to write. If this is a link, the link stays, and its
         target is replaced. The link must already exist, and belong to root or to the user of the
         process.

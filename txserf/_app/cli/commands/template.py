@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -36,9 +37,19 @@ async def template(
     mode: str | None,
     watch: bool,
 ) -> None:
-    """Write the members to a file, using a Jinja2 template. First run: pip install jinja2"""
+    """
+    Write the members to a file, using a Jinja2 template. First run: pip install jinja2
+
+    If DESTINATION is -, the result is printed.
+    """
     from txserf._cluster.membership.view import ClusterView
     from txserf._cluster.templates.template import Template
+
+    if destination == "-":
+        if watch or check or reload or mode:
+            raise click.UsageError("--watch, --check, --reload and --mode need a file, not -")
+        await _print_template(context, source)
+        return
 
     permissions = _parse_mode(mode)
     view = ClusterView(context.serf)
@@ -66,6 +77,20 @@ async def template(
             await service.write_once()
     finally:
         await service.stopService()
+        await view.stopService()
+
+
+async def _print_template(context: CommandContext, source: str) -> None:
+    from txserf._cluster.membership.view import ClusterView
+    from txserf._cluster.templates.renderer import TemplateRenderer
+    from txserf._core.rpc import codec
+
+    view = ClusterView(context.serf)
+    renderer = TemplateRenderer(view, Path(source), Path("-"))
+    try:
+        await view.when_ready()
+        context.output.write(codec.readable(await renderer.render()))
+    finally:
         await view.stopService()
 
 
