@@ -26,6 +26,7 @@ class PageServer:
 
     :param browser: opens the pages.
     :param hosts: the agents, or their endpoints.
+    :ivar why_not_ready: what is wrong with handlers or templates.
     :ivar serf: the site's connection.
     :ivar monitor: the site's members and events.
     :ivar broadcaster: the site's subscribers.
@@ -33,9 +34,10 @@ class PageServer:
 
     def __init__(self, browser: Browser, hosts: Any, token: bytes | None = TOKEN) -> None:
         self._browser = browser
+        self.why_not_ready: str | None = None
         self.serf = Serf(hosts)
         self.serf.factory.maxDelay = 0.2  # reconnect quickly
-        app = WebApp(self.serf, token=lambda: token)
+        app = WebApp(self.serf, why_not_ready=lambda: self.why_not_ready, token=lambda: token)
         self.monitor = app.monitor
         self._site = app.site
         self.broadcaster = app.broadcaster

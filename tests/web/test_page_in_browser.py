@@ -74,6 +74,16 @@ async def test_a_failure_changes_headline_title_and_icon(
 
 
 @in_reactor
+async def test_a_failed_template_is_a_warning_on_a_live_page(serve: Serve) -> None:
+    server = serve()
+    server.why_not_ready = "the template for hosts has failed"
+    page = await server.open()
+    await page.wait_for_text("#health-warning", server.why_not_ready)
+    await page.wait_for_text("#service-line", "Live from agent")
+    await page.wait_for_text("#headline", "All 3 alive")
+
+
+@in_reactor
 async def test_the_accessible_name_of_a_tile_contains_its_visible_text(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:

@@ -8,6 +8,7 @@ import { HOUR, makeMember, makeMembers, MINUTE, NOW } from "./fixtures.mjs";
 
 const HEALTHY = {
   healthy: true,
+  live: true,
   agent: "10.0.0.1:7373",
   since: NOW - HOUR,
   started: NOW - 2 * HOUR,
@@ -27,6 +28,7 @@ test("a healthy cluster shows the time since the last failure", () => {
   assert.equal(summary.health, "ok");
   assert.equal(summary.headline, "All 3 alive");
   assert.equal(summary.detail, "No failures for 40 min");
+  assert.equal(summary.warning, "");
 });
 
 test("members that left on purpose do not count", () => {
@@ -81,10 +83,11 @@ test("a failure is fresh for an hour", () => {
 
 test("an unreachable agent takes precedence over failed members", () => {
   const members = [makeMember("a", { status: "failed" }), makeMember("b")];
-  const state = { ...HEALTHY, healthy: false, agent: null, since: NOW - MINUTE };
+  const state = { ...HEALTHY, healthy: false, live: false, agent: null, since: NOW - MINUTE };
   const summary = summaryOf(members, { state });
   assert.equal(summary.health, "agent-lost");
   assert.equal(summary.headline, "Agent unreachable");
+  assert.equal(summary.warning, "");
   assert.equal(summary.detail, "Since 16:59, for 1 min. Last known: 1 alive, 1 failed.");
 });
 

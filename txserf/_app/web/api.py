@@ -252,6 +252,7 @@ class APIResource(Resource):
         state = {
             **self._health(),
             "since": self._timestamp(monitor.since),
+            "live": monitor.why_not_ready is None,
             "node": monitor.node,
             "agents": [host.label for host in serf.hosts],
             "txserf": __version__,

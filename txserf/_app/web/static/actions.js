@@ -31,7 +31,7 @@ export class Actions {
     this.#members = members;
     for (const button of document.querySelectorAll(".action")) {
       button.hidden = !state?.actions;
-      button.disabled = !state?.healthy || lostSince !== null;
+      button.disabled = !state?.live || lostSince !== null;
     }
   }
 

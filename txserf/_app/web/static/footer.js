@@ -13,13 +13,13 @@ export function updateFooter({ state, lostSince }) {
   } else if (state !== null) {
     const warnings = listWarnings(state);
     setText(line, [describeConnection(state), ...warnings].join(" · "));
-    line.classList.toggle("warning", warnings.length > 0 || !state.healthy);
+    line.classList.toggle("warning", warnings.length > 0 || !state.live);
     renderStatistics(state);
   }
 }
 
 function describeConnection(state) {
-  if (!state.healthy) return `txserf keeps trying: ${state.reason}`;
+  if (!state.live) return `txserf keeps trying: ${state.reason}`;
   return `Live from agent ${state.agent} since ${format.timeOfDay(state.since)}`;
 }
 

@@ -36,6 +36,7 @@ export class Headline {
     setText(byId("headline").firstElementChild, summary.headline);
     setText(byId("headline").lastElementChild, summary.subtitle);
     setText(byId("health-detail"), summary.detail);
+    setText(byId("health-warning"), summary.warning);
     this.#renderSharedTag(summary.sharedTag);
     this.#announce(summary);
   }

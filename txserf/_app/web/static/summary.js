@@ -10,6 +10,7 @@ const FRESH_MS = 60 * 60_000; // how long a failure counts as new
  *
  * - `health`: "starting", "ok", "failed", "agent-lost" or "txserf-lost".
  * - `headline`, `subtitle` and `detail`: texts.
+ * - `warning`: a fault that leaves the page up to date, such as a failed template, or "".
  * - `sharedTag`: the `tag` and `value` of failed members with a text `before` and `after`, or null.
  * - `failedCount`: the number of failed members.
  * - `isFresh`: whether a member has failed recently.
@@ -19,6 +20,7 @@ export function summarize(snapshot, now) {
   return {
     subtitle: "",
     detail: "",
+    warning: formatWarning(snapshot),
     sharedTag: null,
     isFresh: false,
     failedCount: members.filter(isFailed).length,
@@ -29,9 +31,9 @@ export function summarize(snapshot, now) {
 function describeHealth(members, { samples, state, lostSince }, now) {
   if (lostSince !== null) return describeLostTxserf(members, state, lostSince, now);
 
-  const isStarting = state === null || (state.healthy && members.length === 0);
+  const isStarting = state === null || (state.live && members.length === 0);
   if (isStarting) return { health: "starting", headline: "Connecting …" };
-  if (!state.healthy) return describeLostAgent(members, state, now);
+  if (!state.live) return describeLostAgent(members, state, now);
   if (state.isolated) return describeIsolation(members, state);
   if (members.some(isFailed)) return describeFailures(members, now);
 
@@ -107,6 +109,11 @@ function describeFailedGroup(failed, { tag, value, total }, now) {
     detail = `Also ${detail}`;
   }
   return { sharedTag: { before, tag, value, after }, detail };
+}
+
+function formatWarning({ state, lostSince }) {
+  if (lostSince !== null || !state?.live || state.healthy) return "";
+  return `Warning: ${state.reason}`;
 }
 
 function formatFailed(members, now) {

@@ -140,7 +140,7 @@ function visibleGaps(snapshot, period) {
 
 function contactLostAt({ state, lostSince }) {
   if (lostSince !== null) return lostSince;
-  if (state !== null && !state.healthy) return state.since;
+  if (state !== null && !state.live) return state.since;
   return null;
 }
 
