@@ -78,6 +78,22 @@ class MembersTests(CliCase):
                 self.assertEqual(command.output, "")
                 self.assertEqual(command.errors, f"txserf: no member matches {reason}\n")
 
+    def test_a_value_that_does_not_match_itself_is_shown_escaped(self) -> None:
+        self.cluster.add("db(1)", {"ver": "1.2+b3"})
+        self.advance(3)
+        for word, advice in (
+            ("ver=1.2+b3", r"; 1.2+b3 is read as a pattern, so write 'ver=1\.2\+b3'"),
+            ("db(1)", r"; db(1) is read as a pattern, so write 'db\(1\)'"),
+        ):
+            with case(word):
+                command = self.start("members", word)
+                self.assertEqual(command.exit_code(within=0.2), 0)
+                self.assertIn(advice, command.errors)
+
+        command = self.start("members", "n1", "failed")
+        self.assertEqual(command.exit_code(within=0.2), 0)
+        self.assertNotIn("pattern", command.errors)
+
     def test_long_tags_are_truncated_on_a_terminal(self) -> None:
         self.cluster.add("web2", {"role": "web", "text": "ö字" * 50})
         self.advance(3)

@@ -154,6 +154,17 @@ class UsageErrorTests(CommandLineCase):
         expected = "there is no option '--wach' (did you mean --watch?)"
         self.assertEqual(self.usage_error("members", "--wach"), expected)
 
+    def test_an_option_of_serf_gets_our_spelling(self) -> None:
+        for line, expected in (
+            ("members -status=alive", "'-status'; write it as in 'txserf members alive'"),
+            ("query load --tag role=web", "'--tag'; write it as in 'txserf query load role=web'"),
+            ("info -rpc-auth=s3cret", "'-rpc-auth'; write it as in '--auth-key-file FILE'"),
+            ("join -replay a", "'-replay' (did you mean --replay?)"),
+            ("reachability -verbose", "'-verbose'; run 'txserf reachability --help' for a list"),
+        ):
+            with case(line):
+                self.assertEqual(self.usage_error(*line.split()), f"there is no option {expected}")
+
     def test_the_message_names_the_mistake(self) -> None:
         for line, expected in (
             ("-a h", "missing command; run 'txserf --help' for a list"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import signal
 import sys
 from collections.abc import Mapping, Sequence
@@ -28,9 +29,30 @@ from txserf._app.cli.commands.template import template
 from txserf._app.cli.completion import COMPLETION_VARIABLE, print_completion
 from txserf._app.cli.options import ALL_FORMATS, common_options
 from txserf._app.cli.stdout import OutputError, discard_output, make_reliable
-from txserf._support.text import printable
+from txserf._support.text import did_you_mean, printable
 from txserf._support.tracebacks import hides_arguments
 from txserf._version import __version__
+
+# Options of the serf command, each with an example of how txserf spells it.
+_SERF_OPTIONS = {
+    "-format": "-o json",
+    "-rpc-addr": "--agent 10.0.0.1:7373",
+    "-rpc-auth": "--auth-key-file FILE",
+    "members -status": "txserf members alive",
+    "members -tag": "txserf members role=web",
+    "members -role": "txserf members role=web",
+    "members -name": "txserf members n1",
+    "members -detailed": "txserf show n1",
+    "query -tag": "txserf query load role=web",
+    "query -node": "txserf query load n1",
+    "tags -set": "txserf tags set role=web",
+    "tags -delete": "txserf tags delete role",
+    "keys -list": "txserf keys",
+    "keys -install": "txserf keys install KEY",
+    "keys -use": "txserf keys use KEY",
+    "keys -remove": "txserf keys remove KEY",
+    "monitor -log-level": "txserf monitor debug",
+}
 
 
 class SectionedGroup(click.Group):
@@ -61,8 +83,6 @@ class SectionedGroup(click.Group):
         """Return the command. If it is unknown, suggest a similar name."""
         name = args[0]
         if name not in self.commands and not ctx.resilient_parsing:
-            from txserf._support.text import did_you_mean
-
             ctx.fail(f"there is no command {name!r}{did_you_mean(name, self.commands)}")
         return super().resolve_command(ctx, args)
 
@@ -107,7 +127,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except click.exceptions.Exit as exit:  # after --help
         return exit.exit_code
     except click.UsageError as error:
-        _print_error(_format_usage_error(error))
+        _print_error(_format_usage_error(error, argv))
         return 2
     except OutputError as error:
         discard_output()
@@ -139,16 +159,14 @@ def _dispatch(arguments: list[str]) -> int:
             sys.stdout.flush()  # raises an error if the disk is full
 
 
-def _format_usage_error(error: click.UsageError) -> str:
+def _format_usage_error(error: click.UsageError, argv: Sequence[str]) -> str:
     """Say in one line what is wrong with a command line, and what to do."""
     ctx = error.ctx
     message = " ".join(error.format_message().split()).rstrip(".")
 
-    if isinstance(error, click.NoSuchOption):
-        message = f"there is no option {error.option_name!r}"
-        if error.possibilities:
-            message += f" (did you mean {error.possibilities[0]}?)"
-    elif isinstance(error, click.MissingParameter):
+    if isinstance(error, click.NoSuchOption) and ctx:
+        return _format_unknown_option(_whole_option(error.option_name, argv), ctx)
+    if isinstance(error, click.MissingParameter):
         message = message.partition(". ")[0]  # click repeats the choices after that
     elif isinstance(error, click.BadParameter) and ctx and error.param:
         subject = ctx.info_name
@@ -160,9 +178,31 @@ def _format_usage_error(error: click.UsageError) -> str:
     has_suggestion = message.endswith("?)")
     if ctx is None or has_suggestion:
         return message
-    if isinstance(error, click.NoSuchOption) or isinstance(ctx.command, click.Group):
+    if isinstance(ctx.command, click.Group):
         return f"{message}; run '{ctx.command_path} --help' for a list"
     return f"{message}; see '{ctx.command_path} --help'"
+
+
+def _whole_option(option: str, argv: Sequence[str]) -> str:
+    """Return ``-status`` for ``-s``, because click reads ``-status=alive`` as several letters."""
+    for argument in argv:
+        name = argument.partition("=")[0]  # the value may be an RPC key
+        if re.fullmatch(f"{re.escape(option)}[a-z-]*", name):
+            return name
+    return option
+
+
+def _format_unknown_option(option: str, ctx: Context) -> str:
+    message = f"there is no option {option!r}"
+
+    serf_option = "-" + option.lstrip("-")  # serf also accepts two dashes
+    for key in (serf_option, f"{ctx.info_name} {serf_option}"):
+        if key in _SERF_OPTIONS:
+            return f"{message}; write it as in '{_SERF_OPTIONS[key]}'"
+
+    names = chain.from_iterable(param.opts for param in ctx.command.get_params(ctx))
+    suggestion = did_you_mean(option, [name for name in names if name.startswith("--")])
+    return message + (suggestion or f"; run '{ctx.command_path} --help' for a list")
 
 
 def _print_error(message: str) -> None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterable, Sequence
 
 import click
 
-from txserf._app.formatting.members import name_order
+from txserf._app.formatting.members import name_order, tag_pairs
 from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf._support.text import did_you_mean, printable, short_list
@@ -54,7 +55,7 @@ class Selector:
         self._required = {tag: "|".join(patterns) for tag, patterns in required.items()}
         self._excluded = {tag: _compile("|".join(patterns)) for tag, patterns in excluded.items()}
         self._matcher = MemberMatcher("SELECT", self._status, self._required)
-        self._description = " ".join(words)
+        self._words = words
 
     def matches(self, member: Member) -> bool:
         """Return whether a member matches."""
@@ -112,7 +113,9 @@ class Selector:
         if self._names:
             names = _list_values(member.name for member in members)
             hints.append(f"names are: {names}")
-        return f"no member matches {printable(self._description)} ({'; '.join(hints)})"
+        description = printable(" ".join(self._words))
+        advice = _suggest_escaping(self._words, members)
+        return f"no member matches {description} ({'; '.join(hints)}){advice}"
 
 
 def escape_names(words: Iterable[str], members: Iterable[Member]) -> list[str]:
@@ -154,6 +157,20 @@ def _describe_tag(tag: str, members: Sequence[Member]) -> str:
     for member in members:
         known_tags.update(member.tags)
     return f"no tag {tag!r}{did_you_mean(tag, known_tags)}"
+
+
+def _suggest_escaping(words: Sequence[str], members: Sequence[Member]) -> str:
+    """Return advice if a word such as ``ver=1.2+b3`` exists, but does not match as a pattern."""
+    existing = {member.name for member in members}
+    for member in members:
+        existing.update(tag_pairs(member))
+
+    for word in words:
+        pattern = word.split("=", 1)[-1]
+        if word in existing and not _compile(pattern).fullmatch(pattern):
+            escaped = shlex.quote(word.removesuffix(pattern) + re.escape(pattern))
+            return f"; {pattern} is read as a pattern, so write {escaped}"
+    return ""
 
 
 def _list_values(values: Iterable[str]) -> str:
