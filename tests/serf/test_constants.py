@@ -67,11 +67,12 @@ class ConstantTests(SynchronousTestCase):
         self.assertEqual(self.endpoint.cancelled, 1)
 
     def test_an_invalid_timeout_is_refused_immediately(self) -> None:
-        for name in ("DEFAULT", "SERF", "CONNECT", "HANDLER", "DRAIN"):
-            self.patch(constant, f"{name}_TIMEOUT", math.inf)
+        timeouts = [name for name in vars(constant) if name.endswith("_TIMEOUT")]
+        for name in ("HEARTBEAT", *timeouts):
+            self.patch(constant, name, math.inf)
             for value in (None, 0, "5"):
-                with case(f"{name}: {value!r}"), self.assertRaisesRegex(ValueError, "math.inf"):
-                    setattr(constant, f"{name}_TIMEOUT", value)
+                with case(name, value), self.assertRaisesRegex(ValueError, "math.inf"):
+                    setattr(constant, name, value)
 
     def test_a_changed_default_host_counts(self) -> None:
         self.patch(constant, "DEFAULT_HOST", "127.0.0.2")
