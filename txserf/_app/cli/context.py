@@ -47,9 +47,7 @@ class CommandContext:
         self.output = output
         self.log = log
 
-        if timeout is None:
-            timeout = constant.SERF_TIMEOUT
-        connect_timeout = min(timeout, constant.CONNECT_TIMEOUT)
+        connect_timeout = None if timeout is None else min(timeout, constant.CONNECT_TIMEOUT)
         self.serf = Serf(hosts, reactor=reactor, timeout=timeout, connect_timeout=connect_timeout)
         configure_connection(self.serf)
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from txserf import constant
 from txserf._app.cli.commands.decorator import command
 from txserf._app.cli.completion import complete_member
 from txserf._support.text import printable
@@ -65,11 +64,9 @@ async def join(context: CommandContext, address: tuple[str, ...], replay: bool) 
 
     check_one_agent(context)
 
-    # The agent may need 10 seconds for each address.
-    timeout = context.timeout or constant.SERF_TIMEOUT * (1 + len(address))
     node = (await context.serf.me()).name
     try:
-        joined = await context.serf.join(address, replay=replay, timeout=timeout)
+        joined = await context.serf.join(address, replay=replay)
     except JoinError as error:
         if not error.joined:
             raise
