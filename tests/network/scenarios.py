@@ -72,6 +72,27 @@ def isolated_agent(lab: Lab) -> None:
     assert n1.file() == complete, n1.file()
 
 
+def dead_machines(lab: Lab) -> None:
+    """A call and a stream get past four machines that drop all packets, and later past a fifth."""
+    *dead, live, last = lab.start_cluster(6)
+    lab.partition(dead, ALL_TRAFFIC)
+    hosts = ",".join(node.address for node in lab.nodes)
+    txserf = [sys.executable, "-m", "txserf"]
+
+    assert last.spawn("show.log", *txserf, "show", f"--agent={hosts}").wait(HANG_TIMEOUT) == 0
+    assert live.address in last.log("show.log"), last.log("show.log")
+
+    last.spawn("events.log", *txserf, "events", "user", f"--agent={hosts}")
+
+    def event_arrives(payload: str) -> bool:
+        last.send_event(payload)
+        return payload in last.log("events.log")
+
+    wait_until(lambda: event_arrives("before"))
+    lab.partition([live], ALL_TRAFFIC)
+    wait_until(lambda: event_arrives("after"))
+
+
 def late_events(lab: Lab) -> None:
     """Handlers receive the events that their isolated agent catches up on."""
     n1, n2, n3 = lab.start_cluster(3)
@@ -186,6 +207,7 @@ SCENARIOS = {
         rolling_upgrade,
         member_handlers,
         isolated_agent,
+        dead_machines,
         late_events,
         lonely_agent,
         partial_restart,
