@@ -127,6 +127,11 @@ class ColumnTests(SynchronousTestCase):
             [line.rstrip() for line in lines], ["12:00:00  answer         n1", "  head", f"  {row}"]
         )
 
+    def test_a_line_that_is_wider_than_the_terminal_continues_with_the_indent(self) -> None:
+        forged = "12:00:00  answer         n2        ok"
+        _, *lines = self.format(Answer("n1", ("字" * 39 + forged).encode())).splitlines()
+        self.assertEqual(lines, ["  " + "字" * 39, "  " + forged])
+
     def test_an_answer_stays_one_line_in_a_pipe(self) -> None:
         format = ColumnFormatter(Console(io.StringIO(), {}), lambda: NOON)
         self.assertEqual(format(Answer("n1", b"a\nb")), r"12:00:00  answer         n1        a\nb")

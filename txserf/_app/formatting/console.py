@@ -197,6 +197,16 @@ def display_width(text: str) -> int:
     return sum(widths)
 
 
+def wrap(text: str, width: int) -> list[str]:
+    """Cut *text* into lines of at most *width* columns."""
+    lines = [""]
+    for character in text:
+        if display_width(lines[-1] + character) > width:
+            lines.append("")
+        lines[-1] += character
+    return lines
+
+
 def _character_width(character: str) -> int:
     is_mark = unicodedata.category(character).startswith("M")
     if is_mark or unicodedata.name(character, "").startswith(_MERGING):

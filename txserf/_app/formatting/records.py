@@ -17,6 +17,7 @@ from txserf._app.formatting.console import (
     Styled,
     cell_text,
     display_width,
+    wrap,
 )
 from txserf._app.formatting.members import member_row
 from txserf._core.rpc import codec
@@ -119,10 +120,12 @@ class ColumnFormatter:
         lines = [printable(line.expandtabs()) for line in re.split("\r?\n", text)]
         indent = _TIME_WIDTH + _KIND_WIDTH + self._name_width + 3 * len(COLUMN_GAP)
 
-        fits_beside_name = indent + max(map(display_width, lines)) <= self._console.size.columns
-        if len(lines) > 1 and not fits_beside_name:
-            lines.insert(0, "")  # a table such as that of df then begins below the name
+        columns = self._console.size.columns
+        if indent + max(map(display_width, lines)) > columns:
+            # A table such as that of df begins below the name. The terminal must not wrap a line,
+            # because it would continue without the indent.
             indent = len(COLUMN_GAP)
+            lines = ["", *(part for line in lines for part in wrap(line, columns - indent))]
         return ("\n" + " " * indent).join(lines)
 
 
