@@ -80,6 +80,19 @@ class InventoryTests(CliCase):
         )
         self.assertEqual(self.members("ansible", "--host", "nobody").json, {})
 
+    def test_tags_that_ansible_could_run_are_left_out(self) -> None:
+        names = ["{{ x }}", "#jinja2:", "a b", "é"]
+        values = ["{{ x }}", "a{% x %}", "a{", "#jinja2:x", r"['\x7b\x7b x \x7d\x7d']"]
+        ordinary = {"app.io/url": "https://a.example/b?c=%20&d#e", "version": "1.2.3+b4~rc1"}
+        hostile = dict.fromkeys(names, "x") | {f"t{i}": value for i, value in enumerate(values)}
+        self.add("web1", **ordinary, **hostile)
+
+        command = self.members("ansible", "--host", "web1")
+        tags = json.loads(command.output, object_hook=bracket_unsafe)["serf_tags"]
+        self.assertEqual(tags, {name: f"<{value}>" for name, value in ordinary.items()})
+        for name in hostile:
+            self.assertIn(f"tag {name!r} of web1 (", command.errors)
+
     def test_prometheus_targets_have_the_requested_port(self) -> None:
         self.add("web1", **{"the-role": "web", "metrics": "9101"})
         self.add("web2", metrics="70000")

@@ -122,33 +122,46 @@ def test_an_unreachable_agent_gives_a_one_line_error() -> None:
 # -- inventories
 
 
+PLAYBOOK = """
+- hosts: status_alive
+  gather_facts: false
+  tasks:
+    - debug: {msg: "{{ item }}"}
+      loop: "{{ hostvars[inventory_hostname].serf_tags | list }}"
+    - debug: {msg: "{{ item.key }}={{ item.value }}"}
+      loop: "{{ hostvars[inventory_hostname].serf_tags | dict2items }}"
+"""
+
+
 @pytest.mark.ci
 def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Path) -> None:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    program = shutil.which("ansible", path=path)
+    program = shutil.which("ansible-playbook", path=path)
     if program is None:
-        pytest.skip("ansible is missing; install the extra 'ci'")
+        pytest.skip("ansible is missing; install the extra 'ci' with Python 3.13 or older")
 
     script = tmp_path / "inventory.sh"
     script.write_text(f'#!/bin/sh\nexec {sys.executable} -m txserf members -o ansible "$@"\n')
     script.chmod(0o700)
+    (tmp_path / "play.yml").write_text(PLAYBOOK)
 
-    template = (
-        f"#jinja2: variable_start_string: '<<'\n<< lookup('pipe', 'touch {tmp_path}/ran') }}}}"
-    )
-    others = ["__ansible_type=x", "__ansible_vault=x", "__ansible_unsafe=x", "latin=\udcff"]
-    txserf("tags", "set", f"role={template}", *others, "-a", agent.rpc)
+    template = "{{ lookup('pipe', 'touch ran') }}"
+    with_header = "#jinja2: variable_start_string: '<<'\n" + template.replace("{{", "<<")
+    hostile = [f"{template}=x", f"{with_header}=x", f"a={template}", f"b={with_header}"]
+    special = ["__ansible_type=x", "__ansible_vault=x", "__ansible_unsafe=x", "latin=\udcff"]
+    txserf("tags", "set", *hostile, *special, "dc=east", "-a", agent.rpc)
     result = subprocess.run(
-        [program, "-i", str(script), "status_alive", "-m", "debug", "-a", "var=serf_tags"],
+        [program, "-i", str(script), "play.yml"],
         env=environment({"SERF_RPC_ADDR": agent.rpc, "ANSIBLE_HOME": str(tmp_path)}),
+        stdin=subprocess.DEVNULL,
         cwd=tmp_path,
         capture_output=True,
         text=True,
     )
     assert not (tmp_path / "ran").exists(), result.stderr
     assert "[WARNING]" not in result.stderr, result.stderr
-    variables = json.loads(result.stdout.partition("=>")[2])
-    assert variables["serf_tags"] == {"role": template, "latin": "\\udcff"}, result.stderr
+    assert result.returncode == 0, result.stdout
+    assert "dc=east" in result.stdout
 
 
 # -- terminals, pipes and signals

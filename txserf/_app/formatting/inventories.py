@@ -27,6 +27,13 @@ _RESERVED_NAME = re.compile(
     r".*localhost.*|ip6-loopback|127\..*|all|ungrouped|(?:status|tag)_.*", re.IGNORECASE
 )
 
+# Ansible cannot mark a name as unsafe, and gives those with this prefix a meaning of their own.
+_ANSIBLE_TAG_NAME = re.compile(r"(?!__ansible)[A-Za-z0-9_.:/-]+")
+
+# Before 2.19, Ansible can lose the mark of a value. One brace is enough, because playbooks join
+# values. So is a backslash, because Ansible reads a value such as ['\x7b'] as a Python list.
+_TEMPLATE_MARKER = re.compile(r"[{}\\]|#jinja2")
+
 # In the names of Ansible's groups and of Prometheus's labels.
 _INVALID_IN_NAME = re.compile(r"[^A-Za-z0-9_]")
 
@@ -90,11 +97,13 @@ def ansible_inventory(members: Iterable[Member], skipped: list[str]) -> dict[str
 
 
 def _ansible_tags(member: Member, skipped: list[str]) -> dict[str, str]:
-    """Return the tags of a member, except for those with a special meaning in Ansible."""
+    """Return the tags of a member, except for those that Ansible could run as a template."""
     tags = {}
     for key, value in member.tags.items():
-        if key.startswith("__ansible"):
-            skipped.append(f"tag {key!r} of {member.name}")
+        if not _ANSIBLE_TAG_NAME.fullmatch(key):
+            skipped.append(f"tag {key!r} of {member.name} (not a plain name)")
+        elif _TEMPLATE_MARKER.search(value):
+            skipped.append(f"tag {key!r} of {member.name} (could be a template)")
         else:
             tags[key] = value
     return tags
@@ -106,7 +115,7 @@ def _ansible_variables(member: Member, tags: Mapping[str, str]) -> dict[str, Any
         variables["ansible_host"] = _mark_unsafe(member.address)
     variables["serf_address"] = _mark_unsafe(format_address(member))
     variables["serf_status"] = _mark_unsafe(str(member.status))
-    variables["serf_tags"] = {encodable(key): _mark_unsafe(value) for key, value in tags.items()}
+    variables["serf_tags"] = {key: _mark_unsafe(value) for key, value in tags.items()}
     return variables
 
 
