@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.fakes import MEMBER, case
+from tests.fakes import MEMBER, Log, case
 from tests.membership.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from tests.serf.serf_case import SerfCase
 from txserf._cluster.membership.view import ClusterView
@@ -164,6 +164,15 @@ class FakeAgentTests(SerfCase):
 
         self.clock.advance(0)
         self.assertEqual(len(self.recorder.changes), 2)
+
+    def test_oversized_members_are_left_out_and_logged_once(self) -> None:
+        log = Log(self)
+        members = [self.member("n1"), self.member("n" * 16385), self.member("n3", a="x" * 16385)]
+        self.send_members(*members)
+        self.clock.advance(1.0)
+        self.send_members(*members)
+        self.assertEqual(list(self.view.members), ["n1"])
+        self.assertEqual(log.texts, ["members left out for an oversized name or tags: 2"])
 
     def test_the_list_of_a_lost_agent_is_discarded(self) -> None:
         self.agent.reply(self.expect_request("members").seq, {"Members": [self.member("n1")]})

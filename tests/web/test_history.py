@@ -9,7 +9,7 @@ from tests.fakes import Log, case
 from tests.web.web_case import TOKEN, ActionCase, MemoryClient
 from txserf._app.web import sse
 from txserf._app.web.history import History
-from txserf._core.rpc.model import Member
+from txserf._core.rpc.model import Answer, Member, UserEvent
 
 
 def event_names(client: MemoryClient) -> list[str]:
@@ -90,6 +90,15 @@ class HistoryTests(EventCase):
         self.assertEqual(len(events), 300)
 
         self.assertEqual(events[0]["name"], "e1")
+
+    def test_large_records_displace_the_oldest_ones_of_their_type(self) -> None:
+        history = self.monitor.history
+        for number in range(100):
+            history.record_event(UserEvent(f"e{number}", bytes(16_000)))
+            with history.record_query(f"q{number}", b"") as recorder:
+                recorder.add_response(Answer("n1", bytes(16_000)))
+        names = [record["name"] for record in self.history()["records"]]
+        self.assertEqual(names, [f"{kind}{number}" for number in range(57, 100) for kind in "eq"])
 
     def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
         for name in ("n1", "n2"):

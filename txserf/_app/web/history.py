@@ -19,6 +19,7 @@ records of ``/events``:
 from __future__ import annotations
 
 import itertools
+import json
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -39,6 +40,9 @@ from txserf._core.rpc.model import (
 
 # The limit is per type, so that many restarts do not displace the deploy that caused them.
 _RECORDS_PER_TYPE = 300
+
+#: Bytes of JSON in the records of one type. A record can hold any number of names or answers.
+SIZE_LIMIT = 4 << 20
 
 _SAMPLE_INTERVAL_MS = 5000
 _SAMPLES_PER_DAY = 24 * 3_600_000 // _SAMPLE_INTERVAL_MS
@@ -88,7 +92,8 @@ class History:
         self._now = now
         self._on_record = on_record
         self._last_id = 0
-        self._records: dict[str, deque[Record]] = {}  # by type
+        self._records: dict[int, Record] = {}  # by id
+        self._sizes: dict[str, dict[int, int]] = {}  # by type and id
         self._samples: deque[Sample] = deque(maxlen=_SAMPLES_PER_DAY)
         self._own_queries: list[tuple[str, bytes]] = []  # their names and payloads
 
@@ -100,8 +105,7 @@ class History:
     @property
     def records(self) -> list[Record]:
         """The last records of every type, the oldest first."""
-        records = itertools.chain(*self._records.values())
-        return sorted(records, key=lambda record: record["id"])
+        return sorted(self._records.values(), key=lambda record: record["id"])
 
     def record_event(self, event: Event | Gap) -> None:
         """Store and publish an event or a gap."""
@@ -138,6 +142,7 @@ class History:
         finally:
             self._own_queries.remove((name, payload))
             recorder.publish(done=True)
+            self._store(record)  # again, because it has grown
 
     def _next_id(self) -> int:
         """Return the time in milliseconds, or more, so that ids also grow after a restart."""
@@ -145,10 +150,14 @@ class History:
         return self._last_id
 
     def _store(self, record: Record) -> None:
-        record_type = record["type"]
-        if record_type not in self._records:
-            self._records[record_type] = deque(maxlen=_RECORDS_PER_TYPE)
-        self._records[record_type].append(record)
+        """Add or update a record, and discard the oldest ones of its type to make room."""
+        self._records[record["id"]] = record
+        sizes = self._sizes.setdefault(record["type"], {})
+        sizes[record["id"]] = len(json.dumps(record))
+        while len(sizes) > _RECORDS_PER_TYPE or sum(sizes.values()) > SIZE_LIMIT:
+            oldest_id = min(sizes)
+            del sizes[oldest_id]
+            del self._records[oldest_id]
 
     # -- members
 

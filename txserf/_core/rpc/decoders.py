@@ -6,7 +6,7 @@ Every function raises `ProtocolError` if the bytes do not have the expected form
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import reduce
 from operator import attrgetter, or_
 from typing import Any
@@ -28,6 +28,11 @@ from txserf._core.rpc.model import (
     UserEvent,
     parse_log_line,
 )
+from txserf.errors import ProtocolError
+
+#: Bytes in the name and payload of an event, or in the name and tags of a member. Serf's maximum
+#: for a user event is 9 KiB, but only the agent that sends something checks its size.
+EVENT_SIZE_LIMIT = 16 << 10
 
 
 class _MemberList(Struct):
@@ -82,12 +87,25 @@ def read_members(packed: bytes) -> list[Member]:
 
 
 def read_event(packed: bytes) -> Event:
-    """Decode a record of ``stream``."""
+    """Decode a record of ``stream``. An oversized user event or query counts as unreadable."""
     record = _read_event(packed)
     kind = _KIND_BY_STRUCT.get(type(record))
     if kind is not None:
         return MemberEvent(kind, record.members)
+
+    size = len(codec.as_bytes(record.name)) + len(record.payload)
+    if size > EVENT_SIZE_LIMIT:
+        raise ProtocolError(f"its name and payload have {size} bytes, more than {EVENT_SIZE_LIMIT}")
     return record  # type: ignore[no-any-return]  # a UserEvent or a QueryEvent
+
+
+def without_oversized(members: Iterable[Member]) -> list[Member]:
+    """Return the members whose name and tags fit into `EVENT_SIZE_LIMIT`."""
+    return [
+        member
+        for member in members
+        if len(codec.pack((member.name, member._tags))) <= EVENT_SIZE_LIMIT
+    ]
 
 
 def read_log_line(packed: bytes) -> LogLine:

@@ -26,6 +26,12 @@ from txserf.errors import ConnectionLost, ProtocolError, SerfError
 
 _log = Logger(namespace="txserf.serf")
 
+#: Bytes in one ack or answer. Agents send them by UDP, so that no setting of Serf allows more.
+ANSWER_SIZE_LIMIT = 64 << 10
+
+#: Bytes in all acks and answers of a query, because one member can answer under many names.
+ANSWERS_SIZE_LIMIT = 64 << 20
+
 
 def member_filters(query: Mapping[str, Any]) -> list[dict[str, Any]]:
     """
@@ -83,6 +89,7 @@ class PendingQuery(Exchange):
         self.acks: dict[str, None] = {}
         self.responses: dict[str, bytes] = {}
         self.errors: dict[str, str] = {}
+        self._received_size = 0
         self._session = session
         self._expect = expect
         self._timeout = timeout
@@ -174,6 +181,7 @@ class PendingQuery(Exchange):
             return
 
         try:
+            self._count_size(len(body))
             record: Ack | Answer = self.command.decode_record(body)
         except ProtocolError as error:
             self._on_unreadable(error)
@@ -183,6 +191,14 @@ class PendingQuery(Exchange):
             self._ack_received(record)
         else:
             self._answer_received(record)
+
+    def _count_size(self, size: int) -> None:
+        """Count the bytes of a record, or raise `ProtocolError` if there is no room for them."""
+        if size > ANSWER_SIZE_LIMIT:
+            raise ProtocolError(f"it has {size} bytes, more than {ANSWER_SIZE_LIMIT}")
+        if self._received_size + size > ANSWERS_SIZE_LIMIT:
+            raise ProtocolError(f"the answers would have more than {ANSWERS_SIZE_LIMIT} bytes")
+        self._received_size += size
 
     def _ack_received(self, ack: Ack) -> None:
         if ack.node in self.acks:

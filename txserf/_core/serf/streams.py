@@ -15,7 +15,8 @@ from txserf._core.connection.exchange import Connection, Exchange, Reply
 from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
-from txserf._core.rpc.model import Gap, QueryEvent, with_responder
+from txserf._core.rpc.decoders import without_oversized
+from txserf._core.rpc.model import Gap, MemberEvent, QueryEvent, with_responder
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call
 from txserf._core.serf.feed import EndlessFeed, check_not_timed_out
@@ -107,6 +108,14 @@ class Subscription(Exchange):
                 # Only the connection that delivered a query can answer it.
                 assert self.connection is not None
                 record = with_responder(record, partial(self._respond, self.connection))
+            elif type(record) is MemberEvent:
+                # Agents combine the changes of several members, so the others must still arrive.
+                members = tuple(without_oversized(record.members))
+                if members != record.members:
+                    self._on_unreadable(ProtocolError("a member has an oversized name or tags"))
+                    if not members:
+                        continue
+                    record = MemberEvent(record.kind, members)
             records.append(record)
         self._on_records(*records)
 

@@ -23,6 +23,7 @@ from twisted.python.failure import Failure
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.state import SerfState
+from txserf._core.rpc.decoders import without_oversized
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
@@ -126,6 +127,7 @@ class MemberWatcher:
         self._counts: dict[
             str, str
         ] = {}  # from the list, because the snapshot's stats may be newer
+        self._oversized = 0  # how many members were left out of the last list
         self._last_early_poll_at = -math.inf
         self._backoff = 0.0  # zero unless the last poll has failed
         self._is_running = False
@@ -203,7 +205,7 @@ class MemberWatcher:
         return [each.resync() for each in self._subscribers if each.on_snapshot is not None]
 
     async def _read_snapshot(self) -> Snapshot:
-        members = await self._serf.members()
+        members = self._skip_oversized(await self._serf.members())
         connection = self._serf.factory.open_connection
         stats = await self._serf.stats()
         if connection is None or not connection.is_open:
@@ -218,6 +220,14 @@ class MemberWatcher:
         if self.checker is not None:
             await self.checker.check(snapshot)
         return snapshot
+
+    def _skip_oversized(self, listed: list[Member]) -> list[Member]:
+        members = without_oversized(listed)
+        count = len(listed) - len(members)
+        if count > self._oversized:
+            _log.error("members left out for an oversized name or tags: {count}", count=count)
+        self._oversized = count
+        return members
 
     def _snapshot_received(self, snapshot: Snapshot, started_at: float) -> None:
         self._snapshot = snapshot
