@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import gc
+import tracemalloc
 from typing import Any
 from unittest import mock
 
 from tests.fakes import Log, case
 from tests.web.web_case import TOKEN, ActionCase, MemoryClient
-from txserf._app.web import sse
+from txserf._app.web import server, sse
 from txserf._app.web.history import History
 from txserf._core.rpc.model import Answer, Member, UserEvent
 
@@ -250,7 +252,7 @@ class EventsTests(EventCase):
         self.assertLessEqual(spies["members"].call_count, 600)  # only the resync
 
     def test_a_reconnecting_client_receives_missed_events_or_a_gap(self) -> None:
-        self.patch(sse, "BACKLOG_LIMIT", 500)
+        self.patch(sse, "BACKLOG_LIMIT", 1500)
         client = self.subscribe()
         self.send("one")
         client.disconnect()
@@ -268,6 +270,12 @@ class EventsTests(EventCase):
         self.assertEqual(round(gap["seconds"]), 3)
 
         self.assertEqual(self.subscribe(Last_Event_ID=str(gap["id"])).events, [])
+
+    def test_a_client_that_missed_too_many_events_receives_a_gap(self) -> None:
+        for _ in range(sse.REPLAY_LIMIT + 1):
+            self.publish(1)
+        self.assertEqual([kind for kind, _ in self.subscribe(Last_Event_ID="0").events], ["gap"])
+        self.assertEqual(len(self.subscribe(Last_Event_ID="1").events), sse.REPLAY_LIMIT)
 
     def test_a_keepalive_is_sent_every_fifteen_seconds(self) -> None:
         client = self.subscribe()
@@ -292,24 +300,20 @@ class EventsTests(EventCase):
         self.assertEqual(self.subscribe().response.status, 200)
 
     def test_a_slow_subscriber_is_disconnected_and_others_miss_nothing(self) -> None:
-        self.patch(sse, "BACKLOG_LIMIT", 0)
-        self.patch(sse, "_MAX_BUFFER_SIZE", 1)
+        self.patch(sse, "BACKLOG_LIMIT", 1500)  # three events
         log = Log(self)
         slow = self.subscribe()
         fast = self.subscribe()
-        producer = slow.transport.producer
-        assert producer is not None
-        for _ in range(5):  # a client that catches up may stay
-            producer.pauseProducing()
-            self.send("deploy")
-            self.run_for(sse.CATCH_UP_TIMEOUT / 2)
-            producer.resumeProducing()
-        self.assertFalse(slow.transport.aborted)
+        for _ in range(2):  # a client that catches up may stay
+            slow.protocol.pauseProducing()
+            for _ in range(3):
+                self.send("deploy")
+            slow.protocol.resumeProducing()
+        self.assertEqual(len(slow.events), 6)
 
-        for _ in range(5):
-            producer.pauseProducing()  # as Twisted does at every write
+        slow.protocol.pauseProducing()
+        for _ in range(4):
             self.send("deploy")
-            self.run_for(sse.CATCH_UP_TIMEOUT / 2)
         self.assertTrue(slow.transport.aborted)
 
         self.assertEqual(len(fast.events), 10)
@@ -334,14 +338,39 @@ class EventsTests(EventCase):
             self.assertFalse(client.transport.aborted)
             self.assertEqual([len(data["payload"]) for _, data in client.events], [1 << 20] * 3)
 
-    def test_a_flood_disconnects_a_slow_subscriber_without_a_delay(self) -> None:
-        client = self.subscribe_with_buffer()
-        for _ in range(18):
+    def test_all_subscribers_together_hold_less_than_the_output_limit(self) -> None:
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        for number in range(40):
+            client = self.start_request(f"/events?type=user:e{number}")
+            if number % 2:
+                client.protocol.pauseProducing()
+            self.publish(1 << 20, f"e{number}")
+            client.transport.clear()
+        for client in self.clients:
+            if client.transport.aborted:
+                client.disconnect()
+        gc.collect()
+        size, _ = tracemalloc.get_traced_memory()
+        self.assertLess(size, server.OUTPUT_LIMIT)
+
+    def test_subscribers_that_stall_one_after_the_other_do_not_pause_the_server(self) -> None:
+        self.publish(1 << 20)
+        for _ in range(sse.SUBSCRIBERS_LIMIT):
+            self.subscribe_with_buffer(Last_Event_ID="0").protocol.resumeProducing()
+        self.assertEqual(len(self.member_names("/members")), 3)
+
+    def test_a_stalled_subscriber_survives_events_that_it_does_not_want(self) -> None:
+        client = self.start_request("/events?type=user:deploy")
+        client.protocol.pauseProducing()
+        for _ in range(20):
             self.publish(1 << 20)
-        self.assertTrue(client.transport.aborted)
+        self.send("deploy")
+        client.protocol.resumeProducing()
+        self.assertEqual(event_names(client), ["deploy"])
 
     def test_a_fast_subscriber_keeps_up_with_a_storm_of_small_events(self) -> None:
-        client = self.subscribe_with_buffer()
+        client, *_others = [self.subscribe_with_buffer() for _ in range(20)]
         for _ in range(30):
             for _ in range(100):
                 self.publish(1000)
@@ -351,9 +380,11 @@ class EventsTests(EventCase):
 
     def test_a_subscriber_may_take_long_to_read_less_than_the_backlog(self) -> None:
         client = self.subscribe_with_buffer()
-        self.publish(sse.BACKLOG_LIMIT // 2)
-        self.run_for(6 * sse.CATCH_UP_TIMEOUT)
-        self.assertFalse(client.transport.aborted)
+        self.publish(4 << 20)
+        while client.protocol.stalled_since is not None:
+            self.run_for(5.0)
+            client.protocol.resumeProducing()
+        self.assertEqual([len(data["payload"]) for _, data in client.events], [4 << 20])
 
     def test_a_stop_in_the_middle_of_an_event_is_no_clean_end(self) -> None:
         client = self.subscribe_with_buffer()
@@ -361,17 +392,19 @@ class EventsTests(EventCase):
         client.protocol.site.close()
         self.assertTrue(client.transport.aborted)
 
-    def subscribe_with_buffer(self) -> MemoryClient:
-        """Return a client whose connection is full after every write, as after a large one."""
-        client = self.subscribe()
+    def subscribe_with_buffer(self, **headers: str) -> MemoryClient:
+        """Return a client whose connection is full after every write of more than 1,000 bytes."""
+        client = self.new_client()
         write = client.transport.writeSequence
 
         def write_and_pause(data: list[bytes]) -> None:
             write(data)
-            client.protocol.pauseProducing()
+            if sum(map(len, data)) > 1000:
+                client.protocol.pauseProducing()
 
         self.patch(client.transport, "writeSequence", write_and_pause)
+        client.request("/events", **headers)
         return client
 
-    def publish(self, size: int) -> None:
-        self.app.broadcaster.publish({"id": 0, "type": "user", "payload": "x" * size})
+    def publish(self, size: int, name: str = "large") -> None:
+        self.app.broadcaster.publish({"id": 0, "type": "user", "name": name, "payload": "x" * size})

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import resource
+import socket
+from typing import Any
 
 from tests.fakes import case
-from tests.web.web_case import ActionCase, MemoryClient
+from tests.web.web_case import AbortableTransport, ActionCase, MemoryClient
 from txserf._app.web import api, server
 
 MEMBERS = "GET /members HTTP/1.1\r\n\r\n"
@@ -99,6 +101,15 @@ class OutputTests(ActionCase):
         client.protocol.pauseProducing()
         client.protocol.write(b"x" * 300)
         return client
+
+    def test_the_kernel_keeps_little_output_for_a_client(self) -> None:
+        with socket.socket() as handle:
+            transport: Any = AbortableTransport()
+            transport.getHandle = lambda: handle
+            channel = self.site.buildProtocol(None)
+            channel.makeConnection(transport)
+            channel.connectionLost()
+            self.assertEqual(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT), 16384)
 
     def test_pipelined_requests_wait_until_the_client_reads(self) -> None:
         client = self.new_client()

@@ -102,24 +102,24 @@ class Actions:
                     await self._send_answers(query, payload, subscriber)
                 except CancelledError:
                     query.cancel()
-                    subscriber.write_unqueued(encode_sse({"error": "txserf is stopping"}, "error"))
+                    subscriber.write(encode_sse({"error": "txserf is stopping"}, "error"))
                     raise
                 except SerfError as error:
-                    subscriber.write_unqueued(encode_sse({"error": reason_text(error)}, "error"))
+                    subscriber.write(encode_sse({"error": reason_text(error)}, "error"))
                     raise
 
     async def _send_answers(self, query: Query, payload: bytes, subscriber: SSESubscriber) -> None:
         with self._monitor.history.record_query(query.name, payload) as recorder:
             async for response in query:
                 now = time_of_day(self._monitor.serf.clock)
-                subscriber.write_unqueued(encode_sse(record_fields(response, now)))
+                subscriber.write(encode_sse(record_fields(response, now)))
                 recorder.add_response(response)
             result = await query
             recorder.add_missing(result.missing)
 
         responses = {node: codec.readable(answer) for node, answer in result.responses.items()}
         fields = {**attrs.asdict(result), "responses": responses}
-        subscriber.write_unqueued(encode_sse(fields, "result"))
+        subscriber.write(encode_sse(fields, "result"))
 
 
 def _encode_payload(text: str) -> bytes:

@@ -6,8 +6,10 @@ Handlers run in the same process, so whatever a client uses up would be missing 
 
 from __future__ import annotations
 
+import socket
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from io import BytesIO
 from typing import Any
@@ -39,6 +41,9 @@ _STALL_TIMEOUT = 2.0
 
 # Bytes that are read in one call, that a client may pipeline, and that fill an output buffer.
 _BUFFER_SIZE = 8192
+
+# The kernel accepts no more output while this many bytes are unsent. Its default is megabytes.
+_KERNEL_BUFFER_SIZE = 16 << 10
 
 # Headers with longer names are ignored, because Twisted caches 10,000 names of any length.
 _HEADER_NAME_LIMIT = 100
@@ -110,6 +115,9 @@ class LimitedChannel(HTTPChannel):
         while isinstance(connection, ProtocolWrapper):  # such as TLS
             connection = connection.transport
         connection.bufferSize = _BUFFER_SIZE
+        with suppress(AttributeError, OSError):  # Unix sockets and some systems lack this option
+            handle = connection.getHandle()
+            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _KERNEL_BUFFER_SIZE)
 
         port = getattr(connection, "server", None)
         if port is not None:

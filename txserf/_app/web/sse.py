@@ -1,4 +1,11 @@
-"""Send server-sent events to many HTTP clients."""
+"""
+Send server-sent events to many HTTP clients.
+
+All clients read from one backlog, in which each only has a position. A client is disconnected when
+the backlog discards an event that it still needs. So together they hold less than `OUTPUT_LIMIT`:
+one half in the backlog, a quarter in their last writes, and a quarter in the 8 KiB that a transport
+accepts before it pauses.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +38,20 @@ _log = Logger(namespace="txserf.service")
 SUBSCRIBERS_LIMIT = 500
 
 #: The most bytes of events that are kept for clients that reconnect or read slowly.
-BACKLOG_LIMIT = 1 << 20
+BACKLOG_LIMIT = OUTPUT_LIMIT // 2
 
-#: Seconds for which more than that may wait for a client.
-CATCH_UP_TIMEOUT = 10.0
+#: The most events that are sent again, because any client can ask, and 1,000 take a millisecond.
+REPLAY_LIMIT = 2000
+
+# Bytes of the Python objects around the text of an event.
+_EVENT_OVERHEAD = 300
 
 # A little less than the 128 KiB that Twisted sends in one turn, so that every turn empties it.
-_MAX_BUFFER_SIZE = 120_000
+_MAX_WRITE_SIZE = 120_000
+_MIN_WRITE_SIZE = 2000
+
+# Bytes in all larger writes. With the small ones, the server still has no reason to pause.
+_WRITES_LIMIT = OUTPUT_HIGH_WATER_MARK * 3 // 4
 
 # Seconds between two comments, which tell a client that the connection is alive.
 _KEEPALIVE_INTERVAL = 15.0
@@ -75,37 +89,37 @@ class _EncodedEvent:
 
     @property
     def size(self) -> int:
-        return len(self.public) + len(self.private)
+        """The bytes that it takes in memory."""
+        name_size = 4 * len(self.name or "")
+        return len(self.public) + len(self.private) + name_size + _EVENT_OVERHEAD
 
 
 @implementer(IPushProducer)
 class SSESubscriber:
     """
-    A client that reads server-sent events, and is disconnected if it is too slow.
-
-    If 10,000 members fail, the event has 4 MB. A transport would copy it, so events wait in a
-    queue instead, where all subscribers share the same bytes.
+    A client that reads server-sent events.
 
     :param filters: select the events of the cluster that it receives.
-    :param buffer_limit: returns how many bytes may wait in its transport.
+    :param on_resume: called when its transport has room again.
+    :ivar position: the number of the next event that it has not seen.
+    :ivar unwritten: the rest of the event before that.
     """
 
     def __init__(
         self,
         request: Request,
         filters: Iterable[EventFilter],
-        buffer_limit: Callable[[], int],
+        position: int,
+        on_resume: Callable[[SSESubscriber], None],
         clock: IReactorTime,
     ) -> None:
         assert isinstance(request.channel, LimitedChannel)
         self.request = request
-        self._channel = request.channel
+        self.channel = request.channel
+        self.position = position
+        self.unwritten: memoryview | None = None
         self._filters = {(event_filter.type, event_filter.name) for event_filter in filters}
-        self._buffer_limit = buffer_limit
-        self._clock = clock
-        self._queue: deque[bytes | memoryview] = deque()
-        self._queued_size = 0
-        self._behind_since = clock.seconds()
+        self._on_resume = on_resume
         request.registerProducer(self, streaming=True)
         request.setHeader("content-type", "text/event-stream; charset=utf-8")
         request.setHeader("x-accel-buffering", "no")  # otherwise nginx delays events
@@ -117,64 +131,30 @@ class SSESubscriber:
     @property
     def is_cut_off(self) -> bool:
         """Whether the client was disconnected because it was too slow."""
-        return self._channel.is_aborted and self._channel.stalled_since is not None
+        return self.channel.is_aborted and self.channel.stalled_since is not None
 
     def matches(self, event_type: str, name: str | None) -> bool:
         # A lookup, so that a client cannot make every event expensive by sending many filters.
         matching_filters = [("*", None), (event_type, None), (event_type, name)]
         return not self._filters.isdisjoint(matching_filters)
 
-    def enqueue(self, events: list[bytes]) -> None:
-        """Add events to the queue, or disconnect the client if it is too slow."""
-        if self._channel.is_aborted:
-            return
-
-        now = self._clock.seconds()
-        if self._queued_size <= BACKLOG_LIMIT:
-            self._behind_since = now
-        if now - self._behind_since > CATCH_UP_TIMEOUT or self._queued_size > OUTPUT_LIMIT:
-            self._channel.abort()
-            return
-
-        self._queue.extend(events)
-        self._queued_size += sum(map(len, events))
-        self.resumeProducing()
-
-    def write_unqueued(self, event: bytes) -> None:
-        """Write to the transport at once, however full it is. The queue must be empty."""
-        if not self._channel.is_aborted:
-            self.request.write(event)
+    def write(self, data: bytes) -> None:
+        """Write to the transport, however full it is."""
+        if not self.channel.is_aborted:
+            self.request.write(data)
 
     def _write_keepalive(self) -> None:
-        if self._queue:
-            self.enqueue([])  # disconnects a slow client even if no more events come
-        else:
-            self.write_unqueued(b":\n\n")
+        if not self.unwritten:
+            self.write(b":\n\n")
 
     def resumeProducing(self) -> None:
-        """Write from the queue until the transport is full."""
-        limit = self._buffer_limit()
-        while self._queue and self._channel.buffered < limit:
-            self.request.write(self._dequeue(limit - self._channel.buffered))
-
-    def _dequeue(self, size: int) -> bytes:
-        """Take at most *size* bytes from the queue."""
-        parts = []
-        while self._queue and size > 0:
-            part = self._queue.popleft()
-            if len(part) > size:
-                self._queue.appendleft(memoryview(part)[size:])
-                part = part[:size]
-            parts.append(part)
-            size -= len(part)
-            self._queued_size -= len(part)
-        return b"".join(parts)
+        self._on_resume(self)
 
     def pauseProducing(self) -> None:
         """Do nothing, because the channel knows that it is stalled."""
 
     def stopProducing(self) -> None:
-        self._queue.clear()
+        """Do nothing, because `finish` follows."""
 
     def finish(self) -> None:
         """End the response if the client is still connected."""
@@ -183,15 +163,16 @@ class SSESubscriber:
             address = client_address(self.request)
             _log.warn("disconnected {address}, because it reads events too slowly", address=address)
         if self.request.channel is not None:
-            if self._queue and not self._channel.is_aborted:
-                self._channel.abort()  # a clean end would hide that events are missing
+            if self.unwritten and not self.channel.is_aborted:
+                self.channel.abort()  # a clean end would hide that events are missing
             self.request.unregisterProducer()
             self.request.finish()
+        self.unwritten = None
 
 
 class SSEBroadcaster:
     """
-    All subscribers, and the last events for those that reconnect.
+    All subscribers, and their backlog.
 
     :ivar cut_off: how many subscribers were disconnected because they were too far behind.
     """
@@ -203,8 +184,13 @@ class SSEBroadcaster:
         self._clock = clock
         self._backlog: deque[_EncodedEvent] = deque()
         self._backlog_size = 0
+        self._start = 0  # the position of the backlog's oldest event
         self._last_id = int(time_of_day(clock) * 1000)
         self._last_discarded_id = self._last_id
+
+    @property
+    def _end(self) -> int:
+        return self._start + len(self._backlog)
 
     def check_capacity(self, request: Request) -> None:
         """Refuse a request if there are too many subscribers."""
@@ -220,7 +206,7 @@ class SSEBroadcaster:
         filters: Iterable[EventFilter] = (),
     ) -> Iterator[SSESubscriber]:
         """Send server-sent events until the end of the block."""
-        subscriber = SSESubscriber(request, filters, self._buffer_limit, self._clock)
+        subscriber = SSESubscriber(request, filters, self._end, self._resume, self._clock)
         self.subscribers.append(subscriber)
         try:
             yield subscriber
@@ -242,42 +228,65 @@ class SSEBroadcaster:
 
         self._backlog.append(event)
         self._backlog_size += event.size
+        for subscriber in list(self.subscribers):
+            self._send(subscriber)
+
         while self._backlog_size > BACKLOG_LIMIT:
             discarded = self._backlog.popleft()
             self._backlog_size -= discarded.size
             self._last_discarded_id = discarded.id
+            self._start += 1
 
         for subscriber in list(self.subscribers):
-            if subscriber.matches(event.type, event.name):
-                subscriber.enqueue([self._data_for(subscriber, event)])
+            is_too_slow = subscriber.unwritten and subscriber.position <= self._start
+            if is_too_slow and not subscriber.channel.is_aborted:
+                subscriber.channel.abort()
 
     def replay(self, subscriber: SSESubscriber) -> None:
-        """Send the events after a client's ``Last-Event-ID``, or a gap if some were discarded."""
+        """Send the events after a client's ``Last-Event-ID``, or a gap if it missed too many."""
         header = subscriber.request.getHeader(b"last-event-id") or b""
         if not re.fullmatch(rb"\d{1,20}", header):
             return
 
         seen_id = int(header)
-        if self._last_discarded_id <= seen_id <= self._last_id:
-            missed = [
-                self._data_for(subscriber, event)
-                for event in self._backlog
-                if event.id > seen_id and subscriber.matches(event.type, event.name)
-            ]
-            subscriber.enqueue(missed)
+        missed = sum(event.id > seen_id for event in self._backlog)
+        if self._last_discarded_id <= seen_id <= self._last_id and missed <= REPLAY_LIMIT:
+            subscriber.position -= missed
+            self._send(subscriber)
         else:
             now = time_of_day(self._clock)
             gap = Gap(min(seen_id / 1000, now), now)
             record = {**record_fields(gap, now), "id": self._last_id}
-            subscriber.enqueue([_encode_record(record, self._last_id)])
+            subscriber.write(_encode_record(record, self._last_id))
+
+    def _resume(self, subscriber: SSESubscriber) -> None:
+        """Let a subscriber catch up, in pieces as large as the other subscribers leave room for."""
+        share = _WRITES_LIMIT // len(self.subscribers)
+        room = _WRITES_LIMIT - sum(other.channel.buffered for other in self.subscribers)
+        self._send(subscriber, max(_MIN_WRITE_SIZE, min(_MAX_WRITE_SIZE, share, room)))
+
+    def _send(self, subscriber: SSESubscriber, size: int = _MIN_WRITE_SIZE) -> None:
+        """Write pieces of *size* bytes until the transport, which copies them, is full."""
+        self._advance(subscriber)
+        channel = subscriber.channel
+        while subscriber.unwritten and channel.stalled_since is None and not channel.is_aborted:
+            piece = bytearray()
+            while subscriber.unwritten and (room := size - len(piece)):
+                piece += subscriber.unwritten[:room]
+                subscriber.unwritten = subscriber.unwritten[room:] or None  # frees the event
+                self._advance(subscriber)
+            subscriber.write(bytes(piece))
+
+    def _advance(self, subscriber: SSESubscriber) -> None:
+        """Find the next event that matches, unless the subscriber is still busy with one."""
+        while not subscriber.unwritten and subscriber.position < self._end:
+            event = self._backlog[subscriber.position - self._start]
+            subscriber.position += 1
+            if subscriber.matches(event.type, event.name):
+                subscriber.unwritten = memoryview(self._data_for(subscriber, event))
 
     def _data_for(self, subscriber: SSESubscriber, event: _EncodedEvent) -> bytes:
         # The token is checked for every event, because a reload can revoke it.
         if event.private and self._access.is_authorized(subscriber.request):
             return event.private
         return event.public
-
-    def _buffer_limit(self) -> int:
-        """Return a subscriber's share. Together, they must not make the server pause."""
-        for_events = OUTPUT_HIGH_WATER_MARK * 3 // 4
-        return min(_MAX_BUFFER_SIZE, for_events // max(1, len(self.subscribers)))
