@@ -19,7 +19,7 @@ class AdvertiseTests(CliCase):
         self.agent = self.cluster.agents["n1"]
         self.patch(processes, "run_shell", self.run_shell)
 
-    def run_shell(self, *arguments: object, background: str) -> Deferred[bytes]:
+    def run_shell(self, *arguments: object, **options: object) -> Deferred[bytes]:
         self.check: Deferred[bytes] = Deferred()
         return self.check
 

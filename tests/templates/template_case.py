@@ -38,7 +38,7 @@ class TemplateCase(ViewCase):
         self.patch(processes, "run_shell", self.fake_run_shell)
 
     def fake_run_shell(
-        self, reactor: object, command: str, stdin: bytes, env: object, *, background: str
+        self, reactor: object, command: str, stdin: bytes, env: object, **options: object
     ) -> Deferred[bytes]:
         self.commands.append((self.clock.seconds(), command))
         return self.on_command(command)

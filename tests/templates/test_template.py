@@ -181,10 +181,11 @@ class ArgumentTests(TemplateCase):
 # These tests run real commands in the real reactor.
 
 
-async def write_with_commands(folder: Path, **commands: Any) -> None:
+async def write_with_commands(folder: Path, auth_key: str | None = None, **commands: Any) -> None:
     """Write the file ``a b`` in a folder once, with these commands."""
     (folder / "t.j2").write_text(LIST_NAMES)
-    async with Serf(EmbeddedCluster(reactor, nodes=2, seed=1).endpoints()) as serf:
+    cluster = EmbeddedCluster(reactor, nodes=2, seed=1, auth_key=auth_key)
+    async with Serf(cluster.endpoints(), auth_key=auth_key) as serf:
         view = await ClusterView(serf).when_ready()
         try:
             await Template(view, folder / "t.j2", folder / "a b", **commands).write_once()
@@ -214,6 +215,13 @@ async def test_the_error_ends_with_the_output_and_contains_no_key(
     monkeypatch.setenv("SERF_RPC_AUTH", "s3cret")
     with pytest.raises(SerfError, match=r"no key$"):
         await write_with_commands(tmp_path, reload="seq 1000; echo ${SERF_RPC_AUTH-no key}; false")
+
+
+@in_reactor
+@pytest.mark.subprocess
+async def test_the_error_hides_an_rpc_key_that_the_command_has_found(tmp_path: Path) -> None:
+    with pytest.raises(SerfError, match=r"exit code 1: \*\*\*$"):
+        await write_with_commands(tmp_path, "s3cret", check="echo s3cret; false %s")
 
 
 @in_reactor

@@ -9,7 +9,7 @@ import re
 import shutil
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Literal
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
@@ -113,6 +113,7 @@ def run_shell(
     environment: Mapping[bytes, bytes],
     *,
     background: _Background = "allow",
+    rpc_keys: Iterable[str | None] = (),
 ) -> Deferred[bytes]:
     """
     Run a script.
@@ -121,6 +122,7 @@ def run_shell(
     :param stdin: the standard input.
     :param background: what to do with programs that still run when the shell exits: ``allow`` them
         to continue, or ``kill`` them. Their later output is read and discarded.
+    :param rpc_keys: the keys that ``***`` replaces in the output, which is sent and logged.
     :returns: a Deferred of the last 8,192 bytes of output. It fires when the shell has exited, and
         fails with `ScriptFailed` if the exit code is not 0. Until then, the script is killed with
         its process group if you cancel the Deferred or if the reactor stops.
@@ -128,7 +130,8 @@ def run_shell(
     """
     # The outer shell merges stderr into stdout, even for a syntax error in the command.
     argv = [*_process_group_prefix(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command]
-    protocol = _ScriptProtocol(reactor, stdin, background)
+    secrets = {key.encode("utf-8", "surrogateescape") for key in rpc_keys if key}
+    protocol = _ScriptProtocol(reactor, stdin, background, secrets)
     try:
         reactor.spawnProcess(protocol, argv[0], argv, environment)
     except OSError as error:
@@ -137,17 +140,25 @@ def run_shell(
 
 
 async def run_command(
-    reactor: IReactor, command: str, timeout: float, *, background: _Background
+    reactor: IReactor,
+    command: str,
+    timeout: float,
+    *,
+    background: _Background,
+    rpc_keys: Iterable[str | None],
 ) -> str | None:
     """
     Run a check or a reload command, which gets neither input nor the RPC key.
 
     :param background: see `run_shell`.
+    :param rpc_keys: see `run_shell`. The command can read a key from its file.
     :returns: None if it has succeeded, and otherwise the reason with the end of the output.
     """
     environment = inherited_environment(rpc_auth=False)
     try:
-        finished = run_shell(reactor, command, b"", environment, background=background)
+        finished = run_shell(
+            reactor, command, b"", environment, background=background, rpc_keys=rpc_keys
+        )
         await finished.addTimeout(timeout, reactor)
     except TimeoutError:
         return f"killed after {timeout:g} s"
@@ -196,10 +207,13 @@ class _ScriptProtocol(ProcessProtocol):
 
     transport: Any
 
-    def __init__(self, reactor: IReactor, stdin: bytes, background: _Background) -> None:
+    def __init__(
+        self, reactor: IReactor, stdin: bytes, background: _Background, secrets: set[bytes]
+    ) -> None:
         self._reactor = reactor
         self._stdin = stdin
         self._background = background
+        self._secrets = sorted(secrets, key=len, reverse=True)  # one may contain another
         self._output_timer: IDelayedCall | None = None  # ends the wait for the remaining output
         self._reap_timer: IDelayedCall  # not a LoopingCall, which would install the global reactor
         self._output = b""
@@ -224,7 +238,18 @@ class _ScriptProtocol(ProcessProtocol):
             self.transport.reapProcess()
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
-        self._output = (self._output + data)[-OUTPUT_LIMIT:]
+        output = self._output + data
+        for secret in self._secrets:  # before the cut, which could fall inside a secret
+            output = output.replace(secret, b"***")
+        self._output = output[-OUTPUT_LIMIT:]
+
+    def _interrupted_output(self) -> bytes:
+        """Return the output of a killed script, whose last line may end inside a secret."""
+        if not self._secrets:
+            return self._output
+        # Without comparing, because that would let a member guess a secret one byte at a time.
+        lines, newline, last_line = self._output.rpartition(b"\n")
+        return lines + newline + last_line[: -len(self._secrets[0])]
 
     # The global reactor reaps the children of all reactors, so these two may run in its thread.
 
@@ -264,11 +289,12 @@ class _ScriptProtocol(ProcessProtocol):
             self.result.callback(self._output)
         else:
             message = _describe_exit(status.exitCode, status.signal)
-            self.result.errback(ScriptFailed(message, output=self._output))
+            output = self._output if status.signal is None else self._interrupted_output()
+            self.result.errback(ScriptFailed(message, output=output))
 
     def _cancel(self, result: Deferred[bytes]) -> None:
         self.kill()
-        result.errback(ScriptCancelled(self._output))
+        result.errback(ScriptCancelled(self._interrupted_output()))
 
     def kill(self) -> None:
         """Kill the script and its process group, unless the shell has exited."""

@@ -34,6 +34,7 @@ async def advertise_while_healthy(
     """
     serf = context.serf
     reactor = cast(IReactor, serf.clock)
+    rpc_keys = [host.auth_key for host in serf.hosts]
     await serf.when_connected(math.inf)
 
     advertisement = None
@@ -45,7 +46,9 @@ async def advertise_while_healthy(
             next_check = reactor.seconds() + interval
             problem = None
             if check is not None:
-                problem = await run_command(reactor, check, interval, background="kill")
+                problem = await run_command(
+                    reactor, check, interval, background="kill", rpc_keys=rpc_keys
+                )
             failures = failures + 1 if problem else 0
             if serf.connections != confirmed_on:
                 confirmed = None  # after an outage, say again what has become of the tags

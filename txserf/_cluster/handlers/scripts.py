@@ -14,14 +14,13 @@ import os
 import string
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
 from txserf._cluster.handlers.local_node import LocalNode
 from txserf._core.rpc.codec import as_bytes
 from txserf._core.rpc.filters import EventFilter, parse_filter
 from txserf._core.rpc.model import Event, Member, MemberEvent, QueryEvent, UserEvent
 from txserf._support import processes
-from txserf._support.processes import ScriptCancelled, ScriptFailed
+from txserf._support.processes import ScriptFailed
 from txserf._support.reactors import IReactor
 from txserf.errors import InvalidRequest
 
@@ -48,26 +47,11 @@ def run_script(
         # The command txserf would prefer this variable, and change the tags of another node.
         environment.pop(b"TXSERF_CLUSTER", None)
 
-    finished = processes.run_shell(reactor, command, standard_input(event), environment)
-    rpc_key = environment.get(b"SERF_RPC_AUTH")
-    if node.agent is not None and node.agent.auth_key:
-        rpc_key = as_bytes(node.agent.auth_key)  # a script can also read it from its file
-    if rpc_key:
-        finished.addCallback(_hide_rpc_key, rpc_key)
-        finished.addErrback(_hide_rpc_key_in_failure, rpc_key)
-    return finished
-
-
-def _hide_rpc_key(output: bytes, rpc_key: bytes) -> bytes:
-    """The output is sent and logged, and ``set -x`` is enough to print the RPC key."""
-    return output.replace(rpc_key, b"***")
-
-
-def _hide_rpc_key_in_failure(failure: Failure, rpc_key: bytes) -> Failure:
-    error = failure.value
-    if isinstance(error, ScriptFailed | ScriptCancelled):
-        error.output = _hide_rpc_key(error.output, rpc_key)
-    return failure
+    rpc_keys = [os.environ.get("SERF_RPC_AUTH")]
+    if node.agent is not None:
+        rpc_keys.append(node.agent.auth_key)  # a script can also read it from its file
+    stdin = standard_input(event)
+    return processes.run_shell(reactor, command, stdin, environment, rpc_keys=rpc_keys)
 
 
 def environment_variables(

@@ -292,6 +292,9 @@ class TemplateRunner:
     async def _run_command(self, step: str, command: str) -> None:
         """Run a shell command. Raise `SerfError` if it fails or takes too long."""
         reactor = cast(IReactor, self.view.serf.clock)
-        problem = await run_command(reactor, command, constant.HANDLER_TIMEOUT, background="allow")
+        rpc_keys = [host.auth_key for host in self.view.serf.hosts]
+        problem = await run_command(
+            reactor, command, constant.HANDLER_TIMEOUT, background="allow", rpc_keys=rpc_keys
+        )
         if problem is not None:
             raise SerfError(f"the {step} failed: {problem}")
