@@ -48,6 +48,8 @@ _EVENT_OVERHEAD = 300
 
 # A little less than the 128 KiB that Twisted sends in one turn, so that every turn empties it.
 _MAX_WRITE_SIZE = 120_000
+
+# Every subscriber may write this much, whatever the others hold.
 _MIN_WRITE_SIZE = 2000
 
 # Bytes in all larger writes. With the small ones, the server still has no reason to pause.
