@@ -247,7 +247,8 @@ class _ScriptProtocol(ProcessProtocol):
         """Return the output of a killed script, whose last line may end inside a secret."""
         if not self._secrets:
             return self._output
-        # Without comparing, because that would let a member guess a secret one byte at a time.
+        # Always cut the length of the longest secret. If we cut only a matching beginning, a member
+        # could guess the secret one byte at a time.
         lines, newline, last_line = self._output.rpartition(b"\n")
         return lines + newline + last_line[: -len(self._secrets[0])]
 

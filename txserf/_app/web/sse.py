@@ -1,10 +1,12 @@
 """
 Send server-sent events to many HTTP clients.
 
-All clients read from one backlog, in which each only has a position. A client is disconnected when
-the backlog discards an event that it still needs. So together they hold less than `OUTPUT_LIMIT`:
-one half in the backlog, a quarter in their last writes, and a quarter in the 8 KiB that a transport
-accepts before it pauses.
+All readers of ``/events`` read from one backlog, in which each only has a position. A reader is
+disconnected when the backlog discards an event that it still needs. So together they hold less than
+`OUTPUT_LIMIT`: one half in the backlog, a quarter in their last writes, and a quarter in the 8 KiB
+that a transport accepts before it pauses.
+
+The answers to ``POST /query`` are written directly, and only the server's limit applies to them.
 """
 
 from __future__ import annotations
@@ -240,6 +242,7 @@ class SSEBroadcaster:
             self._start += 1
 
         for subscriber in list(self.subscribers):
+            # What a subscriber is still writing is the event before its position.
             is_too_slow = subscriber.unwritten and subscriber.position <= self._start
             if is_too_slow and not subscriber.channel.is_aborted:
                 subscriber.channel.abort()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from operator import attrgetter
 from typing import Any
@@ -182,15 +183,15 @@ class Batch:
             for queued in queue:
                 if queued.command.slow:
                     self._slow_time += default_timeout(queued.command, queued.values)
-        self._timeout = timeout
+        self._timeout = math.inf if timeout is None else timeout
 
         if len(self._parts) > 1:  # a later request must not overtake the parts that wait
             session.command_queues.reserve(queue)
         pending_batches.add(self)
         for queued in queue:
             queued.batch = self
-        if self._timeout is not None:
-            session.deadlines.add(self._timeout, self)
+        if timeout is not None:
+            session.deadlines.add(timeout, self)
 
     def send(self) -> None:
         """Send the next part."""
@@ -213,11 +214,16 @@ class Batch:
 
     def expired(self) -> None:
         """Handle the timeout: fail if an answer is missing, and stop collecting records."""
-        if self._postpone(constant.DEFAULT_TIMEOUT):
+        timeout = self._current_timeout()
+        if timeout > self._timeout:  # the time to connect does not count
+            self._extend_timeout(timeout)
             return
 
         overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
-        if overdue and not self._postpone(constant.DEFAULT_TIMEOUT + self._slow_time):
+        timeout += self._slow_time
+        if overdue and timeout > self._timeout:
+            self._extend_timeout(timeout)
+        elif overdue:
             self.finish(self._timeout_error(overdue))
             return
         if self.watch:
@@ -230,26 +236,22 @@ class Batch:
         if not self._unfinished:
             self.finish()
 
-    def _postpone(self, seconds: float) -> bool:
-        """Let the default timeout end *seconds* after connecting. Return whether that is later."""
+    def _current_timeout(self) -> float:
+        """Return the seconds from the request on. If connecting took 3 s, the default is 5 s."""
         if not self._has_default_timeout:
-            return False
+            return self._timeout
 
-        assert self._timeout is not None
-        requested_at = self.deadline - self._timeout
-        now = self.session.clock.seconds()
         connected_at = self.session.connected_at
         if connected_at is None:
-            connected_at = now  # at the earliest
+            connected_at = self.session.clock.seconds()  # at the earliest
+        requested_at = self.deadline - self._timeout
+        time_to_connect = min(max(0, connected_at - requested_at), constant.SERF_TIMEOUT)
+        return round(time_to_connect, 1) + constant.DEFAULT_TIMEOUT
 
-        time_to_connect = min(connected_at - requested_at, constant.SERF_TIMEOUT)
-        timeout = round(max(0, time_to_connect) + seconds, 1)
-        if timeout <= self._timeout:
-            return False
-
+    def _extend_timeout(self, timeout: float) -> None:
+        deadline = self.deadline + timeout - self._timeout
         self._timeout = timeout
-        self.session.deadlines.add(requested_at + timeout - now, self)
-        return True
+        self.session.deadlines.add(deadline - self.session.clock.seconds(), self)
 
     def _is_overdue(self, queued: QueuedCommand) -> bool:
         if not queued.opened:
@@ -265,7 +267,7 @@ class Batch:
         else:
             message = f"the callbacks of {command_names(overdue)} did not finish"
 
-        error = self.session.timeout_error(f"{message} within {self._timeout} s")
+        error = self.session.timeout_error(f"{message} within {round(self._timeout, 3)} s")
         error.responses = tuple(self.sorted_responses())
         return error
 

@@ -36,13 +36,13 @@ def attempt_limit(host: Host, timeout: float, share: float = 1) -> tuple[float, 
     """
     Return the seconds that an attempt to connect may take, and its error after that.
 
-    :param share: the part of *timeout* for the connection. A lookup gets all of it, because a
-        resolver waits five seconds for a silent name server before it asks the next one.
+    :param share: the part of *timeout* for the connection. A lookup gets all of *timeout*, because
+        a resolver waits five seconds for a silent name server before it asks the next one.
     """
     if not needs_lookup(host):
         return timeout * share, error.TimeoutError()
     if host.endpoint is not None and share < 1:
-        # Unlike ours, this endpoint would spend the time of the lookup on a silent host.
+        # A program's endpoint may not report the end of its lookup, so both share the short time.
         return timeout * share, _NameTimeout()
     return timeout + timeout * share, _NameTimeout()
 
@@ -170,13 +170,13 @@ class FailoverConnector:
         limit, timeout_error = attempt_limit(self.target, timeout, share)
         self._abort_after(limit, Failure(timeout_error))
 
-        def dialling() -> None:
-            if self.target.endpoint is None:  # the rest of the lookup's time is not for the host
+        def after_lookup() -> None:
+            if self.target.endpoint is None:  # from now on, the host has only its own share
                 self._abort_after(timeout * share, Failure(error.TimeoutError()))
 
         attempt = self._attempt = Deferred()
         build = partial(self._build, attempt)
-        attempt.addCallback(connect_to, self.factory._reactor, build, dialling)
+        attempt.addCallback(connect_to, self.factory._reactor, build, after_lookup)
         self.factory.startedConnecting(self)
         if attempt is self._attempt:  # the factory may have stopped the attempt
             attempt.callback(self.target)

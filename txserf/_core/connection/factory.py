@@ -10,7 +10,7 @@ The ``ReconnectingClientFactory``. Its methods are in the order in which they ar
 
 The factory is in one of four states:
 
-- *idle*: it was never started, or it has given up, and `_final_error` says why;
+- *idle*: nothing is running. If it has given up, `_final_error` says why;
 - *connecting*: `_attempt` has not finished its handshake;
 - *connected*: `_connection` is set, until its socket is closed;
 - *waiting*: `_retry_timer` runs, and begins the next attempt.
@@ -528,7 +528,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     @property
     def _why_disconnected(self) -> str:
-        """The hosts that have failed, and the one that is being tried; empty if there are none."""
+        """Without an open connection: the hosts that have failed, and the one being tried."""
         notes = []
         if self._connection is None and self._policy.failures:
             notes.append(unreachable_text(self._policy.failures))

@@ -94,12 +94,12 @@ class FailoverPolicy:
         if len(self._round) < len(self._get_hosts()):
             return
 
-        was_quick = not self.last_round
+        # In the quick round, only the last host has had the full time.
+        hurried = [] if self.last_round else self._round[:-1]
+        if not any(_is_timeout(error) for _, error in hurried):
+            self.failed_rounds += 1
         self.last_round = tuple(self._round)
         self._round = []
-        was_too_quick = was_quick and any(_is_timeout(error) for _, error in self.last_round[:-1])
-        if not was_too_quick:
-            self.failed_rounds += 1
 
     @property
     def failures(self) -> tuple[tuple[str, BaseException], ...]:
@@ -119,7 +119,7 @@ class FailoverPolicy:
         if self._round:
             return 0  # the round continues
         if self.last_round and not self.failed_rounds:
-            return 0  # the round was too quick, and is repeated
+            return 0  # the quick round has not counted, and is repeated with the full time
         if self._loss is not None and not self.last_round:
             return self._delay_after_loss(self._loss)
 

@@ -52,7 +52,7 @@ class Session:
     The requests of one client, which are sent on whichever connection is open.
 
     :param reconnect: whether to stay connected until `disconnect`. Otherwise, every host is tried
-        once for each connection, and again if the first round was too quick for one.
+        once for each connection, and again with the full time if one was silent.
     :param timeout: seconds for every wait that has no limit of its own.
     :param report_state: called with the state of the connection whenever it may have changed.
     :ivar next_seq: returns the next Seq.
@@ -122,7 +122,7 @@ class Session:
 
     @property
     def why_disconnected(self) -> str:
-        """The hosts that have failed, and the one that is being tried; empty if there are none."""
+        """Without an open connection: the hosts that have failed, and the one being tried."""
         return self.factory._why_disconnected
 
     @property
