@@ -214,12 +214,13 @@ class Batch:
 
     def expired(self) -> None:
         """Handle the timeout: fail if an answer is missing, and stop collecting records."""
+        overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
         timeout = self._current_timeout()
-        if timeout > self._timeout:  # the time to connect does not count
-            self._extend_timeout(timeout)
+        only_misses_records = not overdue and self.session.open_connection is None
+        if timeout > self._timeout and not only_misses_records:
+            self._extend_timeout(timeout)  # the time to connect does not count
             return
 
-        overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
         timeout += self._slow_time
         if overdue and timeout > self._timeout:
             self._extend_timeout(timeout)
