@@ -64,6 +64,14 @@ class NextHostTests(ClientCase):
         frozen.finish_closing()
         self.assertEqual([host.attempts for host in self.hosts], [1, 1])
 
+    def test_requests_with_a_short_timeout_get_past_a_silent_host(self) -> None:
+        client = self.make_client()
+        waiting = client.members().disconnect(wait=True).request(timeout=1)
+        self.clock.advance(1)
+        self.error_of(waiting, RequestTimeout)
+        client.connect()
+        self.assertEqual([host.waiting for host in self.hosts], [0, 1])
+
     def test_after_all_hosts_have_failed_a_disconnect_keeps_their_order(self) -> None:
         client = self.make_client().connect()
         for host in self.hosts:

@@ -82,6 +82,7 @@ class _Attempt:
     protocol: SerfProtocol | None = None  # None until the socket is connected
     error: BaseException | None = None  # why the attempt has failed, or its connection has ended
     restart: bool = False  # whether `start` was called while the connection was still closing
+    is_overdue: bool = False  # whether a call has timed out before the end of the handshake
 
     @property
     def opened_at(self) -> float | None:
@@ -97,6 +98,13 @@ class _Attempt:
     def key_was_refused(self) -> bool:
         """Whether the RPC key is wrong or missing. A missing one only shows after the handshake."""
         return isinstance(self.close_reason, AuthenticationError)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the host has failed or is too slow. Our own ``close`` does not count."""
+        if self.close_reason is not None and not isinstance(self.close_reason, Closed):
+            return True
+        return self.is_overdue and self.opened_at is None
 
     @property
     def ended_at_exit(self) -> bool:
@@ -412,14 +420,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     # Stopping
 
     def disconnect(self) -> Deferred[None]:
-        """
-        Close the connection or stop connecting. The next `start` begins with the same host.
-
-        :returns: a Deferred of None, which fires when the socket is closed.
-        """
-        if not self._connector_is_idle and self._attempt.close_reason is None:
-            self._policy.try_next(self._current_host)  # it has not failed
-
+        """Close the connection or stop connecting. The Deferred fires when it is closed."""
         protocol = self._attempt.protocol
         self.stopTrying()
         if protocol is None or not protocol._has_socket:
@@ -430,8 +431,14 @@ class SerfClientFactory(ReconnectingClientFactory):
         return protocol.when_closed().addCallback(lambda _: deferLater(self._get_clock(), 0))
 
     def stopTrying(self) -> None:
-        """Stop connecting. An existing connection stays; otherwise `when_connected` fails."""
+        """
+        Stop connecting. An existing connection stays; otherwise `when_connected` fails.
+
+        The next `start` begins with the same host, unless that host has failed.
+        """
         was_idle = self._connector_is_idle
+        if not was_idle and not self._attempt.has_failed:
+            self._policy.try_next(self._current_host)
         self._cancel_retry()
         super().stopTrying()
         if was_idle:  # otherwise, `doStop` gives up when the attempt or its connection has ended
@@ -546,6 +553,13 @@ class SerfClientFactory(ReconnectingClientFactory):
         """The hosts except for the connected one, in the order of a failover."""
         current = self._current_host
         return [host for host in self._policy.upcoming_hosts if host.label != current.label]
+
+    def _call_timed_out(self) -> None:
+        """Check the open connection. Without one, do not return to this host after a disconnect."""
+        if self.open_connection is None:
+            self._attempt.is_overdue = True
+        else:
+            self.open_connection._heartbeat.wake_up()
 
     def _switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""

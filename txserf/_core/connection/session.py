@@ -150,9 +150,9 @@ class Session:
 
     def timeout_error(self, message: str) -> RequestTimeout:
         """Return the error of a wait that took too long, and check an open connection."""
+        self.factory._call_timed_out()
         connection = self.open_connection
         if connection is not None:
-            connection._heartbeat.wake_up()
             return RequestTimeout(f"{message} (connected to {connection.host})")
         if self.why_disconnected:
             return RequestTimeout(f"{message} ({self.why_disconnected})")
