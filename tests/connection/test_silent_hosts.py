@@ -126,19 +126,25 @@ class BlockedReactorTests(FactoryCase):
         self.factory.start()
 
     def test_a_program_that_blocks_its_reactor_does_not_skip_a_healthy_host(self) -> None:
-        self.clock.pump([60, 0.25, 0.25, 0.25])
+        self.clock.pump([60] * 8)
         agent = self.a.accept()
-        self.clock.pump([60, 0.25, 0.25, 0.25])
+        self.clock.pump([60] * 8)
         agent.answer_handshake()
         self.assertEqual(self.factory.connected_host, self.factory.hosts[0])
 
     def test_an_answer_that_waits_in_the_socket_is_read_first(self) -> None:
         agent = self.a.accept()
-        self.clock.pump([0.25] * 4)
-        self.clock.callLater(0.25, agent.answer_handshake)
-        self.clock.advance(0.25)
+        self.clock.pump([0.125] * 9)
+        self.clock.callLater(0.125, agent.answer_handshake)
+        self.clock.advance(0.125)
         self.assertEqual(self.factory.connected_host, self.factory.hosts[0])
 
+    def test_a_heartbeat_that_is_blocked_on_its_way_does_not_end_the_connection(self) -> None:
+        agent = self.a.accept_and_handshake()
+        self.clock.pump([60, 60])
+        agent.reply(agent.expect_request("stop").seq)
+        self.assertFalse(agent.closed_by_client)
+
     def test_a_silent_host_is_skipped_after_the_block(self) -> None:
-        self.clock.pump([60, 0.25, 0.25, 0.25, 0.25])
+        self.clock.pump([60] + [0.125] * 9)
         self.assertEqual(self.attempts, [1, 1, 0])

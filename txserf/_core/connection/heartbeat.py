@@ -6,13 +6,13 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
-from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.multiplexer import Multiplexer
-from txserf._core.connection.timeouts import connect_timeout_or_default
+from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf.errors import ConnectionLost, SerfError
 
 # Seconds that an agent may take for a slow command of `SerfProtocol.call`. It answers nothing else
@@ -76,8 +76,8 @@ class Heartbeat:
             timeout = self._ping_timeout()
 
             try:
-                await connection.ping().addTimeout(timeout, self._clock)
-            except TimeoutError:
+                await self._ping(timeout)
+            except CancelledError:
                 if await self._is_silent(earlier_progress):
                     self._abort(f"no answer to a heartbeat within {timeout} s")
             except SerfError:
@@ -87,6 +87,16 @@ class Heartbeat:
                 break
 
         return connection.is_open
+
+    async def _ping(self, timeout: float) -> None:
+        """Wait for the answer to a ping, or raise `CancelledError` after *timeout* seconds."""
+        ping = self._connection.ping()
+        timer = HostTimer()
+        timer.start(self._clock, timeout, ping.cancel)
+        try:
+            await ping
+        finally:
+            timer.cancel()
 
     def _ping_timeout(self) -> float:
         if any(call.command.slow for call in self._connection.calls.values()):

@@ -17,7 +17,8 @@ from txserf import constant
 from txserf._core.rpc.commands import JOIN, Command
 from txserf._support.checks import check_seconds, check_time_limit
 
-_STEPS = 5  # see `HostTimer`
+# See `HostTimer`. The handshakes of TLS 1.2 and Serf need more than six turns of a busy reactor.
+_STEPS = 10
 
 
 def check_timeouts(connect_timeout: float | None, heartbeat: float | None) -> None:
