@@ -357,8 +357,8 @@ class Serf(Service):
             answer takes 10 seconds, or 30 with the profile ``wan``. Other calls do not have to
             wait, but an agent carries out one join after another.
         :param replay: whether streams also receive past user events.
-        :param timeout: seconds. If this `Serf` has no *timeout* either, every address adds another
-            `constant.SERF_TIMEOUT`.
+        :param timeout: seconds. If this `Serf` has no *timeout* either, every item adds another
+            `constant.SERF_TIMEOUT`. Pass more for a name that has several addresses.
         :returns: a Deferred of the number of joined addresses. It fails with `JoinError` unless all
             of them were joined.
 
