@@ -72,6 +72,17 @@ class NextHostTests(ClientCase):
         client.connect()
         self.assertEqual([host.waiting for host in self.hosts], [0, 1])
 
+    def test_a_host_that_answers_after_a_timeout_is_kept(self) -> None:
+        client = self.make_client()
+        waiting = client.members().request(timeout=1)
+        slow = self.hosts[0].accept()
+        self.clock.advance(1)
+        self.error_of(waiting, RequestTimeout)
+        slow.answer_handshake()
+        client.disconnect().connect()
+        slow.finish_closing()
+        self.assertEqual([host.waiting for host in self.hosts], [1, 0])
+
     def test_after_all_hosts_have_failed_a_disconnect_keeps_their_order(self) -> None:
         client = self.make_client().connect()
         for host in self.hosts:
