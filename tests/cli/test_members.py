@@ -154,6 +154,11 @@ class WaitTests(CliCase):
         expected = "txserf: wait: found 2 of 3 members (n1, n2); missing: n3 (failed)\n"
         self.assertEqual(command.errors, expected)
 
+    def test_it_names_the_values_that_exist_if_nobody_matches(self) -> None:
+        command = self.start("wait", "1", "n9", "--timeout", "1")
+        self.assertEqual(command.exit_code(within=1.2), 3)
+        self.assertIn("found 0 of 1 members; no member matches n9 (", command.errors)
+
     def test_it_waits_for_an_agent_that_is_not_there_yet(self) -> None:
         endpoint = Endpoint(fail_with=ConnectionRefusedError())
         self.hosts = [endpoint]

@@ -35,14 +35,17 @@ from txserf._version import __version__
 
 # Options of the serf command, each with an example of how txserf spells it.
 _SERF_OPTIONS = {
-    "-format": "-o json",
     "-rpc-addr": "--agent 10.0.0.1:7373",
     "-rpc-auth": "--auth-key-file FILE",
+    "event -coalesce": "txserf event deploy v2",
+    "info -format": "txserf info -o json",
+    "members -format": "txserf members -o json",
     "members -status": "txserf members alive",
     "members -tag": "txserf members role=web",
     "members -role": "txserf members role=web",
     "members -name": "txserf members n1",
     "members -detailed": "txserf show n1",
+    "query -format": "txserf query load -o json",
     "query -tag": "txserf query load role=web",
     "query -node": "txserf query load n1",
     "tags -set": "txserf tags set role=web",

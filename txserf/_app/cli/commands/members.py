@@ -178,7 +178,10 @@ async def wait(context: CommandContext, number: int, select: tuple[str, ...]) ->
         found = selector.filter(view.members.values())
         with_any_status = Selector(select).filter(view.members.values())
         missing = [member for member in with_any_status if member not in found]
-        raise IncompleteResult(_format_wait_timeout(number, found, missing)) from None
+        message = _format_wait_timeout(number, found, missing)
+        if not with_any_status:
+            message += f"; {selector.explain_no_match(list(view.members.values()))}"
+        raise IncompleteResult(message) from None
     else:
         context.output.write_members(selector.filter(view.members.values()))
     finally:
