@@ -176,10 +176,10 @@ class HandlerTask:
     def _log_output(self, output: bytes) -> None:
         if output.strip():
             _log.info(
-                "{event}: {handler}: {output}",
+                "{event}: {handler}: printed: {output}",
                 event=describe(self.event),
                 handler=self.handler.label,
-                output=with_last_output("printed", output),
+                output=with_last_output("", output),
             )
 
     def _log_cancellation(self, duration: float) -> None:
