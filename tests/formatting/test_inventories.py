@@ -83,6 +83,7 @@ class InventoryTests(CliCase):
     def test_tags_that_ansible_could_run_are_left_out(self) -> None:
         names = ["{{ x }}", "#jinja2:", "a b", "é"]
         values = ["{{ x }}", "a{% x %}", "a{", "#jinja2:x", r"['\x7b\x7b x \x7d\x7d']"]
+        values += ['["#jin" "ja2:"]', "'~x~'"]
         ordinary = {"app.io/url": "https://a.example/b?c=%20&d#e", "version": "1.2.3+b4~rc1"}
         hostile = dict.fromkeys(names, "x") | {f"t{i}": value for i, value in enumerate(values)}
         self.add("web1", **ordinary, **hostile)

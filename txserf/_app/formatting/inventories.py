@@ -31,8 +31,8 @@ _RESERVED_NAME = re.compile(
 _ANSIBLE_TAG_NAME = re.compile(r"(?!__ansible)[A-Za-z0-9_.:/-]+")
 
 # Before 2.19, Ansible can lose the mark of a value. One brace is enough, because playbooks join
-# values. So is a backslash, because Ansible reads a value such as ['\x7b'] as a Python list.
-_TEMPLATE_MARKER = re.compile(r"[{}\\]|#jinja2")
+# values. Ansible also reads Python lists, in which ['\x7b'] or ["#jin" "ja2"] become markers.
+_TEMPLATE_MARKER = re.compile(r"""[{}\\'"]|#jinja2""")
 
 # In the names of Ansible's groups and of Prometheus's labels.
 _INVALID_IN_NAME = re.compile(r"[^A-Za-z0-9_]")
