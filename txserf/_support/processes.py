@@ -39,6 +39,9 @@ _OUTPUT_TIMEOUT = 0.25
 # The most bytes that a pipe can hold on Linux.
 _PIPE_SIZE = 1 << 20
 
+# The smallest buffer that programs such as grep fill before they write to a pipe.
+_STDIO_BUFFER_SIZE = 1024
+
 # Seconds between two checks whether a script has exited. A reactor on an event loop or in a thread
 # receives no SIGCHLD.
 _REAP_INTERVAL = 0.05
@@ -244,7 +247,7 @@ class _ScriptProtocol(ProcessProtocol):
         self._output = output[-OUTPUT_LIMIT:]
 
     def _interrupted_output(self) -> bytes:
-        """Return the output of a killed script, whose last line may end inside a secret."""
+        """Return the output of an unfinished script, whose last line may end inside a secret."""
         if not self._secrets:
             return self._output
         # Always cut the length of the longest secret. If we cut only a matching beginning, a member
@@ -271,14 +274,14 @@ class _ScriptProtocol(ProcessProtocol):
         if (pipe := self.transport.pipes.get(1)) is not None:
             with contextlib.suppress(BlockingIOError):
                 self.childDataReceived(1, os.read(pipe.fileno(), _PIPE_SIZE))
-        self._finish(reason)
+        self._finish(reason, is_open=True)
 
     def _ended(self, reason: Failure) -> None:
         if self._output_timer is not None and self._output_timer.active():
             self._output_timer.cancel()
         self._finish(reason)
 
-    def _finish(self, reason: Failure) -> None:
+    def _finish(self, reason: Failure, *, is_open: bool = False) -> None:
         _running_scripts.discard(self)
         with contextlib.suppress(ValueError):  # the reactor is already stopping
             self._reactor.removeSystemEventTrigger(self._shutdown_trigger)
@@ -286,11 +289,16 @@ class _ScriptProtocol(ProcessProtocol):
             return
 
         status: Any = reason.value
+        output = self._output
+        # A filter that has not finished has only written full buffers, which may end in a secret.
+        may_be_cut = (is_open or status.exitCode != 0) and len(output) >= _STDIO_BUFFER_SIZE
+        if may_be_cut or status.signal is not None:
+            output = self._interrupted_output()
+
         if status.exitCode == 0:
-            self.result.callback(self._output)
+            self.result.callback(output)
         else:
             message = _describe_exit(status.exitCode, status.signal)
-            output = self._output if status.signal is None else self._interrupted_output()
             self.result.errback(ScriptFailed(message, output=output))
 
     def _cancel(self, result: Deferred[bytes]) -> None:
