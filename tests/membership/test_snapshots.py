@@ -182,7 +182,7 @@ class FakeAgentTests(SerfCase):
         self.clock.advance(1.0)
         self.send_members(*members)
         self.assertEqual(list(self.view.members), ["n1"])
-        self.assertEqual(log.texts, ["members left out for an oversized name or tags: 2"])
+        self.assertEqual(log.texts, ["oversized members that are left out: 2"])
 
     def test_the_list_of_a_lost_agent_is_discarded(self) -> None:
         self.agent.reply(self.expect_request("members").seq, {"Members": [self.member("n1")]})

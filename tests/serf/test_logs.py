@@ -47,6 +47,14 @@ class LogCase(SerfCase):
         return [line.text for line in self.read_buffered(stream, len(stream._items))]
 
 
+class SizeTests(LogCase):
+    def test_a_line_of_more_than_16_kib_is_skipped(self) -> None:
+        stream = self.open_monitor()
+        self.send_lines("x" * 16384, "short")
+        self.assertEqual(self.read_texts(stream), ["short"])
+        self.assertEqual(stream.unreadable, 1)
+
+
 class ReplayTests(LogCase):
     """An agent first sends its last 512 lines, also when a monitor is opened again."""
 

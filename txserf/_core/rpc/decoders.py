@@ -30,8 +30,8 @@ from txserf._core.rpc.model import (
 )
 from txserf.errors import ProtocolError
 
-#: Bytes in the name and payload of an event, or in the name and tags of a member. Serf's maximum
-#: for a user event is 9 KiB, but only the agent that sends something checks its size.
+#: Bytes in the name and payload of an event, in a member, or in a log line. Serf's maximum for a
+#: user event is 9 KiB, but only the agent that sends something checks its size.
 EVENT_SIZE_LIMIT = 16 << 10
 
 
@@ -100,16 +100,18 @@ def read_event(packed: bytes) -> Event:
 
 
 def without_oversized(members: Iterable[Member]) -> list[Member]:
-    """Return the members whose name and tags fit into `EVENT_SIZE_LIMIT`."""
+    """Return the members whose name, address and tags fit into `EVENT_SIZE_LIMIT`."""
     return [
         member
         for member in members
-        if len(codec.pack((member.name, member._tags))) <= EVENT_SIZE_LIMIT
+        if len(codec.pack((member.name, member._addr, member._tags))) <= EVENT_SIZE_LIMIT
     ]
 
 
 def read_log_line(packed: bytes) -> LogLine:
-    """Decode a record of ``monitor``."""
+    """Decode a record of ``monitor``. An oversized line, as about such an event, is unreadable."""
+    if len(packed) > EVENT_SIZE_LIMIT:
+        raise ProtocolError(f"it has {len(packed)} bytes, more than {EVENT_SIZE_LIMIT}")
     return parse_log_line(_read_log_record(packed).line)
 
 

@@ -112,7 +112,7 @@ class Subscription(Exchange):
                 # Agents combine the changes of several members, so the others must still arrive.
                 members = tuple(without_oversized(record.members))
                 if members != record.members:
-                    self._on_unreadable(ProtocolError("a member has an oversized name or tags"))
+                    self._on_unreadable(ProtocolError("a member is oversized"))
                     if not members:
                         continue
                     record = MemberEvent(record.kind, members)

@@ -225,7 +225,7 @@ class MemberWatcher:
         members = without_oversized(listed)
         count = len(listed) - len(members)
         if count > self._oversized:
-            _log.error("members left out for an oversized name or tags: {count}", count=count)
+            _log.error("oversized members that are left out: {count}", count=count)
         self._oversized = count
         return members
 
