@@ -102,6 +102,13 @@ class HistoryTests(EventCase):
         names = [record["name"] for record in self.history()["records"]]
         self.assertEqual(names, [f"{kind}{number}" for number in range(57, 100) for kind in "eq"])
 
+    def test_a_record_that_is_too_large_for_the_history_displaces_no_other(self) -> None:
+        history = self.monitor.history
+        for name, size in (("small", 1), ("large", 5 << 20)):
+            with history.record_query(name, b"") as recorder:
+                recorder.add_response(Answer("n1", b"x" * size))
+        self.assertEqual([record["name"] for record in self.history()["records"]], ["small"])
+
     def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
         for name in ("n1", "n2"):
             self.nodes.agents[name].handle_query("load", lambda query: b"0.31")

@@ -155,9 +155,10 @@ class History:
         sizes = self._sizes.setdefault(record["type"], {})
         sizes[record["id"]] = len(json.dumps(record))
         while len(sizes) > _RECORDS_PER_TYPE or sum(sizes.values()) > SIZE_LIMIT:
-            oldest_id = min(sizes)
-            del sizes[oldest_id]
-            del self._records[oldest_id]
+            never_fits = sizes.get(record["id"], 0) > SIZE_LIMIT
+            discarded_id = record["id"] if never_fits else min(sizes)
+            del sizes[discarded_id]
+            del self._records[discarded_id]
 
     # -- members
 

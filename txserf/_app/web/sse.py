@@ -43,7 +43,7 @@ SUBSCRIBERS_LIMIT = 500
 BACKLOG_LIMIT = OUTPUT_LIMIT // 2
 
 #: The most events that are sent again, because any client can ask, and 1,000 take a millisecond.
-REPLAY_LIMIT = 2000
+REPLAY_LIMIT = 6000
 
 # Bytes of the Python objects around the text of an event.
 _EVENT_OVERHEAD = 300
