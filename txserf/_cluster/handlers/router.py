@@ -100,7 +100,7 @@ class Router(Generic[T]):
         is, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
         """
         current = current_serf.get()
-        if current in self._serfs:  # otherwise, the caller is no handler of this router
+        if current in self._serfs:  # otherwise, the caller is not a handler of this router
             return cast(T, current)
         if self._serf is None:
             raise NotStarted(
