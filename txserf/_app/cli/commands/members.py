@@ -176,11 +176,12 @@ async def wait(context: CommandContext, number: int, select: tuple[str, ...]) ->
     except RequestTimeout:
         context.check_agent_answered()
         found = selector.filter(view.members.values())
-        with_any_status = Selector(select).filter(view.members.values())
+        any_status = Selector(select)
+        with_any_status = any_status.filter(view.members.values())
         missing = [member for member in with_any_status if member not in found]
         message = _format_wait_timeout(number, found, missing)
         if not with_any_status:
-            message += f"; {selector.explain_no_match(list(view.members.values()))}"
+            message += f"; {any_status.explain_no_match(list(view.members.values()))}"
         raise IncompleteResult(message) from None
     else:
         context.output.write_members(selector.filter(view.members.values()))
