@@ -35,7 +35,8 @@ async def test_a_missing_agent_gives_the_documented_error() -> None:
 async def test_the_gossip_port_gives_the_documented_error(agent: Agent) -> None:
     message = await connect_error(agent.bind)
     message = message.replace(agent.bind, "127.0.0.1:7946")
-    assert message == MESSAGES["Port 7946 is for the gossip between agents."]
+    cause = "Port 7946 is for gossip. Docker also accepts connections for an agent that is down."
+    assert message == MESSAGES[cause]
 
 
 class BadRequestProtocol(Protocol):

@@ -112,7 +112,7 @@ async def test_the_json_log_records_events_without_payloads_or_keys(
     (tmp_path / "key").write_text(f"{key}\n")
     options = ("--agent", f"tcp:{auth_agent.rpc}", "--auth-key-file", "key", "--log-format", "json")
     failing = "echo disk full; exit 3"
-    service = start_service(*options, "--handler", "user=cat", "--handler", f"user={failing}")
+    service = start_service(*options, "--handler", "user=wc -c", "--handler", f"user={failing}")
     await service.wait_for_log("ready: ")
     auth_agent.serf("event", "deploy", "pay-load")
     await service.wait_for_log(" handled in ")
@@ -124,6 +124,7 @@ async def test_the_json_log_records_events_without_payloads_or_keys(
     assert (record["type"], record["result"]) == ("user", "failed")
     (failure,) = [record for record in service.logged_records if record["level"] == "error"]
     assert (failure["handler"], failure["reason"]) == (failing, "exit code 3: disk full")
+    assert [record["output"] for record in service.logged_records if "output" in record] == ["9"]
     assert "pay-load" not in service.log
     assert key not in service.log
 

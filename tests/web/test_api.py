@@ -244,7 +244,7 @@ class StateTests(WebCase):
 
         self.assertIn("not connected", response.json["reason"])
 
-        self.assertRegex(response.json["since"], "T00:00:59|T00:01:00")  # when the agent last answered
+        self.assertRegex(response.json["since"], "T00:00:59|T00:01:00")  # the last answer
 
         self.nodes.recover("n1")
         self.run_for(60.0)
