@@ -109,7 +109,10 @@ class OutputTests(ActionCase):
             channel = self.site.buildProtocol(None)
             channel.makeConnection(transport)
             channel.connectionLost()
-            self.assertEqual(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT), 16384)
+            assert server._TCP_NOTSENT_LOWAT is not None
+            self.assertEqual(
+                handle.getsockopt(socket.IPPROTO_TCP, server._TCP_NOTSENT_LOWAT), 16384
+            )
 
     def test_pipelined_requests_wait_until_the_client_reads(self) -> None:
         client = self.new_client()

@@ -45,6 +45,9 @@ _BUFFER_SIZE = 8192
 # The kernel accepts no more output while this many bytes are unsent. Its default is megabytes.
 _KERNEL_BUFFER_SIZE = 16 << 10
 
+# A Python that was built for old systems, such as conda's, lacks the name of Linux's option.
+_TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
+
 # Headers with longer names are ignored, because Twisted caches 10,000 names of any length.
 _HEADER_NAME_LIMIT = 100
 
@@ -115,9 +118,10 @@ class LimitedChannel(HTTPChannel):
         while isinstance(connection, ProtocolWrapper):  # such as TLS
             connection = connection.transport
         connection.bufferSize = _BUFFER_SIZE
-        with suppress(AttributeError, OSError):  # Unix sockets and some systems lack this option
-            handle = connection.getHandle()
-            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _KERNEL_BUFFER_SIZE)
+        if _TCP_NOTSENT_LOWAT is not None:
+            with suppress(AttributeError, OSError):  # not every transport is a TCP socket
+                handle = connection.getHandle()
+                handle.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _KERNEL_BUFFER_SIZE)
 
         port = getattr(connection, "server", None)
         if port is not None:
