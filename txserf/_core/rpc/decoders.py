@@ -93,10 +93,15 @@ def read_event(packed: bytes) -> Event:
     if kind is not None:
         return MemberEvent(kind, record.members)
 
-    size = len(codec.as_bytes(record.name)) + len(record.payload)
+    if len(packed) > EVENT_SIZE_LIMIT:  # a smaller record cannot contain too much
+        _check_size(record)
+    return record  # type: ignore[no-any-return]  # a UserEvent or a QueryEvent
+
+
+def _check_size(event: UserEvent | QueryEvent) -> None:
+    size = len(codec.as_bytes(event.name)) + len(event.payload)
     if size > EVENT_SIZE_LIMIT:
         raise ProtocolError(f"its name and payload have {size} bytes, more than {EVENT_SIZE_LIMIT}")
-    return record  # type: ignore[no-any-return]  # a UserEvent or a QueryEvent
 
 
 def without_oversized(members: Iterable[Member]) -> list[Member]:
