@@ -210,7 +210,7 @@ def dialled_host(address: Any, auth_key: str | None) -> Host:
     name = _peer_name(address)
     return Host(
         name if _is_address(name) else None,  # Twisted also accepts "" and "0" for this machine
-        port_number(str(getattr(address, "port", ""))) or None,
+        port_number(str(getattr(address, "port", ""))),
         auth_key,
         endpoint=_Destination(peer_label(address)),
     )
