@@ -41,6 +41,17 @@ class SelectorTests(CliCase):
         for word in ("drain!=yes,role=web", "drain!=yes role!=db", "drain!==yes"):
             self.assertEqual(self.start("query", "restart", word).exit_code(within=0.5), 2, word)
 
+    def test_a_list_or_a_shell_wildcard_does_not_select_everybody(self) -> None:
+        for word in ("drain!=yes,true", "drain!=y*", "name!=web-*"):
+            self.assertEqual(self.start("query", "restart", word).exit_code(within=0.5), 2, word)
+        self.assertEqual(self.restarted, [])
+
+    def test_not_equal_also_excludes_the_exact_text(self) -> None:
+        self.add_member("old", role="cache", version="1.2+b3", zones="a,b")
+        self.add_member("new", role="cache", version="1.3")
+        for word in ("version!=1.2+b3", "zones!=a[,]b", r"zones!=\w{1,2}\,\w*"):
+            self.assertEqual(self.restart("role=cache", word), ["new"], word)
+
     def test_a_dot_in_a_member_name_is_literal_in_a_query(self) -> None:
         for name in ("web.1", "web-1", "web.*"):
             self.add_member(name)
@@ -57,6 +68,8 @@ class SelectorTests(CliCase):
             (["role=web", "drain!=.*"], ["plain"]),
             (["drain=y.*", "drain!=yes"], ["serving"]),
             (["d.*", "drain!=yes"], ["db"]),
+            (["role=web", "name!=plain", "name!=.*ed"], ["blank", "serving"]),
+            (["role=db", "status!=failed"], ["db"]),
         ):
             with case(words):
                 self.assertEqual(self.run_command("members", "-o", "names", *words).lines, expected)

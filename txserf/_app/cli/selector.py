@@ -13,8 +13,15 @@ from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf._support.text import did_you_mean, printable, short_list
 
-# As a pattern, the rest of "drain!=yes,role=web" or "drain!==yes" would exclude nobody.
-_SECOND_OPERATOR = re.compile(r"^=|[,\s][\w./-]+!?=")
+# What follows != would exclude nobody if it contained one of these, so a query would reach all.
+_MISTAKES = {
+    r"^=|[,\s][\w./-]+!?=": "has two operators; use a word for each tag",
+    r"(?<!\\),(?![^{\[]*[}\]])": "is a list; use a word for each value, or write [,] for a comma",
+    r"(?<!\\)[\w-]\*": "is a regular expression; write .* for any text",
+}
+
+# After "name!=" or "status!=", the user means the member itself, and not only a tag.
+_ATTRIBUTES = ("name", "status")
 
 
 class Selector:
@@ -22,6 +29,7 @@ class Selector:
     A filter for members. Words of the same kind are alternatives, and all kinds must match.
 
     :param words: names, statuses, ``TAG=PATTERN`` and ``TAG!=PATTERN``. Names are patterns too.
+        An exclusion also applies to its exact text, as in ``ver!=1.2+b3``.
     :param default_status: the status to select if *words* contains none. None means any status.
     :raises click.UsageError: for an empty name, tag or pattern, and for an invalid pattern.
     """
@@ -43,7 +51,7 @@ class Selector:
                 if operator == "=":
                     required.setdefault(tag, []).append(pattern)
                 else:
-                    excluded.setdefault(tag, []).append(pattern)
+                    excluded.setdefault(tag, []).extend([pattern, re.escape(pattern)])
 
         if default_status and not statuses:
             statuses = [default_status]
@@ -62,6 +70,8 @@ class Selector:
         for tag, pattern in self._excluded.items():
             if tag in member.tags and pattern.fullmatch(member.tags[tag]):
                 return False
+            if tag in _ATTRIBUTES and pattern.fullmatch(getattr(member, tag)):
+                return False
         return self._matcher.matches(member) and self._name.fullmatch(member.name) is not None
 
     def query_filters(self, selected: Sequence[Member]) -> tuple[list[str] | None, dict[str, str]]:
@@ -76,7 +86,7 @@ class Selector:
         patterns = [_compile(pattern) for pattern in self._required.values()]
         patterns += self._excluded.values()
         matches_empty_tag = any(pattern.fullmatch("") for pattern in patterns)
-        if self._names or matches_empty_tag:
+        if self._names or matches_empty_tag or self._excluded.keys() & _ATTRIBUTES:
             return names, self._required
 
         # Their patterns have no negation either, so list the values that are not excluded.
@@ -105,12 +115,13 @@ class Selector:
     def explain_no_match(self, members: Sequence[Member]) -> str:
         """Say that none of these members match, and which values exist."""
         hints = []
-        if self._status:
+        if self._status or "status" in self._excluded:
             statuses = _list_values(str(member.status) for member in members)
             hints.append(f"status is: {statuses}")
         for tag in self._required | self._excluded:
-            hints.append(_describe_tag(tag, members))
-        if self._names:
+            if tag in self._required or tag not in _ATTRIBUTES:
+                hints.append(_describe_tag(tag, members))
+        if self._names or "name" in self._excluded:
             names = _list_values(member.name for member in members)
             hints.append(f"names are: {names}")
         description = printable(" ".join(self._words))
@@ -135,8 +146,11 @@ def _parse_tag_filter(word: str) -> tuple[str, str, str]:
     tag, operator, pattern = re.split("(!?=)", word, maxsplit=1)
     if not tag or not pattern:
         raise click.UsageError(f"{word!r} is incomplete; use TAG{operator}PATTERN")
-    if operator == "!=" and _SECOND_OPERATOR.search(pattern):
-        raise click.UsageError(f"{word!r} has two operators; use a word for each tag")
+    if operator == "!=":
+        for mistake, explanation in _MISTAKES.items():
+            if re.search(mistake, pattern):
+                raise click.UsageError(f"{word!r} {explanation}")
+        _compile(pattern)  # so that an error shows what the user has typed
     return tag, operator, pattern
 
 
