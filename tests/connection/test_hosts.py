@@ -33,7 +33,6 @@ VALID: list[tuple[Hosts, list[Host]]] = [
     ("127.0.0.1", [Host("127.0.0.1", 7373)]),
     ("db_1.example:7374", [Host("db_1.example", 7374)]),
     ("1.example.,7db", [Host("1.example."), Host("7db")]),
-    (":7374,serf://:1?AuthKey=k", [Host("127.0.0.1", 7374), Host("127.0.0.1", 1, "k")]),
     ("[::1]", [Host("::1", 7373)]),
     ("[fe80::1%eth0]:65535", [Host("fe80::1%eth0", 65535)]),
     ("[fe80::1%251]", [Host("fe80::1%251")]),
@@ -61,6 +60,7 @@ VALID: list[tuple[Hosts, list[Host]]] = [
 INVALID: list[tuple[Any, str]] = [
     ([], "the host list is empty"),
     ("", "'' is not a host"),
+    (":7373", "an address has no host before its port"),
     (["a", None], "NoneType is not a host"),
     (b"a", "int is not a host"),
     (
@@ -159,6 +159,7 @@ class HostListTests(SynchronousTestCase):
         key = {"SERF_RPC_AUTH": "100%25,&"}
         cases: list[tuple[Hosts, dict[str, str], list[Host]]] = [
             (None, {}, [Host("127.0.0.1", 7373)]),
+            (None, {"SERF_RPC_ADDR": ":7374"}, [Host("127.0.0.1", 7374)]),
             (None, {"SERF_RPC_ADDR": "", "SERF_RPC_AUTH": ""}, [Host("127.0.0.1", 7373)]),
             (None, address, [Host("a", 1), Host("b", auth_key="own")]),
             (None, address | key, [Host("a", 1, "100%25,&"), Host("b", auth_key="own")]),

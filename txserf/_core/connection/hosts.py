@@ -36,10 +36,10 @@ from txserf.errors import ConnectError, InvalidHostURL, InvalidRequest
 # It is never only digits, because that is a port in the wrong place.
 _NAME = r"(?!\d+(?![\w.-]))[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 # An entry of a host list. Only a URL can contain an RPC key, whose special characters must be
-# percent-encoded. As for the serf command, ":PORT" means this machine.
+# percent-encoded.
 _ENTRY = rf"""(?xs)
     (?P<scheme> (?i:serf):// )?
-    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> {_NAME} ) | (?= : ) )
+    (?: \[ (?P<ipv6> [0-9A-Fa-f]* : [\w.:%-]+ ) \] | (?P<name> {_NAME} ) )
     (?: : (?P<port> [0-9]{{1,5}} ) )?
     /?
     (?(scheme) (?: \?AuthKey= (?P<key> (?: [^%&\#] | %[0-9A-Fa-f]{{2}} )* ) )? )
@@ -292,8 +292,10 @@ def parse_hosts(
     if hosts is not None:
         parsed = list(_parse_items(hosts))
     else:
+        # The serf command reads ":PORT" as this machine. In an argument, it is an unset variable.
+        default = re.sub(r"^(?=:[0-9])", constant.DEFAULT_HOST, environ.get("SERF_RPC_ADDR", ""))
         try:
-            parsed = list(_parse_items(environ.get("SERF_RPC_ADDR") or Host()))
+            parsed = list(_parse_items(default or Host()))
         except InvalidHostURL as error:
             raise InvalidHostURL(f"$SERF_RPC_ADDR: {error}") from None
     if not parsed:
@@ -339,7 +341,7 @@ def _parse_text(text: str) -> Iterator[Host]:
 
 
 def _host_from_match(match: re.Match[str]) -> Host:
-    address = match["name"] or match["ipv6"] or constant.DEFAULT_HOST
+    address = match["name"] or match["ipv6"]
     if match["scheme"]:
         address = address.replace("%25", "%")  # RFC 6874
 
@@ -358,6 +360,8 @@ def _invalid_entry_error(entry: str, last_entry_with_key: str) -> InvalidHostURL
     else:
         subject = _redact(entry)
 
+    if re.match(":[0-9]", entry) and not last_entry_with_key:
+        return InvalidHostURL("an address has no host before its port; use HOST:PORT")
     if last_entry_with_key or "?" in entry:
         forms = "serf://HOST:PORT?AuthKey=KEY, and %25 %26 %23 %2C for % & # , in KEY"
     else:
