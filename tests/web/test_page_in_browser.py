@@ -434,6 +434,22 @@ async def test_the_answers_to_a_query_are_one_line(serve: Serve, cluster: Embedd
 
 
 @in_reactor
+async def test_a_query_reaches_only_what_the_search_has_found(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in (1, 2, 3):
+        cluster.agents[f"n{number}"].handle_query("load", partial(_answer_load, number))
+    page = await serve().open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    await page.fill("#search", "n2")
+    await page.click("#send-query")
+    await page.wait_for_text("#action-description", "Recipients: 1 live member, found by")
+    await submit_dialog(page, name="load", token=TOKEN.decode())
+    await page.wait_for_text("#feed", "load 1 asked")
+
+
+@in_reactor
 async def test_a_reported_failure_is_shown_as_one(serve: Serve, cluster: EmbeddedCluster) -> None:
     cluster.agents["n2"].handle_query("deploy", lambda query: "txserf-error: <i>disk</i> full")
     for name in ("n1", "n3"):

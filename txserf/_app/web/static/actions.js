@@ -2,7 +2,7 @@
 
 import { byId, createButton, setText } from "./dom.js";
 import * as format from "./format.js";
-import { matchesTags } from "./model.js";
+import { matchesTagsAndSearch } from "./model.js";
 
 export class Actions {
   #cluster;
@@ -17,7 +17,7 @@ export class Actions {
     this.#cluster = cluster;
     byId("send-event").addEventListener("click", () => this.#openDialog(eventAction()));
     byId("send-query").addEventListener("click", () => {
-      this.#openDialog(tagQueryAction(this.#members, urlState.tags));
+      this.#openDialog(filterQueryAction(this.#members, urlState.filter));
     });
     byId("action-cancel").addEventListener("click", () => this.#dialog.close());
     this.#form.addEventListener("submit", (event) => {
@@ -127,10 +127,9 @@ function eventAction() {
   };
 }
 
-// Only the tags of the user's filter count, because Serf cannot use the search text.
-function tagQueryAction(members, tags) {
+function filterQueryAction(members, { tags, search }) {
   const alive = members.filter(({ status }) => status === "alive");
-  const matching = alive.filter((member) => matchesTags(member, tags));
+  const matching = alive.filter((member) => matchesTagsAndSearch(member, { tags, search }));
   const labels = Object.entries(tags).map(([tag, value]) => `${tag}=${value}`);
   let recipients = format.count(matching.length, "live member");
   if (labels.length > 0) {
@@ -138,12 +137,17 @@ function tagQueryAction(members, tags) {
   }
 
   const patterns = Object.entries(tags).map(([tag, value]) => [tag, format.escapeRegex(value)]);
+  const fields = { tags: Object.fromEntries(patterns), expect: "all" };
+  if (search !== "") {
+    recipients += `, found by the search for “${search}”`;
+    fields.nodes = matching.map(({ name }) => name); // Serf cannot search
+  }
   return {
     title: "Send a query",
     description: `Recipients: ${recipients}.`,
     submitLabel: "Send",
     path: "query",
-    fields: { tags: Object.fromEntries(patterns), expect: "all" },
+    fields,
   };
 }
 

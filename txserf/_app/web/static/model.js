@@ -82,7 +82,7 @@ export function matchesTagsAndSearch(member, { tags, search }) {
   return matchesTags(member, tags) && matchesSearch(member, search);
 }
 
-export function matchesTags(member, tags) {
+function matchesTags(member, tags) {
   return Object.entries(tags).every(([tag, value]) => tagValue(member, tag) === value);
 }
 
