@@ -48,7 +48,8 @@ class ServiceProcess(Waitable, ProcessProtocol):
         assert isinstance(reason.value, (error.ProcessDone, error.ProcessTerminated))
         self.has_exited = True
         if not self.ended.called:  # it was cancelled if the test ran out of time
-            self.ended.callback(reason.value.exitCode)
+            signal_number = reason.value.signal
+            self.ended.callback(-signal_number if signal_number else reason.value.exitCode)
         self.changed()
 
     def wait_for_exit(self) -> Deferred[None]:

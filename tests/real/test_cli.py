@@ -183,7 +183,7 @@ def test_watch_redraws_until_ctrl_c(two_agents: list[Agent]) -> None:
 
         before = len(process.output)
         process.press(b"\x03")
-        assert process.wait() == 130
+        assert process.wait() == -signal.SIGINT
     assert process.output[before:].strip() in ("", "^C")
 
 
@@ -201,7 +201,7 @@ def test_ctrl_c_ends_a_waiting_command_quietly(
         assert holds_in_time(lambda: agent.log.count("Accepted client") > accepted)
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate()
-        assert (process.returncode, errors) == (130, "")
+        assert (process.returncode, errors) == (-signal.SIGINT, "")
 
 
 def test_ctrl_c_during_imports_prints_no_traceback(tmp_path: Path) -> None:

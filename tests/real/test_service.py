@@ -282,7 +282,7 @@ async def test_a_second_signal_exits_immediately_and_kills_scripts(
     assert not service.has_exited
 
     service.process.signalProcess("INT")
-    assert await service.ended == 128 + signal.SIGINT
+    assert await service.ended == -signal.SIGINT
     assert "received SIGINT while stopping" in service.log
     pid = int((tmp_path / "pid").read_text())
     assert holds_in_time(lambda: not Path(f"/proc/{pid}").exists())

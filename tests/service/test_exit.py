@@ -95,7 +95,7 @@ def run_app(
         ("send(signal.SIGTERM)", 0),
         ("send(signal.SIGTERM, signal.SIGTERM)", 0),  # as timeout(1) does
         ("fork() and send(signal.SIGTERM)", 0),
-        ("send(signal.SIGINT)", 128 + signal.SIGINT),
+        ("send(signal.SIGINT)", -signal.SIGINT),
         ("fail()", 1),
     ],
 )

@@ -10,7 +10,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterable, Mapping
-from typing import Any, Literal
+from typing import Any, Literal, NoReturn
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.interfaces import IDelayedCall
@@ -172,6 +172,14 @@ async def run_command(
 
 # All running scripts of this process, whichever router started them.
 _running_scripts: set[_ScriptProtocol] = set()
+
+
+def exit_now(exit_code: int) -> NoReturn:
+    """End this process without cleanup. After Ctrl-C, die of SIGINT, so that a script ends, too."""
+    if exit_code == 128 + signal.SIGINT:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)  # the first process of a container survives this
+    os._exit(exit_code)
 
 
 def kill_all() -> None:

@@ -26,6 +26,7 @@ from txserf._app.config.settings import ConfigError
 from txserf._app.formatting.console import Console
 from txserf._support.log import Logger
 from txserf._support.output import BackgroundWriter
+from txserf._support.processes import exit_now
 from txserf._support.reactors import IReactor, reactor_or_global, use_steady_clock
 
 _log = Logger(namespace="txserf.cli")
@@ -146,7 +147,7 @@ class _Runner:
         if self._signal_exit_code is not None:
             if self._reactor.seconds() < self._signal_received_at + _DEBOUNCE_INTERVAL:
                 return
-            os._exit(exit_code)
+            exit_now(exit_code)
         self._signal_received_at = self._reactor.seconds()
         self._signal_exit_code = exit_code
 

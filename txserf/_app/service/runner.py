@@ -20,7 +20,7 @@ from txserf._app.service.context import ServiceContext
 from txserf._app.service.tap import make_service
 from txserf._support import output
 from txserf._support.log import Logger
-from txserf._support.processes import kill_all
+from txserf._support.processes import exit_now, kill_all
 from txserf._support.reactors import IReactor
 from txserf._support.text import short_list
 
@@ -112,4 +112,4 @@ def _exit_immediately(reason: str, exit_code: int) -> NoReturn:
         kill_all()
         output.flush_all()
     finally:
-        os._exit(exit_code)
+        exit_now(exit_code)
