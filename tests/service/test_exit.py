@@ -121,6 +121,14 @@ def test_one_signal_ends_a_service_that_is_already_stopping(tmp_path: Path) -> N
     assert "received SIGTERM while stopping" in result.stderr
 
 
+def test_an_app_that_starts_logging_does_not_flood_the_log(tmp_path: Path) -> None:
+    app = APP.format(start="send(signal.SIGTERM)", thread_timeout=1000)
+    start_logging = "from twisted.python import log; log.startLogging(sys.stdout)"
+    (tmp_path / "ops.py").write_text(f"{app}\n{start_logging}")
+    result = run_python(tmp_path, *RUN, *OPTIONS)
+    assert result.stderr.count("Received SIGTERM") == 1
+
+
 def test_an_ignored_signal_stays_ignored(tmp_path: Path) -> None:
     ignoring = "import runpy, signal; signal.signal(signal.SIGINT, signal.SIG_IGN)"
     runner = ["-c", f"{ignoring}; runpy.run_module('txserf', run_name='__main__')", "run"]

@@ -128,11 +128,12 @@ class TerminalTests(OptionsCase):
         error: Any = (self.folder / "error").open("w")
         self.addCleanup(error.close)
         error.isatty = lambda: True
-        self.patch(sys, "stderr", error)
+        self.patch(sys, "__stderr__", error)
 
     def read_stderr(self) -> str:
         """Return what was written to standard error."""
-        sys.stderr.flush()
+        assert sys.__stderr__ is not None
+        sys.__stderr__.flush()
         output.flush_all()
         return (self.folder / "error").read_text()
 

@@ -40,10 +40,11 @@ def log_observer_factory(
             return None  # twistd refuses this
         console = stdout
     elif in_foreground and not twistd.get("logfile"):
-        console = BackgroundWriter(sys.stderr)
+        # If --app has called ``startLogging()``, ``sys.stderr`` leads back into the log.
+        console = BackgroundWriter(sys.__stderr__)
     if console is not None and sys.gettrace() is spewer:
         # With --spew, the thread of a BackgroundWriter would log its own calls forever.
-        console = sys.stderr
+        console = sys.__stderr__
 
     if context.config.log_format == "json":
         if console is None:
@@ -53,7 +54,7 @@ def log_observer_factory(
         return None
 
     is_simulating = context.config.embedded is not None and not context.config.embedded_quiet
-    if is_simulating and console is not stdout and (context.is_demo or is_terminal(sys.stderr)):
+    if is_simulating and console is not stdout and (context.is_demo or is_terminal(sys.__stderr__)):
         return partial(_make_warning_observer, console)
     return partial(textFileLogObserver, console)
 
