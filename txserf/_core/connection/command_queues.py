@@ -137,7 +137,7 @@ class CommandQueues:
 
         if job.exchanges:
             # An agent may close a connection to refuse a request, so ask whether it is still alive.
-            if await shared._heartbeat.check():
+            if await shared._agent_check.check():
                 self._on_unanswered(self._put_back(job), reason)
             else:
                 reason = await shared.when_closed()

@@ -559,7 +559,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if self.open_connection is None:
             self._attempt.is_overdue = True
         else:
-            self.open_connection._heartbeat.wake_up()
+            self.open_connection._agent_check.wake_up()
 
     def _switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""

@@ -117,7 +117,7 @@ class SerfProtocol(Protocol):
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()
-        self._timer = HostTimer()  # limits the handshake, and later the closing
+        self._socket_timer = HostTimer()  # limits the handshake, and later the closing
         self._has_socket = False  # like ``connected``, which subclasses often set themselves
         self._reactor_was_running = False
         self._ended_at_exit = False
@@ -146,7 +146,7 @@ class SerfProtocol(Protocol):
             return
 
         self._multiplexer = Multiplexer(transport, self.host, self._clock, self._next_seq)
-        self._heartbeat = Heartbeat(
+        self._agent_check = Heartbeat(
             self._multiplexer,
             abort=self._abort,
             clock=self._clock,
@@ -197,14 +197,14 @@ class SerfProtocol(Protocol):
             early_calls, self._early_calls = self._early_calls, []
             self._multiplexer.send(early_calls)
             self._handshake_result.callback(None)
-            await self._heartbeat.check_periodically()
+            await self._agent_check.check_periodically()
         except SerfError as reason:
             self._abort(reason)
 
     async def _handshake(self) -> None:
         """Send the handshake and the RPC key together, then wait until both are accepted."""
         timeout = connect_timeout_or_default(self._connect_timeout) * self._handshake_share
-        self._timer.start(self._clock, timeout, partial(self._abort_handshake, timeout))
+        self._socket_timer.start(self._clock, timeout, partial(self._abort_handshake, timeout))
 
         self._handshake_calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
         if self.auth_key is not None:
@@ -219,7 +219,7 @@ class SerfProtocol(Protocol):
         finally:
             for call in self._handshake_calls:  # after the first error, nobody awaits the rest
                 call.result.addErrback(lambda _: None)
-        self._timer.cancel()
+        self._socket_timer.cancel()
 
     def _abort_handshake(self, timeout: float) -> None:
         message = f"no answer to the handshake within {timeout} s"
@@ -281,7 +281,7 @@ class SerfProtocol(Protocol):
             return fail(Overloaded(message))
 
         def on_timeout(*_: object) -> None:
-            self._heartbeat.wake_up()  # find out whether the agent is still there
+            self._agent_check.wake_up()  # find out whether the agent is still there
             raise RequestTimeout(f"{known.name}: no answer from {self.host} within {timeout} s")
 
         if self.is_open:
@@ -337,7 +337,7 @@ class SerfProtocol(Protocol):
         self._multiplexer.flush()
         self._multiplexer.close()
         # An unreachable agent never takes the remaining data, so the socket would stay open.
-        self._timer.start(self._clock, CLOSE_TIMEOUT, self._abort_transport)
+        self._socket_timer.start(self._clock, CLOSE_TIMEOUT, self._abort_transport)
         self.transport.loseConnection()
 
     def _abort(self, reason: SerfError) -> None:
@@ -365,8 +365,8 @@ class SerfProtocol(Protocol):
         if self.close_reason is None:
             self.close_reason = self._explain_loss(reason)
         self._multiplexer.close()
-        self._timer.cancel()
-        self._heartbeat.wake_up()  # the heartbeat then ends, so `_serve` returns
+        self._socket_timer.cancel()
+        self._agent_check.wake_up()  # the heartbeat then ends, so `_serve` returns
 
         if self._reactor_was_running and not getattr(self._clock, "running", False):
             # The program is exiting, as after Ctrl-C. Failed calls would only print tracebacks.
