@@ -203,6 +203,15 @@ class SingleHostTests(DefaultsCase):
         self.send_event("deploy")
         self.assertEqual([type(item) for item in received], [UserEvent])
 
+    def test_a_call_on_a_second_connection_survives_a_frozen_agent(self) -> None:
+        serf = self.connected_serf(self.n1.endpoint())
+        self.n1.pause()
+        changed = serf.set_tags({"role": "web"})
+        self.advance(6.5)
+        self.n1.resume()
+        self.result_within(3, changed)
+        self.assertEqual(self.result_within(0.5, serf.me()).tags, {"role": "web"})
+
     def test_a_timeout_names_the_silent_agent_and_ends_its_connection(self) -> None:
         serf = self.connected_serf(self.n1.endpoint())
         self.n1.pause()

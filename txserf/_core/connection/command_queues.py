@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred
 from txserf._core.connection.additional_connections import AdditionalConnections
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.policy import is_timeout
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.tag_changes import change_tags
 from txserf._core.rpc import commands
@@ -137,11 +138,13 @@ class CommandQueues:
 
         if job.exchanges:
             # An agent may close a connection to refuse a request, so ask whether it is still alive.
-            if await shared._agent_check.check():
-                self._on_unanswered(self._put_back(job), reason)
-            else:
+            if not await shared._agent_check.check():
                 reason = await shared.when_closed()
                 self._on_lost(self._put_back(job), reason)
+            elif job.connection is None and is_timeout(reason):  # it was frozen, and got nothing
+                self._on_lost(self._put_back(job), reason)
+            else:
+                self._on_unanswered(self._put_back(job), reason)
 
         self._queue_of(job.command).jobs.remove(job)
         self._start_jobs(job.command)

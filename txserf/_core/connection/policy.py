@@ -96,7 +96,7 @@ class FailoverPolicy:
 
         # In the quick round, only the last host has had the full time.
         hurried = [] if self.last_round else self._round[:-1]
-        if not any(_is_timeout(error) for _, error in hurried):
+        if not any(is_timeout(error) for _, error in hurried):
             self.failed_rounds += 1
         self.last_round = tuple(self._round)
         self._round = []
@@ -178,6 +178,6 @@ class FailoverPolicy:
         self._settings.retries = 0
 
 
-def _is_timeout(reason: BaseException) -> bool:
+def is_timeout(reason: BaseException) -> bool:
     """Return whether the connection or the handshake has run out of time."""
     return isinstance(reason.__cause__ or reason, network.TimeoutError)
