@@ -67,6 +67,12 @@ class NotifierTests(SynchronousTestCase):
         self.clock.advance(1)
         self.assertEqual(self.read_messages(), ["STATUS=not connected: lost"])
 
+    def test_the_last_status_is_the_reason_for_the_stop(self) -> None:
+        notifier = self.start_notifier(NOTIFY_SOCKET=self.path)
+        self.reason = "the RPC key was refused"
+        notifier.stopService()
+        self.assertEqual(self.read_messages()[1:], [f"STATUS={self.reason}", "STOPPING=1"])
+
     def test_the_name_of_a_file_cannot_add_a_line(self) -> None:
         self.reason = "a\nSTOPPING=1 \udcff"
         self.start_notifier(NOTIFY_SOCKET=self.path)

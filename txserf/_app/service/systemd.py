@@ -59,6 +59,7 @@ class SystemdNotifier(MultiService):
 
     def stopService(self) -> object:
         """Report the stop, after which systemd's watchdog expects no messages."""
+        self._report()  # after a failure, its reason stays the status
         self._send("STOPPING=1")
         return super().stopService()
 
