@@ -84,6 +84,7 @@ class Template(Service):
             raise InvalidRequest(f"Template: view must be a txserf.ClusterView, not {type(view)}")
         source = _absolute_path(source, "source")
         destination = _absolute_path(destination, "destination")
+        _check_files(source, destination)
         _check_commands(check=check, reload=reload)
         if check is not None and "%s" not in check:  # the check would test the old file
             raise InvalidRequest(
@@ -168,6 +169,15 @@ def _absolute_path(value: object, argument: str) -> Path:
     raise InvalidRequest(f"Template: {argument} must be a file name, not {value!r}")
 
 
+def _check_files(source: Path, destination: Path) -> None:
+    is_swapped = destination.suffix == ".j2" and source.suffix != ".j2"
+    if is_swapped or os.path.realpath(source) == os.path.realpath(destination):
+        raise InvalidRequest(
+            f"Template: the result would replace the template {destination}; "
+            "name the template first, and then another file"
+        )
+
+
 def _check_commands(**commands: object) -> None:
     for argument, command in commands.items():
         if command is None:
@@ -195,5 +205,5 @@ def _check_delays(settle: float, at_most: float | None) -> tuple[float, float]:
 def _check_mode(mode: object) -> None:
     if mode is None:
         return
-    if type(mode) is not int or not 0 <= mode <= 0o7777:
-        raise InvalidRequest(f"Template: mode must be an int from 0 to 0o7777, not {mode!r}")
+    if type(mode) is not int or not 0 <= mode <= 0o777:  # 644 would be 0o1204
+        raise InvalidRequest(f"Template: mode must be an int from 0 to 0o777, not {mode!r}")
