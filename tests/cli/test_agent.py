@@ -92,6 +92,12 @@ class TagsTests(CliCase):
         self.assertEqual(self.run_command("tags", "-o", "json").json, {"node": "n1", "tags": tags})
         self.assertEqual(self.run_command("tags", "delete", "role").lines, ["n1: zone=a"])
 
+    def test_a_selector_does_not_delete_the_tag_of_the_own_node(self) -> None:
+        self.run_command("tags", "set", "drain=yes")
+        for word in ("n2", "role=web"):
+            self.assertEqual(self.start("tags", "delete", word, "drain").exit_code(within=2), 2)
+        self.assertEqual(self.run_command("tags").lines, ["n1: drain=yes"])
+
     def test_a_missing_or_malformed_tag_is_a_usage_error(self) -> None:
         for argv in (["set", "role"], ["set", "=x"], ["set"], ["delete"]):
             with case(argv):

@@ -33,6 +33,9 @@ class KeysTests(CliCase):
             self.assertEqual(command.lines, [f"{action}: done on 2 of 2 nodes"])
         self.assertEqual(self.run_command("keys", within=5).lines, [f"{self.new_key}  2/2"])
 
+    def test_an_empty_key_is_not_reported_as_removed(self) -> None:
+        self.assertEqual(self.start("keys", "remove", "").exit_code(within=5), 2)
+
     def test_a_failure_on_all_nodes_is_reported_once_without_the_key(self) -> None:
         command = self.start("keys", "remove", self.old_key)
         self.assertEqual(command.exit_code(within=5), 1)

@@ -46,6 +46,10 @@ class SelectorTests(CliCase):
             self.assertEqual(self.start("query", "restart", word).exit_code(within=0.5), 2, word)
         self.assertEqual(self.restarted, [])
 
+    def test_the_negations_of_other_tools_are_refused(self) -> None:
+        for words in ([".*", "!db"], ["not", "db"]):
+            self.assertEqual(self.start("query", "restart", *words).exit_code(within=0.5), 2, words)
+
     def test_not_equal_also_excludes_the_exact_text(self) -> None:
         self.add_member("old", role="cache", version="1.2+b3", zones="a,b")
         self.add_member("new", role="cache", version="1.3")

@@ -42,6 +42,8 @@ class Selector:
         for word in words:
             if not word:
                 raise click.UsageError("a name is empty; leave it out to select all members")
+            if word == "not" or re.match("![^=]", word):  # as in Salt and Ansible
+                raise click.UsageError(f"{word!r} is no negation; write name!=NAME or TAG!=VALUE")
             if word in list(MemberStatus):
                 statuses.append(word)
             elif "=" not in word:

@@ -134,12 +134,25 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
         if not item:
             raise click.UsageError("tags delete needs TAG")
         check_one_agent(context)
+        await _refuse_selectors(context, item)
         await context.serf.set_tags(delete=item)
 
     node = await context.serf.me()
     summary = ", ".join(tag_pairs(node)) or "no tags"
     result = {"node": node.name, "tags": node.tags}
     context.output.write_result(result, printable(f"{node.name}: {summary}"))
+
+
+async def _refuse_selectors(context: CommandContext, items: tuple[str, ...]) -> None:
+    """Refuse ``tags delete web-1 drain``, which would change the agent's own node."""
+    node = await context.serf.me()
+    names = {member.name for member in await context.serf.members()} - {node.name}
+    for item in items:
+        if item not in node.tags and ("=" in item or item in names):
+            raise click.UsageError(
+                f"{item!r} is not a tag of {printable(node.name)}; "
+                "name only tags, and choose another node with --agent"
+            )
 
 
 def parse_tags(name: str, items: tuple[str, ...]) -> dict[str, str]:

@@ -32,10 +32,10 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
 
     if action == "list" and key is not None:
         raise click.UsageError("keys list takes no KEY")
-    if action != "list" and key is None:
-        raise click.UsageError(f"keys {action} needs KEY")
     if key == "-":
         key = sys.stdin.readline().strip()
+    if action != "list" and not key:  # agents report success if they remove an empty one
+        raise click.UsageError(f"keys {action} needs KEY")
 
     try:
         if key is None:
