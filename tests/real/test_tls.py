@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import datetime
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from twisted.internet.endpoints import SSL4ServerEndpoint, TCP4ClientEndpoint, wrapClientTLS
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.ssl import Certificate, PrivateCertificate, optionsForClientTLS
+from twisted.internet.threads import deferToThread
 
 import txserf
 from tests.agents import Agent
@@ -101,6 +103,35 @@ async def test_an_untrusted_certificate_is_a_connect_error(
     client = new_client(tls_endpoint(address, new_certificate()))
     error = await fails(client.members().request(), txserf.ConnectError)
     assert "certificate verify failed" in str(error)
+
+
+def use_blocking(host: txserf.Host) -> dict[str, str]:
+    with txserf.blocking.Serf(host) as serf:
+        serf.set_tags({"style": "blocking"})  # on a second connection
+        return dict(serf.me().tags)
+
+
+def use_asyncio(host: txserf.Host) -> dict[str, str]:
+    async def main() -> dict[str, str]:
+        async with txserf.aio.Serf(host) as serf:
+            await serf.set_tags({"style": "asyncio"})
+            return dict((await serf.me()).tags)
+
+    return asyncio.run(main())
+
+
+@in_reactor
+async def test_a_host_with_tls_works_in_every_style(
+    agent: Agent, listen: Listen, certificate: PrivateCertificate
+) -> None:
+    port = int(listen_with_tls(listen, Proxy(agent), certificate).partition(":")[2])
+    tls = optionsForClientTLS("localhost", trustRoot=certificate)
+    host = txserf.Host("localhost", port, tls=tls)
+
+    async with txserf.Serf(host, reactor=reactor) as serf:
+        await serf.set_tags({"style": "twisted"})
+    assert (await deferToThread(use_blocking, host))["style"] == "blocking"
+    assert (await deferToThread(use_asyncio, host))["style"] == "asyncio"
 
 
 # -- twistd txserf --agent

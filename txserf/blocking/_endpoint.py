@@ -19,7 +19,7 @@ from txserf.errors import InvalidHostURL
 @implementer(IStreamClientEndpoint)
 class Endpoint:
     """
-    A host that needs an endpoint of Twisted, for example for TLS or a UNIX socket.
+    A host that needs an endpoint of Twisted, as for a UNIX socket. For TLS, use ``Host(tls=)``.
 
     :param create: receives the private reactor, and returns an `IStreamClientEndpoint`.
     :param name: the host in error messages and in the log.

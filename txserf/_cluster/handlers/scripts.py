@@ -71,8 +71,8 @@ def environment_variables(
     }
 
     agent = node.agent
-    if agent is not None and agent.endpoint is not None:
-        # Other programs cannot use the endpoint, and an inherited value names another agent.
+    if agent is not None and (agent.endpoint is not None or agent.tls is not None):
+        # Other programs cannot connect in this way, and an inherited value names another agent.
         variables["SERF_RPC_ADDR"] = ""
     elif agent is not None:
         variables["SERF_RPC_ADDR"] = agent.label

@@ -18,6 +18,7 @@ import attrs
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import (
+    IOpenSSLClientConnectionCreator,
     IProtocol,
     IProtocolFactory,
     IReactorTime,
@@ -63,12 +64,14 @@ class Host:
     :ivar port: the TCP port, from 1 to 65535.
     :ivar auth_key: the RPC key; None if the agent requires none. It is never shown.
     :ivar endpoint: an ``IStreamClientEndpoint`` that replaces address and port.
+    :ivar tls: the result of Twisted's ``optionsForClientTLS()``, to connect with :ref:`TLS <tls>`.
     """
 
     address: str
     port: int
     auth_key: str | None = attrs.field(repr=_repr_key)
     endpoint: IStreamClientEndpoint | None = attrs.field(kw_only=True, repr=safe_repr)
+    tls: IOpenSSLClientConnectionCreator | None = attrs.field(kw_only=True, repr=False)
 
     @hides_arguments
     def __init__(
@@ -78,12 +81,13 @@ class Host:
         auth_key: str | None = None,
         *,
         endpoint: IStreamClientEndpoint | None = None,
+        tls: IOpenSSLClientConnectionCreator | None = None,
     ) -> None:
         if address is None:
             address = constant.DEFAULT_HOST
         if port is None:
             port = constant.DEFAULT_PORT
-        self.__attrs_init__(address, port, auth_key, endpoint=endpoint)
+        self.__attrs_init__(address, port, auth_key, endpoint=endpoint, tls=tls)
 
     def __attrs_post_init__(self) -> None:
         # These messages hide everything that may be an RPC key in the wrong place.
@@ -91,6 +95,8 @@ class Host:
             raise InvalidHostURL(
                 f"{_redact(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
             )
+        if self.tls is not None and not IOpenSSLClientConnectionCreator.providedBy(self.tls):
+            raise InvalidHostURL("tls must be the result of ssl.optionsForClientTLS() of Twisted")
         if isinstance(self.address, str) and self.address.isdecimal():
             raise InvalidHostURL(f"{self.address!r} is not a host; write a port as HOST:PORT")
         if not isinstance(self.address, str) or not _is_address(self.address):
@@ -114,13 +120,17 @@ class Host:
 
 def make_endpoint(host: Host, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
     """Return an endpoint for a host. A program's own endpoint ignores *timeout*."""
-    if host.endpoint is not None:
-        return host.endpoint
     # Imported here, because they also load everything for TLS.
-    from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
+    from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, wrapClientTLS
 
     from txserf._core.connection.hostname_endpoint import LenientHostnameEndpoint
 
+    if host.tls is not None:
+        plain = make_endpoint(attrs.evolve(host, tls=None), reactor, timeout)
+        # Without a clock, TLS would wait for the global reactor, which may not be running.
+        return wrapClientTLS(host.tls, plain, clock=reactor)
+    if host.endpoint is not None:
+        return host.endpoint
     if needs_lookup(host):
         return LenientHostnameEndpoint(reactor, host.address, host.port, timeout)
     if ":" in host.address:
@@ -307,7 +317,7 @@ def parse_hosts(
 
 def _with_default_key(host: Host, key: str | None) -> Host:
     if host.auth_key is None:
-        return Host(host.address, host.port, key, endpoint=host.endpoint)
+        return attrs.evolve(host, auth_key=key)
     return host
 
 
