@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import signal
 import subprocess
 import sys
 import traceback
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
+from logging.handlers import BufferingHandler
 from pathlib import Path
 
 import pytest
@@ -46,6 +48,20 @@ async def calls_run_concurrently(serf: Serf, cluster: EmbeddedCluster) -> None:
     )
     assert [member.name for member in members] == ["n1"]
     assert seconds > 0
+
+
+@scenario
+async def errors_go_to_logging(serf: Serf, cluster: EmbeddedCluster) -> None:
+    handler = BufferingHandler(10)
+    logging.getLogger("txserf").addHandler(handler)
+    try:
+        await serf.stream("user").add_callback(lambda event: 1 / 0).when_active()
+        await serf.event("deploy")
+        while not handler.buffer:
+            await asyncio.sleep(0)
+    finally:
+        logging.getLogger("txserf").removeHandler(handler)
+    assert "ZeroDivisionError" in str(handler.buffer[0].exc_text)
 
 
 @scenario
@@ -376,6 +392,8 @@ async def run_scenario(function: Scenario) -> None:
 
 def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> None:
     """Run each scenario on a loop of its own, and print the name and traceback of each failure."""
+    assert logging.lastResort is not None
+    logging.lastResort.addFilter(lambda record: record.exc_info is not None)  # only exceptions
     for function in SCENARIOS:
         try:
             run_loop(run_scenario(function))

@@ -16,9 +16,10 @@ from tests.apps.program import EXAMPLES, requires
 from tests.real.cli_process import TXSERF, environment
 
 SHOW_LOG = """
-import sys
+import logging, sys
 from twisted.logger import globalLogPublisher, textFileLogObserver
 
+logging.basicConfig(level=logging.INFO)
 globalLogPublisher.addObserver(textFileLogObserver(sys.stderr))
 """
 

@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 import io
+import logging
 import sys
 from contextvars import ContextVar
 from typing import IO, Any
 
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_repr, safe_str
+from zope.interface import provider
 
 from twisted import logger
+from txserf._support.reactors import is_asyncio_program
 from txserf._support.text import printable
+
+_LEVELS = {
+    logger.LogLevel.debug: logging.DEBUG,
+    logger.LogLevel.info: logging.INFO,
+    logger.LogLevel.warn: logging.WARNING,
+    logger.LogLevel.error: logging.ERROR,
+    logger.LogLevel.critical: logging.ERROR,  # Twisted's level for every exception
+}
 
 # If a thread sets this, its events go there instead of to Twisted's global observers.
 thread_observer: ContextVar[logger.ILogObserver | None] = ContextVar("observer", default=None)
@@ -23,10 +34,35 @@ class Logger(logger.Logger):
     def emit(self, level: Any, format: str | None = None, **fields: object) -> None:
         escaped = {name: _escape(value) for name, value in fields.items()}
         observer = thread_observer.get()
+        if observer is None and is_asyncio_program():
+            observer = _write_to_logging
         if observer is None:
             super().emit(level, format, **escaped)
         else:
             logger.Logger(self.namespace, observer=observer).emit(level, format, **escaped)
+
+
+def make_record(event: logger.LogEvent) -> logging.LogRecord | None:
+    """Return an event as a record of ``logging``; None if its level is turned off there."""
+    name = event["log_namespace"]
+    level = _LEVELS[event["log_level"]]
+    destination = logging.getLogger(name)
+    if not destination.isEnabledFor(level):
+        return None
+
+    record = destination.makeRecord(name, level, "", 0, logger.formatEvent(event), (), None)
+    failure = event.get("log_failure")
+    if failure:
+        record.exc_info = (failure.type, failure.value, failure.value.__traceback__)
+        record.exc_text = failure.getTraceback().rstrip()  # with escaped control characters
+    return record
+
+
+@provider(logger.ILogObserver)
+def _write_to_logging(event: logger.LogEvent) -> None:
+    record = make_record(event)
+    if record is not None:
+        logging.getLogger(record.name).handle(record)
 
 
 def _escape(value: object) -> object:

@@ -73,6 +73,12 @@ def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> IReactor:
     return _loop_reactors[loop]
 
 
+def is_asyncio_program() -> bool:
+    """Return whether we run on an event loop, and the program has not chosen a reactor for it."""
+    loop = _running_loop()
+    return loop is not None and getattr(_loop_reactors.get(loop), "is_ours", False)
+
+
 def _running_loop() -> asyncio.AbstractEventLoop | None:
     try:
         return asyncio.get_running_loop()

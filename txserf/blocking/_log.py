@@ -6,16 +6,10 @@ import logging
 import queue
 import threading
 
-from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
+from twisted.logger import ILogObserver, LogEvent
 from zope.interface import implementer
 
-_LEVELS = {
-    LogLevel.debug: logging.DEBUG,
-    LogLevel.info: logging.INFO,
-    LogLevel.warn: logging.WARNING,
-    LogLevel.error: logging.ERROR,
-    LogLevel.critical: logging.ERROR,  # Twisted's level for every exception
-}
+from txserf._support.log import make_record
 
 # Seconds for which the reactor waits until a record is written.
 _WRITE_TIMEOUT = 0.1
@@ -37,17 +31,9 @@ class LoggingObserver:
         threading.Thread(target=self._write_records, name="txserf-log", daemon=True).start()
 
     def __call__(self, event: LogEvent) -> None:
-        name = event["log_namespace"]
-        level = _LEVELS[event["log_level"]]
-        logger = logging.getLogger(name)
-        if not logger.isEnabledFor(level):
+        record = make_record(event)
+        if record is None:
             return
-
-        record = logger.makeRecord(name, level, "", 0, formatEvent(event), (), None)
-        failure = event.get("log_failure")
-        if failure:
-            record.exc_info = (failure.type, failure.value, failure.value.__traceback__)
-            record.exc_text = failure.getTraceback().rstrip()  # with escaped control characters
 
         written = threading.Event()
         self._records.put((record, written))
