@@ -115,6 +115,14 @@ class SilentAgentTests(DefaultsCase):
         self.failureResultOf(sent, ConnectionLost)
         self.assertEqual(received, [])
 
+    def test_leave_does_not_stop_the_next_agent(self) -> None:
+        serf = self.connected_serf()
+        self.n1.pause()
+        left = serf.leave()
+        self.advance(9.5)
+        self.failureResultOf(left, ConnectionLost)
+        self.assertTrue(self.n2.running)
+
     def test_an_idle_stream_continues_and_reports_the_gap(self) -> None:
         received: list[object] = []
         self.new_serf().stream("user", gaps=True).add_callback(received.append)

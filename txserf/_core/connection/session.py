@@ -301,6 +301,8 @@ class Session:
             return False  # the agent would send the same invalid reply again
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
+        if exchange.command is commands.LEAVE:
+            return False  # it would stop the next agent, which is healthy
         may_have_effect = exchange.connection is not None and exchange.command.mutates
         return not may_have_effect
 
