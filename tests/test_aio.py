@@ -20,6 +20,8 @@ from pathlib import Path
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import UNIXClientEndpoint
+from twisted.internet.testing import MemoryReactor
 
 import txserf
 from tests.agents import HANG_TIMEOUT
@@ -62,6 +64,12 @@ async def errors_go_to_logging(serf: Serf, cluster: EmbeddedCluster) -> None:
     finally:
         logging.getLogger("txserf").removeHandler(handler)
     assert "ZeroDivisionError" in str(handler.buffer[0].exc_text)
+
+
+@scenario
+async def an_endpoint_of_another_reactor_is_refused(serf: Serf, cluster: EmbeddedCluster) -> None:
+    with pytest.raises(txserf.InvalidHostURL, match="another reactor"):
+        await Serf(UNIXClientEndpoint(MemoryReactor(), "serf.sock")).ping()
 
 
 @scenario

@@ -12,7 +12,7 @@ from typing_extensions import Self
 
 from txserf._cluster.handlers import service as router_service
 from txserf._cluster.handlers.router import Router, attach, routes_of
-from txserf._core.connection.hosts import Host, Hosts
+from txserf._core.connection.hosts import Host, Hosts, reactor_of
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, MemberEvent, UserEvent
 from txserf._core.serf import advertise, serf
@@ -29,6 +29,7 @@ from txserf.aio._forwarding import (
     wrap_callback,
 )
 from txserf.aio._streams import EventStream, LogStream, Query
+from txserf.errors import InvalidHostURL
 
 
 class Advertisement(Wrapper[advertise.Advertisement]):
@@ -121,7 +122,12 @@ class Serf(Wrapper[serf.Serf]):
                     "this Serf is still open on another event loop; "
                     "use 'async with txserf.aio.Serf()' on each loop"
                 )
-            reactor_for_loop(loop)
+            reactor = reactor_for_loop(loop)
+            for host in self._twisted.hosts:
+                if reactor_of(host) not in (None, reactor):  # it would never connect
+                    raise InvalidHostURL(
+                        f"{host.label} is on another reactor; for TLS, use Host(tls=)"
+                    )
             self._loop = loop
 
     def _is_in_use(self) -> bool:

@@ -147,6 +147,14 @@ def needs_lookup(host: Host) -> bool:
     return isinstance(address, str) and not (isIPAddress(address) or isIPv6Address(address))
 
 
+def reactor_of(host: Host) -> object:
+    """Return the reactor of a host that is one of Twisted's endpoints, else None."""
+    endpoint = getattr(host.endpoint, "_wrappedEndpoint", host.endpoint)
+    if type(endpoint).__name__ in _ENDPOINT_FORMATS:
+        return getattr(endpoint, "_reactor", None)
+    return None
+
+
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
 # address.
 _ENDPOINT_FORMATS = {
