@@ -61,8 +61,13 @@ def make_record(event: logger.LogEvent) -> logging.LogRecord | None:
 @provider(logger.ILogObserver)
 def _write_to_logging(event: logger.LogEvent) -> None:
     record = make_record(event)
-    if record is not None:
+    if record is None:
+        return
+
+    try:
         logging.getLogger(record.name).handle(record)
+    except Exception:  # a program's filter must not break the connection
+        logging.Handler().handleError(record)
 
 
 def _escape(value: object) -> object:

@@ -16,7 +16,7 @@ from txserf._support.text import did_you_mean, printable, short_list
 # What follows != would exclude nobody if it contained one of these, so a query would reach all.
 _MISTAKES = {
     r"^=|[,\s][\w./-]+!?=": "has two operators; use a word for each tag",
-    r"(?<!\\),(?![^{\[]*[}\]])": "is a list; use a word for each value, or write [,] for a comma",
+    r"^[^(\[{\\]*,": "is a list; use a word for each value, or write [,] for a comma",
     r"(?<!\\)[\w-]\*": "is a regular expression; write .* for any text",
 }
 
@@ -88,7 +88,7 @@ class Selector:
         patterns = [_compile(pattern) for pattern in self._required.values()]
         patterns += self._excluded.values()
         matches_empty_tag = any(pattern.fullmatch("") for pattern in patterns)
-        if self._names or matches_empty_tag or self._excluded.keys() & _ATTRIBUTES:
+        if self._names or matches_empty_tag or "name" in self._excluded:
             return names, self._required
 
         # Their patterns have no negation either, so list the values that are not excluded.

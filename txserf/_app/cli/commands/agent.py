@@ -134,7 +134,8 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
         if not item:
             raise click.UsageError("tags delete needs TAG")
         check_one_agent(context)
-        await _refuse_selectors(context, item)
+        if len(item) > 1:  # a selector alone deletes nothing
+            await _refuse_selectors(context, item)
         await context.serf.set_tags(delete=item)
 
     node = await context.serf.me()
