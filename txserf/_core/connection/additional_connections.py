@@ -33,7 +33,7 @@ class AdditionalConnections:
         if may_be_host_name:  # a name may resolve to several agents
             peer = shared.transport.getPeer()
             if isinstance(peer, (IPv4Address, IPv6Address)):
-                host = attrs.evolve(host, address=peer.host)
+                host = attrs.evolve(host, address=peer.host)  # type: ignore[misc]  # as in hosts.py
         return self.open_to(host)
 
     def open_to(self, host: Host) -> Deferred[SerfProtocol]:

@@ -125,17 +125,19 @@ def make_endpoint(host: Host, reactor: IReactorTime, timeout: float) -> IStreamC
 
     from txserf._core.connection.hostname_endpoint import LenientHostnameEndpoint
 
-    if host.tls is not None:
-        plain = make_endpoint(attrs.evolve(host, tls=None), reactor, timeout)
-        # Without a clock, TLS would wait for the global reactor, which may not be running.
-        return wrapClientTLS(host.tls, plain, clock=reactor)
     if host.endpoint is not None:
-        return host.endpoint
-    if needs_lookup(host):
-        return LenientHostnameEndpoint(reactor, host.address, host.port, timeout)
-    if ":" in host.address:
-        return TCP6ClientEndpoint(reactor, host.address, host.port, timeout)
-    return TCP4ClientEndpoint(reactor, host.address, host.port, timeout)
+        endpoint = host.endpoint
+    elif needs_lookup(host):
+        endpoint = LenientHostnameEndpoint(reactor, host.address, host.port, timeout)
+    elif ":" in host.address:
+        endpoint = TCP6ClientEndpoint(reactor, host.address, host.port, timeout)
+    else:
+        endpoint = TCP4ClientEndpoint(reactor, host.address, host.port, timeout)
+
+    if host.tls is None:
+        return endpoint
+    # Without a clock, TLS would wait for the global reactor, which may not be running.
+    return wrapClientTLS(host.tls, endpoint, clock=reactor)
 
 
 def needs_lookup(host: Host) -> bool:
@@ -325,7 +327,7 @@ def parse_hosts(
 
 def _with_default_key(host: Host, key: str | None) -> Host:
     if host.auth_key is None:
-        return attrs.evolve(host, auth_key=key)
+        return attrs.evolve(host, auth_key=key)  # type: ignore[misc]  # __init__ has a decorator
     return host
 
 
