@@ -280,6 +280,9 @@ class SerfClientFactory(ReconnectingClientFactory):
             key_advice=self._key_advice,
         )
         protocol._handshake_share = self._policy.time_share
+        # A program's own connector or endpoint may lead to any of the hosts.
+        candidates = [host] if isinstance(self.connector, FailoverConnector) else self.hosts
+        protocol._handshake_needs_tls = any(each.tls is not None for each in candidates)
 
         self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`
         protocol._handshake_result.addCallback(self._handshake_ended, protocol, host)

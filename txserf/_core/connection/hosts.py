@@ -27,6 +27,7 @@ from twisted.internet.interfaces import (
 from twisted.python.reflect import safe_repr
 from zope.interface import implementer
 
+import twisted
 from txserf import constant
 from txserf._core.rpc.codec import as_text
 from txserf._support.reasons import failures_text
@@ -97,6 +98,8 @@ class Host:
             )
         if self.tls is not None and not IOpenSSLClientConnectionCreator.providedBy(self.tls):
             raise InvalidHostURL("tls must be the result of ssl.optionsForClientTLS() of Twisted")
+        if self.tls is not None and (twisted.version.major, twisted.version.minor) < (26, 4):
+            raise InvalidHostURL("tls needs Twisted 26.4; run: pip install -U 'twisted[tls]'")
         if isinstance(self.address, str) and self.address.isdecimal():
             raise InvalidHostURL(f"{self.address!r} is not a host; write a port as HOST:PORT")
         if not isinstance(self.address, str) or not _is_address(self.address):

@@ -17,7 +17,7 @@ from typing import Any
 
 from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IReactorTime, ITCPTransport, ITransport
+from twisted.internet.interfaces import IReactorTime, ISSLTransport, ITCPTransport, ITransport
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.policies import WrappingFactory
 from twisted.python.failure import Failure
@@ -114,6 +114,7 @@ class SerfProtocol(Protocol):
         self._handshake_result: Deferred[SerfError | None] = Deferred()
         self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
         self._handshake_share: float = 1  # the part of ``connect_timeout`` that it gets
+        self._handshake_needs_tls = False  # whether its `Host` has ``tls``
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()
@@ -203,6 +204,10 @@ class SerfProtocol(Protocol):
 
     async def _handshake(self) -> None:
         """Send the handshake and the RPC key together, then wait until both are accepted."""
+        if self._handshake_needs_tls and not ISSLTransport.providedBy(self.transport):
+            message = f"the connection to {self.host} has no TLS; only start() uses Host(tls=)"
+            raise AuthenticationError(message, host=self.host)
+
         timeout = connect_timeout_or_default(self._connect_timeout) * self._handshake_share
         self._socket_timer.start(self._clock, timeout, partial(self._abort_handshake, timeout))
 
