@@ -123,6 +123,15 @@ class SilentAgentTests(DefaultsCase):
         self.failureResultOf(left, ConnectionLost)
         self.assertTrue(self.n2.running)
 
+    def test_leave_as_the_first_call_does_not_stop_the_next_agent(self) -> None:
+        self.n1.pause()
+        client = Client(self.cluster.endpoints(), reactor=self.clock)
+        results = [self.new_serf().leave(), client.leave().request()]
+        self.advance(9.5)
+        for left in results:
+            self.failureResultOf(left, ConnectionLost)
+        self.assertTrue(self.n2.running)
+
     def test_an_idle_stream_continues_and_reports_the_gap(self) -> None:
         received: list[object] = []
         self.new_serf().stream("user", gaps=True).add_callback(received.append)
@@ -219,6 +228,14 @@ class SingleHostTests(DefaultsCase):
         self.n1.resume()
         self.result_within(3, changed)
         self.assertEqual(self.result_within(0.5, serf.me()).tags, {"role": "web"})
+
+    def test_leave_waits_for_the_only_agent(self) -> None:
+        serf = self.connected_serf(self.n1.endpoint())
+        self.n1.pause()
+        left = serf.leave()
+        self.advance(6)
+        self.n1.resume()
+        self.result_within(3.5, left)
 
     def test_a_timeout_names_the_silent_agent_and_ends_its_connection(self) -> None:
         serf = self.connected_serf(self.n1.endpoint())

@@ -65,8 +65,8 @@ _log = Logger(namespace="txserf.connection")
 class _Listener(typing.Protocol):
     """What the factory tells the ``Session`` of a `Serf` or `Client`."""
 
-    def connection_made(self) -> None:
-        """Handle a new connection, after its handshake."""
+    def connection_made(self, previous: Host) -> None:
+        """Handle a new connection. *previous* is the host of the last one, or the first host."""
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
         """Handle the end of a connection."""
@@ -182,7 +182,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._connection: SerfProtocol | None = None  # from its handshake until it is closed
         self._connection_count = 0
         self._failover_count = 0
-        self._last_host: Host  # the host of the latest connection
+        self._last_host = self.hosts[0]  # later, the host of the latest connection
         self._final_error: SerfError | None = None  # why the factory has given up
         self._waiters: Waiters[SerfProtocol] = Waiters()
 
@@ -302,11 +302,11 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._connection_count += 1
         self._connection = protocol
         self._final_error = None
-        self._last_host = host
+        previous, self._last_host = self._last_host, host
 
         _log.info("connected to {host}", host=protocol.host)
         if self._listener is not None:
-            self._listener.connection_made()
+            self._listener.connection_made(previous)
         if protocol.is_open:  # the listener may have closed it
             self._waiters.fire(protocol)
 

@@ -266,9 +266,13 @@ class Session:
 
     # Called by the factory
 
-    def connection_made(self) -> None:
-        """Send the waiting exchanges on the new connection."""
+    def connection_made(self, previous: Host) -> None:
+        """Send the waiting exchanges on the new connection, but no ``leave`` to another agent."""
         self._report_connection()
+        if self.factory._last_host.label != previous.label:
+            message = f"leave: {previous.label} is unreachable, and no other agent was stopped"
+            leaves = [each for each in self._waiting if each.command is commands.LEAVE]
+            self.fail(leaves, ConnectionLost(message, host=previous.label))
         self._send_waiting()
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
@@ -301,7 +305,7 @@ class Session:
             return False  # the agent would send the same invalid reply again
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
-        if exchange.command is commands.LEAVE:
+        if exchange.command is commands.LEAVE and len(self.factory.hosts) > 1:
             return False  # it would stop the next agent, which is healthy
         may_have_effect = exchange.connection is not None and exchange.command.mutates
         return not may_have_effect

@@ -380,7 +380,7 @@ class Serf(Service):
         Make the agent leave its cluster and exit.
 
         :returns: a Deferred of None. It fails with `ConnectionLost` if the agent exits before it
-            has answered, for example because another program has sent ``leave``, too.
+            has answered, or if txserf has to switch to another host first.
 
         Wire: ``leave``. The agent answers after a second or more, then closes all connections.
         """
