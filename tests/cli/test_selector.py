@@ -29,6 +29,10 @@ class SelectorTests(CliCase):
         self.run_command("query", "restart", *words, within=2)
         return sorted(self.restarted)
 
+    def assert_refused(self, *words: str) -> None:
+        for word in words:
+            self.assertEqual(self.start("query", "restart", word).exit_code(within=0.5), 2, word)
+
     def test_an_empty_name_tag_or_pattern_is_a_usage_error(self) -> None:
         for command in (["query", "restart"], ["members"], ["wait", "1"], ["nearest"]):
             for words in ([""], ["role=web", ""], ["role="], ["drain!="], ["=web"], ["!=yes"]):
@@ -38,16 +42,36 @@ class SelectorTests(CliCase):
         self.assertEqual(self.restarted, [])
 
     def test_two_conditions_in_one_word_do_not_select_everybody(self) -> None:
-        for word in ("drain!=yes,role=web", "drain!=yes role!=db", "drain!==yes"):
-            self.assertEqual(self.start("query", "restart", word).exit_code(within=0.5), 2, word)
+        self.assert_refused("drain!=yes,role=web", "drain!=yes role!=db", "drain!==yes")
+        self.assert_refused("alive,drain!=yes", "d.* drain!=yes")
 
-    def test_a_list_or_a_shell_wildcard_does_not_select_everybody(self) -> None:
-        for word in ("drain!=yes,true", "drain!=y*", "name!=web-*"):
-            self.assertEqual(self.start("query", "restart", word).exit_code(within=0.5), 2, word)
-        self.assertEqual(self.restarted, [])
+    def test_spaces_as_for_kubectl_do_not_select_everybody(self) -> None:
+        self.assert_refused("drain != yes", "drain !=yes", "drain!= yes", "drain!=yes ")
+
+    def test_a_list_does_not_select_everybody(self) -> None:
+        self.assert_refused("drain!=yes,true", "drain!=(yes, true)", "drain!={yes,true}")
+        self.assert_refused(r"ver!=1\.2,1\.3", "name!=web-[12],db", "name!=web-{1,2}", "name!=db,")
+
+    def test_a_shell_wildcard_does_not_select_everybody(self) -> None:
+        self.assert_refused("drain!=y*", "name!=web-*", "name!=*-1", "name!=web-?", "name!=web-0*")
+
+    def test_a_regular_expression_is_not_mistaken_for_a_list_or_a_wildcard(self) -> None:
+        self.add_member("web-007", role="cache", roles="web,db,mail", scheme="http")
+        self.add_member("other", role="cache", roles="web,dbx")
+        for word in (
+            "roles!=(.*,)?db(,.*)?",
+            "roles!=.*,db,.*",
+            "roles!=web,db,mail|mail,db,web",
+            r"roles!=\w+,\w+,\w+",
+            "name!=web-0*7",
+            "name!=web-[0-9]*",
+            r"name!=web-\d{2,3}",
+            "scheme!=https?",
+        ):
+            self.assertEqual(self.restart("role=cache", word), ["other"], word)
 
     def test_the_negations_of_other_tools_are_refused(self) -> None:
-        for words in ([".*", "!db"], ["not", "db"]):
+        for words in ([".*", "!db"], ["not", "db"], ["!", "db"], ["name", "notin", "db"]):
             self.assertEqual(self.start("query", "restart", *words).exit_code(within=0.5), 2, words)
 
     def test_not_equal_also_excludes_the_exact_text(self) -> None:
@@ -83,6 +107,9 @@ class SelectorTests(CliCase):
         for number in range(12):
             self.add_member(f"{number:0100}", role="web")
         self.assertEqual(len(self.restart("role=web", "drain!=yes")), 15)
+
+        self.add_member("busy", role="web", status="draining")  # an ordinary tag
+        self.assertEqual(len(self.restart("role=web", "status!=draining")), 16)
 
     def test_a_tag_cannot_be_set_to_two_values(self) -> None:
         self.hosts = self.hosts[:1]

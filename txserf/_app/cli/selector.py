@@ -13,12 +13,8 @@ from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf._support.text import did_you_mean, printable, short_list
 
-# What follows != would exclude nobody if it contained one of these, so a query would reach all.
-_MISTAKES = {
-    r"^=|[,\s][\w./-]+!?=": "has two operators; use a word for each tag",
-    r"^[^(\[{\\]*,": "is a list; use a word for each value, or write [,] for a comma",
-    r"(?<!\\)[\w-]\*": "is a regular expression; write .* for any text",
-}
+# Parts of a pattern that are written on purpose: [0-9], \d, {1,2}, and leading zeros as in 0*1.
+_REGEX_SYNTAX = re.compile(r"\[[^]]*\]|\\.|(?<=[^-])\{\d*,\d*\}|0\*(?=[\d\[(\\])")
 
 # After "name!=" or "status!=", the user means the member itself, and not only a tag.
 _ATTRIBUTES = ("name", "status")
@@ -42,8 +38,8 @@ class Selector:
         for word in words:
             if not word:
                 raise click.UsageError("a name is empty; leave it out to select all members")
-            if word == "not" or re.match("![^=]", word):  # as in Salt and Ansible
-                raise click.UsageError(f"{word!r} is no negation; write name!=NAME or TAG!=VALUE")
+            if word in ("not", "notin") or re.match("!(?!=)", word):  # Salt, kubectl and Ansible
+                raise click.UsageError(f"{word!r} excludes nobody; write name!=NAME or TAG!=VALUE")
             if word in list(MemberStatus):
                 statuses.append(word)
             elif "=" not in word:
@@ -149,11 +145,28 @@ def _parse_tag_filter(word: str) -> tuple[str, str, str]:
     if not tag or not pattern:
         raise click.UsageError(f"{word!r} is incomplete; use TAG{operator}PATTERN")
     if operator == "!=":
-        for mistake, explanation in _MISTAKES.items():
-            if re.search(mistake, pattern):
-                raise click.UsageError(f"{word!r} {explanation}")
+        if mistake := _find_mistake(tag, pattern):
+            raise click.UsageError(f"{word!r} {mistake}")
         _compile(pattern)  # so that an error shows what the user has typed
     return tag, operator, pattern
+
+
+def _find_mistake(tag: str, pattern: str) -> str | None:
+    """Say why ``TAG!=PATTERN`` would exclude nobody, so that a query would reach all members."""
+    if re.search("[,*]", tag) or re.search(r"^=|[,\s][\w./-]+!?=", pattern):
+        return "has two conditions or operators; use a word for each"
+    if tag != tag.strip() or pattern != pattern.strip():
+        return "has a space around its tag or value; remove it, or write [ ] for a space"
+
+    plain = _REGEX_SYNTAX.sub(".", pattern).strip("(){}")
+    if re.search(r"[\w/:-]\*|[_-]\d?\?+$", plain):
+        return "has a shell wildcard; write .* for any text, . for a character, [x]* to repeat x"
+
+    # A pattern such as .*,db or (^|.*,)db is not a list, but looks for a value in a tag's list.
+    items = plain.split(",")
+    if len(items) > 1 and not {".*", ".+"} & set(items) and not re.search("[()|]", plain):
+        return "is a list; use a word for each value, or write [,] for a comma"
+    return None
 
 
 def _compile(pattern: str) -> re.Pattern[str]:
