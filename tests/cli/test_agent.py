@@ -94,9 +94,15 @@ class TagsTests(CliCase):
 
     def test_a_selector_does_not_delete_the_tag_of_the_own_node(self) -> None:
         self.run_command("tags", "set", "drain=yes")
-        for word in ("n2", "role=web"):
+        for word in ("n2", "role=web", "n.*"):
             self.assertEqual(self.start("tags", "delete", word, "drain").exit_code(within=2), 2)
         self.assertEqual(self.run_command("tags").lines, ["n1: drain=yes"])
+
+    def test_a_tag_with_the_name_of_a_member_can_be_deleted_twice(self) -> None:
+        for names in (["n2"], ["n2", "drain"]):
+            self.run_command("tags", "set", *(f"{name}=yes" for name in names))
+            for _ in range(2):
+                self.assertEqual(self.run_command("tags", "delete", *names).lines, ["n1: no tags"])
 
     def test_a_missing_or_malformed_tag_is_a_usage_error(self) -> None:
         for argv in (["set", "role"], ["set", "=x"], ["set"], ["delete"]):

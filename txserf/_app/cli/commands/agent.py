@@ -134,8 +134,7 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
         if not item:
             raise click.UsageError("tags delete needs TAG")
         check_one_agent(context)
-        if len(item) > 1:  # a selector alone deletes nothing
-            await _refuse_selectors(context, item)
+        await _refuse_selectors(context, item)
         await context.serf.set_tags(delete=item)
 
     node = await context.serf.me()
@@ -147,9 +146,13 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
 async def _refuse_selectors(context: CommandContext, items: tuple[str, ...]) -> None:
     """Refuse ``tags delete web-1 drain``, which would change the agent's own node."""
     node = await context.serf.me()
+    absent = [item for item in items if item not in node.tags]
+    if len(absent) in (0, len(items)):
+        return  # all words are tags, or nothing would be deleted, as when a script runs again
+
     names = {member.name for member in await context.serf.members()} - {node.name}
-    for item in items:
-        if item not in node.tags and ("=" in item or item in names):
+    for item in absent:
+        if "=" in item or "*" in item or item in names:
             raise click.UsageError(
                 f"{item!r} is not a tag of {printable(node.name)}; "
                 "name only tags, and choose another node with --agent"
