@@ -205,5 +205,6 @@ def _check_delays(settle: float, at_most: float | None) -> tuple[float, float]:
 def _check_mode(mode: object) -> None:
     if mode is None:
         return
-    if type(mode) is not int or not 0 <= mode <= 0o777:  # 644 would be 0o1204
-        raise InvalidRequest(f"Template: mode must be an int from 0 to 0o777, not {mode!r}")
+    # A decimal mode such as 644 has the sticky bit, which means nothing for a file.
+    if type(mode) is not int or not 0 <= mode <= 0o7777 or mode & 0o1000:
+        raise InvalidRequest(f"Template: mode must be an octal int such as 0o644, not {mode!r}")
