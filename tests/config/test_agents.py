@@ -88,6 +88,10 @@ class EndpointTests(SynchronousTestCase):
                 self.assertIn(f"--agent: {redacted} is not a client endpoint: ", message)
                 self.assertNotIn("s3cret", message)
 
+    def test_an_unset_variable_as_the_host_does_not_mean_this_machine(self) -> None:
+        for text in (":7373", "tcp::7373", "tcp:port=7373:host="):
+            self.assertIn("no host before its port", self.error_message(text), text)
+
     def test_a_missing_certificate_is_named(self) -> None:
         message = self.error_message("tls:db1:7373:certificate=/no/such.pem")
         self.assertIn("No such file or directory: /no/such.pem", message)

@@ -126,6 +126,8 @@ def _parse_endpoint(text: str) -> IStreamClientEndpoint:
         # Twisted wraps the error of an unreadable directory.
         cause = getattr(error, "originalException", error)
     else:
+        if re.fullmatch(r"\w+::\d+", Host(endpoint=endpoint).label):  # it would be this machine
+            raise ConfigError("--agent: an endpoint has no host before its port")
         return endpoint
 
     name, _, _ = text.partition(":")
