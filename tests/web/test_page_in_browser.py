@@ -450,6 +450,20 @@ async def test_a_query_reaches_only_what_the_search_has_found(
 
 
 @in_reactor
+async def test_no_query_is_sent_while_the_list_shows_only_failed_members(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    page = await serve().open()
+    cluster.fail("n3")
+    await wait_for_status(page, "n3", "failed")
+
+    await page.click("#statuses [data-status=failed]")
+    await page.click("#send-query")
+    await page.wait_for_text("#action-description", "Recipients: 0 live members")
+    assert await page.evaluate("document.querySelector('#action-submit').disabled")
+
+
+@in_reactor
 async def test_a_reported_failure_is_shown_as_one(serve: Serve, cluster: EmbeddedCluster) -> None:
     cluster.agents["n2"].handle_query("deploy", lambda query: "txserf-error: <i>disk</i> full")
     for name in ("n1", "n3"):

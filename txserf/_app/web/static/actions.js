@@ -2,7 +2,7 @@
 
 import { byId, createButton, setText } from "./dom.js";
 import * as format from "./format.js";
-import { matchesTagsAndSearch } from "./model.js";
+import { matchesFilter } from "./model.js";
 
 export class Actions {
   #cluster;
@@ -53,7 +53,7 @@ export class Actions {
     setText(byId("action-description"), action.description);
     setText(byId("action-status"), "");
     setText(this.#submitButton, action.submitLabel);
-    this.#submitButton.disabled = false;
+    this.#submitButton.disabled = action.fields.nodes?.length === 0;
 
     const inputs = this.#form.elements;
     toggleInput(inputs.name, hasPayload(action));
@@ -127,9 +127,10 @@ function eventAction() {
   };
 }
 
-function filterQueryAction(members, { tags, search }) {
+function filterQueryAction(members, filter) {
+  const { tags, search } = filter;
   const alive = members.filter(({ status }) => status === "alive");
-  const matching = alive.filter((member) => matchesTagsAndSearch(member, { tags, search }));
+  const matching = alive.filter((member) => matchesFilter(member, filter));
   const labels = Object.entries(tags).map(([tag, value]) => `${tag}=${value}`);
   let recipients = format.count(matching.length, "live member");
   if (labels.length > 0) {
@@ -140,7 +141,9 @@ function filterQueryAction(members, { tags, search }) {
   const fields = { tags: Object.fromEntries(patterns), expect: "all" };
   if (search !== "") {
     recipients += `, found by the search for “${search}”`;
-    fields.nodes = matching.map(({ name }) => name); // Serf cannot search
+  }
+  if (search !== "" || matching.length === 0) {
+    fields.nodes = matching.map(({ name }) => name); // Serf cannot filter by a search or a status
   }
   return {
     title: "Send a query",
