@@ -34,7 +34,7 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
         raise click.UsageError("keys list takes no KEY")
     if key == "-":
         key = sys.stdin.readline().strip()
-    if action != "list" and not key:  # agents report success if they remove an empty one
+    if action != "list" and not key:
         raise click.UsageError(f"keys {action} needs KEY")
 
     try:
