@@ -204,6 +204,33 @@ def test_ctrl_c_ends_a_waiting_command_quietly(
         assert (process.returncode, errors) == (-signal.SIGINT, "")
 
 
+@pytest.mark.parametrize(
+    "moment",
+    [
+        "reactor.addSystemEventTrigger('during', 'shutdown', ctrl_c)",
+        "atexit.register(ctrl_c)",
+        "sys.stdin = Mock(**{'buffer.read': lambda: ctrl_c() or threading.Event().wait()})",
+    ],
+    ids=["after the command", "at the exit", "while it reads its input"],
+)
+def test_ctrl_c_ends_a_script_at_any_moment(shared_cluster: list[Agent], moment: str) -> None:
+    program = [
+        "import atexit, signal, sys, threading",
+        "from unittest.mock import Mock",
+        "from twisted.internet import reactor",
+        "ctrl_c = lambda: signal.raise_signal(signal.SIGINT)",
+        moment,
+        TXSERF,
+    ]
+    result = subprocess.run(
+        [sys.executable, "-c", "\n".join(program), "event", "interrupted", "-"],
+        env=environment({"SERF_RPC_ADDR": shared_cluster[0].rpc}),
+        input=b"",
+        capture_output=True,
+    )
+    assert (result.returncode, result.stderr) == (-signal.SIGINT, b"")
+
+
 def test_ctrl_c_during_imports_prints_no_traceback(tmp_path: Path) -> None:
     (tmp_path / "click.py").write_text("import os, signal; os.kill(os.getpid(), signal.SIGINT)")
     loading = txserf(

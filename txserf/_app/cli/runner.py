@@ -31,7 +31,7 @@ from txserf._support.reactors import IReactor, reactor_or_global, use_steady_clo
 
 _log = Logger(namespace="txserf.cli")
 
-# Seconds that the reactor has to react to a signal. It is blocked while it reads standard input.
+# Seconds until a signal is repeated if the reactor is blocked, as while it reads standard input.
 _WATCHDOG_TIMEOUT = 1.0
 
 # Seconds in which another signal is ignored. Programs such as timeout(1) send it twice.
@@ -114,15 +114,18 @@ class _Runner:
                 if self._signal_exit_code is not None:
                     return self._signal_exit_code
 
+        # Ctrl-C has to end the user's script even if it comes too late to cancel the command.
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        has_crashed = isinstance(self._result, Failure) and not self._result.check(CancelledError)
+        if self._signal_exit_code is not None and not has_crashed:
+            return self._signal_exit_code
         if self._output_error is not None:
             raise OutputError(*self._output_error.args)
+        if isinstance(self._result, Failure):
+            self._result.raiseException()
         if self._result == 0 and not self.stdout.is_complete:
             return 1  # the writer has reported how many lines are missing
-        if not isinstance(self._result, Failure):
-            return self._result
-        if self._signal_exit_code is not None and self._result.check(CancelledError):
-            return self._signal_exit_code
-        self._result.raiseException()
+        return self._result
 
     def _start(self, coroutine: Coroutine[Any, Any, int]) -> None:
         self._task = Deferred.fromCoroutine(coroutine)
@@ -151,7 +154,7 @@ class _Runner:
         self._signal_received_at = self._reactor.seconds()
         self._signal_exit_code = exit_code
 
-        watchdog = threading.Timer(_WATCHDOG_TIMEOUT, os._exit, [exit_code])
+        watchdog = threading.Timer(_WATCHDOG_TIMEOUT, os.kill, [os.getpid(), number])
         watchdog.daemon = True
         watchdog.start()
 
