@@ -31,8 +31,6 @@ def choose_reactor(loop: asyncio.AbstractEventLoop) -> object:
 class LoopReactor(AsyncioSelectorReactor):
     """A reactor without descriptors and threads of its own, so that nobody has to stop it."""
 
-    is_ours = True
-
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         self.threadpool = _ExecutorThreadPool(loop)

@@ -74,9 +74,13 @@ def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> IReactor:
 
 
 def is_asyncio_program() -> bool:
-    """Return whether we run on an event loop, and the program has not chosen a reactor for it."""
+    """Return whether an event loop is running, and txserf has created the reactor for it."""
     loop = _running_loop()
-    return loop is not None and getattr(_loop_reactors.get(loop), "is_ours", False)
+    if loop is None or loop not in _loop_reactors:
+        return False
+    from txserf._support.asyncio_reactor import LoopReactor
+
+    return isinstance(_loop_reactors[loop], LoopReactor)
 
 
 def _running_loop() -> asyncio.AbstractEventLoop | None:

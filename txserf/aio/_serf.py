@@ -12,7 +12,7 @@ from typing_extensions import Self
 
 from txserf._cluster.handlers import service as router_service
 from txserf._cluster.handlers.router import Router, attach, routes_of
-from txserf._core.connection.hosts import Host, Hosts, reactor_of
+from txserf._core.connection.hosts import Host, Hosts, is_on_other_reactor
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, MemberEvent, UserEvent
 from txserf._core.serf import advertise, serf
@@ -124,7 +124,7 @@ class Serf(Wrapper[serf.Serf]):
                 )
             reactor = reactor_for_loop(loop)
             for host in self._twisted.hosts:
-                if reactor_of(host) not in (None, reactor):  # it would never connect
+                if is_on_other_reactor(host, reactor):  # it would never connect
                     raise InvalidHostURL(
                         f"{host.label} is on another reactor; for TLS, use Host(tls=)"
                     )

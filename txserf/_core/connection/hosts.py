@@ -152,12 +152,11 @@ def needs_lookup(host: Host) -> bool:
     return isinstance(address, str) and not (isIPAddress(address) or isIPv6Address(address))
 
 
-def reactor_of(host: Host) -> object:
-    """Return the reactor of a host that is one of Twisted's endpoints, else None."""
+def is_on_other_reactor(host: Host, reactor: object) -> bool:
+    """Return whether a host is one of Twisted's endpoints, and was made for another reactor."""
     endpoint = getattr(host.endpoint, "_wrappedEndpoint", host.endpoint)
-    if type(endpoint).__name__ in _ENDPOINT_FORMATS:
-        return getattr(endpoint, "_reactor", None)
-    return None
+    is_from_twisted = type(endpoint).__name__ in _ENDPOINT_FORMATS
+    return is_from_twisted and getattr(endpoint, "_reactor", reactor) is not reactor
 
 
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
