@@ -227,6 +227,7 @@ def test_ctrl_c_ends_a_script_at_any_moment(shared_cluster: list[Agent], moment:
         env=environment({"SERF_RPC_ADDR": shared_cluster[0].rpc}),
         input=b"",
         capture_output=True,
+        timeout=HANG_TIMEOUT,
     )
     assert (result.returncode, result.stderr) == (-signal.SIGINT, b"")
 

@@ -128,12 +128,12 @@ class _Runner:
         return self._result
 
     def _start(self, coroutine: Coroutine[Any, Any, int]) -> None:
-        self._task = Deferred.fromCoroutine(coroutine)
         signal.signal(signal.SIGINT, self._signal_received)
         signal.signal(signal.SIGTERM, self._signal_received)
         # A closed terminal must not leave advertised tags behind. Under nohup, it changes nothing.
         if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
             signal.signal(signal.SIGHUP, self._signal_received)
+        self._task = Deferred.fromCoroutine(coroutine)  # this may block on standard input
         self._task.addBoth(self._stop)
 
     def _write_message(self, text: str) -> None:
@@ -159,7 +159,7 @@ class _Runner:
         watchdog.start()
 
         self._reactor.callFromThread(watchdog.cancel)
-        self._reactor.callFromThread(self._task.cancel)
+        self._reactor.callFromThread(lambda: self._task.cancel())
 
     def _stop(self, result: int | Failure) -> None:
         self._result = result
