@@ -454,6 +454,18 @@ print(serf.state.name, "twisted.internet.reactor" in sys.modules)
     assert run_program(program) == ("CLOSED False\n", "")
 
 
+def test_a_filter_of_logging_that_raises_does_not_break_the_connection() -> None:
+    output, log = run_program(f"""{CALL}
+import logging
+logging.basicConfig(level=logging.INFO)
+logging.getLogger("txserf.connection").addFilter(lambda record: 1 / 0)
+asyncio.run(call())
+""")
+    assert output == ""
+    assert "--- Logging error ---" in log
+    assert "RequestTimeout" not in log
+
+
 def test_an_open_serf_is_refused_on_another_loop() -> None:
     _, log = run_program("""
 serf = txserf.aio.Serf(txserf.embedded.EmbeddedCluster().endpoints())

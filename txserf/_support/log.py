@@ -58,16 +58,18 @@ def make_record(event: logger.LogEvent) -> logging.LogRecord | None:
     return record
 
 
-@provider(logger.ILogObserver)
-def _write_to_logging(event: logger.LogEvent) -> None:
-    record = make_record(event)
-    if record is None:
-        return
-
+def write_record(record: logging.LogRecord) -> None:
+    """Pass a record to its logger. An error in a program's filter only goes to standard error."""
     try:
         logging.getLogger(record.name).handle(record)
-    except Exception:  # a program's filter must not break the connection
+    except Exception:
         logging.Handler().handleError(record)
+
+
+@provider(logger.ILogObserver)
+def _write_to_logging(event: logger.LogEvent) -> None:
+    if record := make_record(event):
+        write_record(record)
 
 
 def _escape(value: object) -> object:

@@ -9,7 +9,7 @@ import threading
 from twisted.logger import ILogObserver, LogEvent
 from zope.interface import implementer
 
-from txserf._support.log import make_record
+from txserf._support.log import make_record, write_record
 
 # Seconds for which the reactor waits until a record is written.
 _WRITE_TIMEOUT = 0.1
@@ -42,8 +42,5 @@ class LoggingObserver:
     def _write_records(self) -> None:
         while True:
             record, written = self._records.get()
-            try:
-                logging.getLogger(record.name).handle(record)
-            except Exception:
-                logging.Handler().handleError(record)
+            write_record(record)
             written.set()
