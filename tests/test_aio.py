@@ -187,6 +187,17 @@ async def a_view_knows_the_members_and_reports_changes(
 
 
 @scenario
+async def templates_and_discovery_ask_for_the_twisted_view(
+    serf: Serf, cluster: EmbeddedCluster
+) -> None:
+    view = ClusterView(serf)
+    with pytest.raises(txserf.InvalidRequest, match=r"^Template: .*view\.twisted"):
+        txserf.Template(view, "hosts.j2", "hosts")  # type: ignore[arg-type]  # a likely mistake
+    with pytest.raises(txserf.InvalidRequest, match=r"^ServiceEndpoint: .*view\.twisted"):
+        txserf.ServiceEndpoint(view, port=80)  # type: ignore[arg-type]  # a likely mistake
+
+
+@scenario
 async def an_async_callback_may_await_asyncio_and_deferreds(
     serf: Serf, cluster: EmbeddedCluster
 ) -> None:

@@ -34,6 +34,12 @@ def test_calls_return_values_and_raise_errors(blocking_serf: Serf) -> None:
         blocking_serf.members()
 
 
+def test_a_template_says_that_it_cannot_use_a_blocking_view(blocking_serf: Serf) -> None:
+    view = ClusterView(blocking_serf)
+    with pytest.raises(txserf.InvalidRequest, match=r"txserf\.blocking is not supported"):
+        txserf.Template(view, "hosts.j2", "hosts")  # type: ignore[arg-type]  # a likely mistake
+
+
 def test_threads_get_the_answers_to_their_own_queries(
     blocking_serf: Serf, blocking_cluster: EmbeddedCluster
 ) -> None:

@@ -15,7 +15,7 @@ from zope.interface import implementer
 
 from txserf import constant
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
-from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.membership.view import ClusterView, check_view
 from txserf._core.connection.hosts import Host, make_endpoint, port_number
 from txserf._core.rpc.model import Member
 from txserf._support.log import Logger
@@ -76,10 +76,7 @@ class ServiceEndpoint:
         tags: Mapping[str, TagMatch] = {},
         **more_tags: TagMatch,
     ) -> None:
-        if not isinstance(view, ClusterView):
-            raise InvalidRequest(
-                f"ServiceEndpoint: view must be a txserf.ClusterView, not {type(view)}"
-            )
+        check_view(view, "ServiceEndpoint")
         _check_port(port, port_tag)
         if policy not in _POLICIES:
             raise InvalidRequest(

@@ -497,6 +497,13 @@ class ClusterView(Service):
             return False
 
 
+def check_view(view: object, caller: str) -> None:
+    """Raise `InvalidRequest` for anything but a view of the Twisted API."""
+    if not isinstance(view, ClusterView):
+        advice = "with txserf.aio, pass view.twisted; txserf.blocking is not supported"
+        raise InvalidRequest(f"{caller}: view must be a txserf.ClusterView; {advice}")
+
+
 def trust_of(view: ClusterView) -> Trust:
     """Return how far the members of a view can be trusted now."""
     if not view._ready:

@@ -8,7 +8,7 @@ from pathlib import Path
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 
-from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.membership.view import ClusterView, check_view
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import TemplateRenderer
 from txserf._cluster.templates.runner import TemplateRunner
@@ -80,8 +80,7 @@ class Template(Service):
         at_most: float | None = _DEFAULT_AT_MOST,
         mode: int | None = None,
     ) -> None:
-        if not isinstance(view, ClusterView):
-            raise InvalidRequest(f"Template: view must be a txserf.ClusterView, not {type(view)}")
+        check_view(view, "Template")
         source = _absolute_path(source, "source")
         destination = _absolute_path(destination, "destination")
         _check_files(source, destination)
