@@ -113,8 +113,9 @@ class ClientStringTests(EndpointCase):
     def test_an_invalid_description_is_rejected(self) -> None:
         for description, expected in [
             ("serf:web:port=80", "such as role=web, not 'web'"),
-            ("serf:role=web", "either port or port_tag"),
-            ("serf:port=80:portTag=http", "either port or port_tag"),
+            ("serf:role=web", "either port= or portTag="),
+            ("serf:role=web:port_tag=http", "either port= or portTag="),
+            ("serf:port=80:portTag=http", "either port= or portTag="),
             ("serf:port=http", "from 1 to 65535, not 'http'"),
             ("serf:port=99999", "from 1 to 65535, not '99999'"),
             ("serf:port=80:policy=fastest", "policy"),

@@ -50,6 +50,8 @@ def endpoint_from_string(
         raise InvalidRequest(
             f"serf: write each part as NAME=VALUE, such as role=web, not {unnamed[0]!r}"
         )
+    if (port is None) == (portTag is None):
+        raise InvalidRequest("serf: give either port= or portTag=")
 
     # An invalid port is passed on as it is, so that the endpoint's error can show it.
     number: Any = port
