@@ -15,8 +15,9 @@ from urllib.request import urlopen
 
 import pytest
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
+from twisted.internet.endpoints import SSL4ServerEndpoint, TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol, connectionDone
+from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
@@ -27,6 +28,7 @@ from tests.real.helpers import Waitable
 from tests.real.service_process import ROOT
 from txserf import Serf
 from txserf._app.web.app import WebApp
+from txserf._app.web.service import WebService
 
 
 class WebServer:
@@ -211,3 +213,12 @@ async def test_the_documented_nginx_configuration_works(
     finally:
         nginx.terminate()
         nginx.wait()
+
+
+@in_reactor
+async def test_the_address_of_a_port_with_tls_begins_with_https() -> None:
+    endpoint = SSL4ServerEndpoint(reactor, 0, CertificateOptions(), interface="127.0.0.1")
+    service = WebService(endpoint, WebApp(Serf()).site, print)
+    service.startService()
+    await service.stopService()
+    assert str(service.address).startswith("https://127.0.0.1:")

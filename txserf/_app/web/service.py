@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
-from twisted.internet.endpoints import serverFromString
+from twisted.internet.endpoints import SSL4ServerEndpoint, serverFromString
 from twisted.internet.interfaces import IListeningPort, IStreamServerEndpoint
 from twisted.python.failure import Failure
 
@@ -82,7 +82,8 @@ class WebService(Service):
     def _listen_succeeded(self, port: IListeningPort) -> IListeningPort:
         host: Any = port.getHost()
         if hasattr(host, "port"):
-            self.address = f"http://{address_label(host.host, host.port)}/"
+            scheme = "https" if isinstance(self._endpoint, SSL4ServerEndpoint) else "http"
+            self.address = f"{scheme}://{address_label(host.host, host.port)}/"
         else:
             self.address = str(host)
         _log.info("serving the cluster on {address}", address=self.address)
