@@ -276,7 +276,8 @@ class EmbeddedCluster:
         streams and views know who has joined, left or failed. In a partition, it continues until
         the small side has failed its last peer.
 
-        A view or router with a longer *resync* notices a change only at its next poll.
+        A failover after `EmbeddedAgent.pause` needs two calls. A view or router with a longer
+        *resync* notices a change only at its next poll.
 
         :param clock: the reactor of the cluster and of the program that you test.
         """
