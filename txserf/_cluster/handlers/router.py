@@ -205,7 +205,7 @@ class Router(Generic[T]):
             ``user:deploy,member-failed=./deploy.sh``. The script is a shell command. It runs once
             for each element of the filter that matches.
         :param rpc_auth: whether the script receives the RPC key in ``$SERF_RPC_AUTH``. The
-            agent's address is always in ``$SERF_RPC_ADDR``.
+            agent's address is in ``$SERF_RPC_ADDR``, unless it needs TLS or another endpoint.
         :raises InvalidRequest: if the filter contains an unknown event type, or the script is
             missing.
         """
