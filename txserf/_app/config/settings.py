@@ -134,9 +134,9 @@ SETTINGS = (
     Setting(
         "agent",
         _HOSTS,
-        "Connect to the first of these agents that answers: HOST:PORT or "
-        "serf://HOST:PORT?AuthKey=KEY, separated by commas. The default is $SERF_RPC_ADDR or "
-        "127.0.0.1:7373.",
+        "Connect to the first of these agents that answers: HOST:PORT, "
+        "serf://HOST:PORT?AuthKey=KEY or tls:HOST:PORT:trustRoots=FOLDER, separated by commas. "
+        "The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",
         short="a",
     ),
     Setting(

@@ -57,7 +57,7 @@ class Template(Service):
         with that file's name. If the command fails, or takes longer than
         ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a
         minute.
-    :param reload: a shell command that runs at the start and whenever the file was written. It has
+    :param reload: a shell command that runs when the service starts and after every write. It has
         the same time limit. If it fails, it runs again after a minute.
     :param settle: wait for this many seconds without a change, and then render the file. Raise it
         if a reload is expensive. With 0, the changes of one poll are still rendered together.

@@ -64,8 +64,8 @@ def run(**values: Any) -> int:
 @click.command(cls=_ServiceCommand, epilog=format_examples(_DEMO_EXAMPLES))
 def demo(**values: Any) -> int:
     """
-    Run a small simulated cluster with a web page. You do not need Serf, and all options of run work
-    too.
+    Run a small simulated cluster with a web page. You do not need Serf. Most options of run work
+    too, but the settings embedded and http in a configuration file are ignored.
     """
     return _run_service(values)
 
