@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -58,7 +59,17 @@ async def test_an_http_server_is_recognized() -> None:
     finally:
         await port.stopListening()
 
-    message = message.replace(host, "127.0.0.1:8500")
+    assert message == f"cannot connect to {host}: the server speaks HTTP; it is not a Serf agent"
+
+
+@in_reactor
+async def test_a_silent_server_gives_the_documented_error() -> None:
+    """Consul's HTTP port also accepts the connection, and then says nothing."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        host = f"127.0.0.1:{server.getsockname()[1]}"
+        error = await fails(Client(host, connect_timeout=1.0).members().request(), ConnectError)
+
+    message = str(error).replace(host, "127.0.0.1:8500").replace("1.0 s", "5.0 s")
     assert message == MESSAGES["Another program, such as Consul, uses this port."]
 
 
