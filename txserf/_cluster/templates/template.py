@@ -8,7 +8,7 @@ from pathlib import Path
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 
-from txserf._cluster.membership.view import ClusterView
+from txserf._cluster.membership.view import ClusterView, check_view
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import TemplateRenderer
 from txserf._cluster.templates.runner import TemplateRunner
@@ -57,7 +57,7 @@ class Template(Service):
         with that file's name. If the command fails, or takes longer than
         ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a
         minute.
-    :param reload: a shell command that runs at the start and whenever the file was written. It has
+    :param reload: a shell command that runs when the service starts and after every write. It has
         the same time limit. If it fails, it runs again after a minute.
     :param settle: wait for this many seconds without a change, and then render the file. Raise it
         if a reload is expensive. With 0, the changes of one poll are still rendered together.
@@ -80,8 +80,7 @@ class Template(Service):
         at_most: float | None = _DEFAULT_AT_MOST,
         mode: int | None = None,
     ) -> None:
-        if not isinstance(view, ClusterView):
-            raise InvalidRequest(f"Template: view must be a txserf.ClusterView, not {type(view)}")
+        check_view(view, "Template")
         source = _absolute_path(source, "source")
         destination = _absolute_path(destination, "destination")
         _check_files(source, destination)
