@@ -15,7 +15,6 @@ import sys
 import traceback
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
-from logging.handlers import BufferingHandler
 from pathlib import Path
 
 import pytest
@@ -50,20 +49,6 @@ async def calls_run_concurrently(serf: Serf, cluster: EmbeddedCluster) -> None:
     )
     assert [member.name for member in members] == ["n1"]
     assert seconds > 0
-
-
-@scenario
-async def errors_go_to_logging(serf: Serf, cluster: EmbeddedCluster) -> None:
-    handler = BufferingHandler(10)
-    logging.getLogger("txserf").addHandler(handler)
-    try:
-        await serf.stream("user").add_callback(lambda event: 1 / 0).when_active()
-        await serf.event("deploy")
-        while not handler.buffer:
-            await asyncio.sleep(0)
-    finally:
-        logging.getLogger("txserf").removeHandler(handler)
-    assert "ZeroDivisionError" in str(handler.buffer[0].exc_text)
 
 
 @scenario

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
 
 import attrs
@@ -19,7 +19,7 @@ import click
 import pytest
 
 import txserf
-from tests.agents import PRELUDE, Agent, cluster, holds_in_time
+from tests.agents import PRELUDE, Agent, cluster, free_ports, holds_in_time
 from tests.apps.program import Program, run_program
 from txserf import constant, embedded
 from txserf._app.cli.main import PROGRAM
@@ -423,12 +423,35 @@ def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.subprocess
-def test_the_service_of_the_first_steps_passes_its_test(tmp_path: Path) -> None:
-    page = [block for block in blocks() if block.location.startswith("docs/start.rst:")]
-    for name, keyword in (("ops.py", "@router"), ("test_ops.py", "TestCase")):
-        (source,) = [block.code for block in page if keyword in block.code]
-        (tmp_path / name).write_text(source)
-    output = run_command(
-        [sys.executable, "-m", "twisted.trial", "test_ops"], tmp_path, environment()
-    )
-    assert "PASSED (successes=1)" in output
+def test_the_quickstart_works_from_its_first_block_to_its_last(tmp_path: Path) -> None:
+    port = free_ports(30)[0]
+    page = [block.code for block in blocks() if block.location.startswith("docs/start.rst:")]
+    page = [code.replace("7373", str(port)).replace("7374", str(port + 1)) for code in page]
+    start_demo, look, first, ops, start_service, ask, test_ops = page
+    default_agent = f"export SERF_RPC_ADDR=127.0.0.1:{port}\n"
+
+    def run(script: str) -> str:
+        return run_command(["bash", "-ec", default_agent + script], tmp_path, environment())
+
+    def start(command: str, log: str) -> AbstractContextManager[Program]:
+        script = f"{default_agent}exec {command}"
+        return run_program("bash", "-c", script, folder=tmp_path, agents=[], log=log)
+
+    with start(start_demo, "demo") as demo:
+        # After the second crash, the members do not change for a while.
+        assert holds_in_time(lambda: demo.output.count(" crashed.") >= 2), demo.output
+        assert re.search(r"answer +web-01 +0\.00", run(look))
+
+        (tmp_path / "first.py").write_text(first)
+        assert re.search(r"web-01 .* alive\n(.*\n)*deploy b'", run("python3 first.py"))
+
+        (tmp_path / "ops.py").write_text(ops)
+        with start(start_service, "service") as service:
+            service.wait_for_output("ready")
+            assert re.search(r"answer +web-01 +\d+\.\d\d", run(ask))
+            service.wait_for_output("deploy b'v3'")
+            assert service.terminate() == 0
+            assert not re.search("#warn|#error", service.output), service.output
+
+        (tmp_path / "test_ops.py").write_text(test_ops)
+        assert "PASSED (successes=1)" in run("python3 -m twisted.trial test_ops")

@@ -21,16 +21,16 @@ ROOT = Path(__file__).parents[2]
 
 
 class ServiceProcess(Waitable, ProcessProtocol):
-    """A ``txserf run`` process, with its output and its log."""
+    """A Python process such as ``txserf run``, with its output and its log."""
 
-    def __init__(self, folder: Path, *options: str) -> None:
+    def __init__(self, folder: Path, *arguments: str) -> None:
         super().__init__()
         self.lines: list[str] = []
         self.log = ""
         self.ended: Deferred[int | None] = Deferred()
         self.has_exited = False
         self._partial_line = ""
-        command = in_folder(folder, [sys.executable, "-m", "txserf", "run", *options])
+        command = in_folder(folder, [sys.executable, *arguments])
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         self.process = reactor.spawnProcess(self, command[0], command, env=environment)
 
@@ -80,7 +80,11 @@ class ServiceLauncher:
         self._started: list[ServiceProcess] = []
 
     def __call__(self, *options: str) -> ServiceProcess:
-        service = ServiceProcess(self._folder, *options)
+        return self.python("-m", "txserf", "run", *options)
+
+    def python(self, *arguments: str) -> ServiceProcess:
+        """Start any other Python program."""
+        service = ServiceProcess(self._folder, *arguments)
         self._started.append(service)
         return service
 

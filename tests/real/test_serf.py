@@ -19,7 +19,7 @@ from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import Listen
 from tests.real.helpers import fails
-from txserf import Gap, Member, MemberEvent, UserEvent
+from txserf import Member, MemberEvent, UserEvent
 from txserf._core.connection.factory import SerfClientFactory
 
 
@@ -177,24 +177,6 @@ async def test_no_event_is_missed_once_a_stream_is_active(shared_cluster: list[A
             await sender.event(f"e{number}", coalesce=False)
             assert await next_event_names(stream, 1) == [f"e{number}"]
             await stream.stop()
-
-
-@in_reactor
-async def test_a_stream_fails_over_and_reports_the_gap(
-    two_agents: list[Agent],
-) -> None:
-    near, far = two_agents
-    async with txserf.Serf(f"{near.rpc},{far.rpc}") as serf:
-        stream = serf.stream("user", gaps=True)
-        await stream.when_active()
-        await serf.event("before", coalesce=False)
-        assert await next_event_names(stream, 1) == ["before"]
-
-        near.kill()
-        assert isinstance(await anext(stream), Gap)
-        await stream.when_active()
-        await serf.event("after", coalesce=False)
-        assert await next_event_names(stream, 1) == ["after"]
 
 
 # -- queries

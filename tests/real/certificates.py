@@ -1,0 +1,49 @@
+"""Certificates, and a TLS proxy in front of a real agent."""
+
+from __future__ import annotations
+
+import datetime
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from twisted.internet.endpoints import SSL4ServerEndpoint
+from twisted.internet.ssl import PrivateCertificate
+
+from tests.in_reactor import reactor
+from tests.real.conftest import Listen
+from tests.real.helpers import Proxy
+
+
+def new_certificate() -> PrivateCertificate:
+    """Make a self-signed certificate for ``localhost``."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
+    now = datetime.datetime.now(datetime.timezone.utc)
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - datetime.timedelta(days=1))
+        .not_valid_after(now + datetime.timedelta(days=1))
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    pem = serialization.Encoding.PEM
+    pkcs8 = serialization.PrivateFormat.PKCS8
+    private_key = key.private_bytes(pem, pkcs8, serialization.NoEncryption())
+    with_key: PrivateCertificate = PrivateCertificate.loadPEM(
+        certificate.public_bytes(pem) + private_key
+    )
+    return with_key
+
+
+def listen_with_tls(
+    listen: Listen, proxy: Proxy, certificate: PrivateCertificate, *clients: PrivateCertificate
+) -> int:
+    """Start a TLS proxy, and return its port. With *clients*, it admits only their certificates."""
+    options = certificate.options(*clients)
+    address = listen(proxy, SSL4ServerEndpoint(reactor, 0, options, interface="127.0.0.1"))
+    return int(address.partition(":")[2])
