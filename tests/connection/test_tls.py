@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from incremental import Version
+from typing import NoReturn
+
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
@@ -14,7 +15,7 @@ from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
 
 @implementer(IOpenSSLClientConnectionCreator)
 class UnusedOptions:
-    def clientConnectionForTLS(self, tlsProtocol: object) -> None:
+    def clientConnectionForTLS(self, tlsProtocol: object) -> NoReturn:
         raise AssertionError("these tests make no TLS connection")
 
 
@@ -63,6 +64,6 @@ class ArgumentTests(SynchronousTestCase):
         self.assertIn("optionsForClientTLS()", str(error))
 
     def test_an_old_twisted_is_named(self) -> None:
-        self.patch(twisted, "version", Version("Twisted", 25, 5, 0))
+        self.patch(twisted, "__version__", "25.5.0")
         error = self.assertRaises(InvalidHostURL, Host, tls=UnusedOptions())
         self.assertIn("needs Twisted 26.4", str(error))

@@ -123,6 +123,14 @@ class SilentAgentTests(DefaultsCase):
         self.failureResultOf(left, ConnectionLost)
         self.assertTrue(self.n2.running)
 
+    def test_leave_fails_without_waiting_for_the_next_agent(self) -> None:
+        serf = self.connected_serf()
+        self.n1.pause()
+        self.n2.pause()
+        left = serf.leave()
+        self.advance(9.5)
+        self.failureResultOf(left, ConnectionLost)
+
     def test_leave_as_the_first_call_does_not_stop_the_next_agent(self) -> None:
         self.n1.pause()
         client = Client(self.cluster.endpoints(), reactor=self.clock)

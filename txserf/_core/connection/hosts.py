@@ -98,7 +98,7 @@ class Host:
             )
         if self.tls is not None and not IOpenSSLClientConnectionCreator.providedBy(self.tls):
             raise InvalidHostURL("tls must be the result of ssl.optionsForClientTLS() of Twisted")
-        if self.tls is not None and (twisted.version.major, twisted.version.minor) < (26, 4):
+        if self.tls is not None and int(twisted.__version__.partition(".")[0]) < 26:
             raise InvalidHostURL("tls needs Twisted 26.4; run: pip install -U 'twisted[tls]'")
         if isinstance(self.address, str) and self.address.isdecimal():
             raise InvalidHostURL(f"{self.address!r} is not a host; write a port as HOST:PORT")
