@@ -184,6 +184,16 @@ class FakeAgentTests(SerfCase):
         self.assertEqual(list(self.view.members), ["n1"])
         self.assertEqual(log.texts, ["oversized members that are left out: 2"])
 
+    def test_a_known_member_is_left_out_for_as_long_as_it_is_oversized(self) -> None:
+        log = Log(self)
+        seen = []
+        for size in (1, 16385, 16385, 1):
+            self.send_members(self.member("n1"), self.member("n2", a="x" * size))
+            seen.append(list(self.view.members))
+            self.clock.advance(1.0)
+        self.assertEqual(seen, [["n1", "n2"], ["n1"], ["n1"], ["n1", "n2"]])
+        self.assertEqual(log.texts, ["oversized members that are left out: 1"])
+
     def test_the_list_of_a_lost_agent_is_discarded(self) -> None:
         self.agent.reply(self.expect_request("members").seq, {"Members": [self.member("n1")]})
         self.reconnect()

@@ -13,6 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.fakes import case
 from tests.serf.large_agent import LargeAgentCase
 from txserf import ClusterView, Host, Router, Serf
+from txserf._core.rpc.decoders import is_oversized
+from txserf._core.serf import watcher
 from txserf._core.serf.serf import parts_of
 from txserf._core.serf.watcher import Subscriber
 from txserf.embedded import EmbeddedCluster
@@ -173,6 +175,14 @@ class LargeClusterTests(LargeAgentCase):
         third = self.start_view(3)
         self.assertIs(first.members["n2"], second.members["n2"])
         self.assertIs(first.members["n2"], third.members["n2"])
+
+    def test_the_size_of_an_unchanged_member_is_not_checked_again(self) -> None:
+        self.start_view(3)
+        check = mock.Mock(wraps=is_oversized)
+        self.patch(watcher, "is_oversized", check)
+        self.statuses["n1"] = "failed"
+        self.assertEqual(self.requests_within(3)["members"], 3)
+        self.assertEqual([call.args[0].name for call in check.call_args_list], ["n1"])
 
     def test_a_view_that_starts_during_a_request_for_stats_gets_the_list(self) -> None:
         parts_of(self.serf).watcher.subscribe(Subscriber(on_stats=lambda stats: None))

@@ -6,7 +6,7 @@ Every function raises `ProtocolError` if the bytes do not have the expected form
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import reduce
 from operator import attrgetter, or_
 from typing import Any
@@ -104,13 +104,9 @@ def _check_size(event: UserEvent | QueryEvent) -> None:
         raise ProtocolError(f"its name and payload have {size} bytes, more than {EVENT_SIZE_LIMIT}")
 
 
-def without_oversized(members: Iterable[Member]) -> list[Member]:
-    """Return the members whose name, address and tags fit into `EVENT_SIZE_LIMIT`."""
-    return [
-        member
-        for member in members
-        if len(codec.pack((member.name, member._addr, member._tags))) <= EVENT_SIZE_LIMIT
-    ]
+def is_oversized(member: Member) -> bool:
+    """Return whether a member's name, address and tags together exceed `EVENT_SIZE_LIMIT`."""
+    return len(codec.pack((member.name, member._addr, member._tags))) > EVENT_SIZE_LIMIT
 
 
 def read_log_line(packed: bytes) -> LogLine:

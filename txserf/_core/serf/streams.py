@@ -15,7 +15,7 @@ from txserf._core.connection.exchange import Connection, Exchange, Reply
 from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
-from txserf._core.rpc.decoders import without_oversized
+from txserf._core.rpc.decoders import is_oversized
 from txserf._core.rpc.model import Gap, MemberEvent, QueryEvent, with_responder
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call
@@ -110,7 +110,7 @@ class Subscription(Exchange):
                 record = with_responder(record, partial(self._respond, self.connection))
             elif type(record) is MemberEvent:
                 # Agents combine the changes of several members, so the others must still arrive.
-                members = tuple(without_oversized(record.members))
+                members = tuple(member for member in record.members if not is_oversized(member))
                 if members != record.members:
                     self._on_unreadable(ProtocolError("a member is oversized"))
                     if not members:
