@@ -109,6 +109,22 @@ class HistoryTests(EventCase):
                 recorder.add_response(Answer("n1", b"x" * size))
         self.assertEqual([record["name"] for record in self.history()["records"]], ["small"])
 
+    def test_the_size_of_a_query_counts_only_once(self) -> None:
+        for name in ("first", "second", "third"):
+            with self.monitor.history.record_query(name, b"x" * (1 << 20)):
+                pass
+        names = [record["name"] for record in self.history()["records"]]
+        self.assertEqual(names, ["first", "second", "third"])
+
+    def test_a_query_that_was_displaced_while_it_ran_displaces_no_newer_one(self) -> None:
+        history = self.monitor.history
+        with history.record_query("slow", b""):
+            for number in range(300):
+                with history.record_query(f"q{number}", b""):
+                    pass
+        names = [record["name"] for record in self.history()["records"]]
+        self.assertEqual(names, [f"q{number}" for number in range(300)])
+
     def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
         for name in ("n1", "n2"):
             self.nodes.agents[name].handle_query("load", lambda query: b"0.31")

@@ -93,7 +93,8 @@ class History:
         self._on_record = on_record
         self._last_id = 0
         self._records: dict[int, Record] = {}  # by id
-        self._sizes: dict[str, dict[int, int]] = {}  # by type and id
+        self._sizes: dict[str, dict[int, int]] = {}  # by type and id, the oldest first
+        self._totals: Counter[str] = Counter()  # the sum of the sizes, by type
         self._samples: deque[Sample] = deque(maxlen=_SAMPLES_PER_DAY)
         self._own_queries: list[tuple[str, bytes]] = []  # their names and payloads
 
@@ -142,7 +143,8 @@ class History:
         finally:
             self._own_queries.remove((name, payload))
             recorder.publish(done=True)
-            self._store(record)  # again, because it has grown
+            if record["id"] in self._records:  # newer queries may have displaced the record
+                self._store(record)  # again, because it has grown
 
     def _next_id(self) -> int:
         """Return the time in milliseconds, or more, so that ids also grow after a restart."""
@@ -153,11 +155,13 @@ class History:
         """Add or update a record, and discard the oldest ones of its type to make room."""
         self._records[record["id"]] = record
         sizes = self._sizes.setdefault(record["type"], {})
-        sizes[record["id"]] = len(json.dumps(record))
-        while len(sizes) > _RECORDS_PER_TYPE or sum(sizes.values()) > SIZE_LIMIT:
-            never_fits = sizes.get(record["id"], 0) > SIZE_LIMIT
-            discarded_id = record["id"] if never_fits else min(sizes)
-            del sizes[discarded_id]
+        size = len(json.dumps(record))
+        # Calling sum() and min() on 300 sizes would add half to the time of an event.
+        self._totals[record["type"]] += size - sizes.get(record["id"], 0)
+        sizes[record["id"]] = size
+        while len(sizes) > _RECORDS_PER_TYPE or self._totals[record["type"]] > SIZE_LIMIT:
+            discarded_id = record["id"] if size > SIZE_LIMIT else next(iter(sizes))
+            self._totals[record["type"]] -= sizes.pop(discarded_id)
             del self._records[discarded_id]
 
     # -- members
