@@ -130,6 +130,11 @@ class LargeClusterTests(LargeAgentCase):
         self.start_view(5000)
         self.assertEqual(self.requests_within(10), {"members": 2, "stats": 10})
 
+    def test_an_oversized_member_does_not_look_like_a_change(self) -> None:
+        self.statuses["x" * 20000] = "alive"
+        self.start_view(5000)
+        self.assertEqual(self.requests_within(10), {"members": 2, "stats": 10})
+
     def test_stats_are_not_read_a_moment_before_the_list(self) -> None:
         self.start_view(1050)
         self.assertEqual(self.requests_within(1.25), {"members": 1, "stats": 1})

@@ -220,6 +220,7 @@ class MemberWatcher:
         snapshot = Snapshot(members, stats, connection, uptime=now - self._first_snapshot_at)
         if self.checker is not None:
             await self.checker.check(snapshot)
+        self._counts = _count(listed)  # the agent also counts oversized members
         return snapshot
 
     def _report_oversized(self, count: int) -> None:
@@ -229,7 +230,6 @@ class MemberWatcher:
 
     def _snapshot_received(self, snapshot: Snapshot, started_at: float) -> None:
         self._snapshot = snapshot
-        self._counts = _count(snapshot.members)
         self._backoff = 0.0
         self._list_is_due = False  # this list also serves those who have asked in the meantime
         self._notify(lambda each: each.on_snapshot and each.on_snapshot(snapshot))
