@@ -8,9 +8,9 @@ from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-import twisted
 from tests.fakes import Agent, Endpoint, Log, Reactor, case
 from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
+from txserf._core.connection import hosts
 
 
 @implementer(IOpenSSLClientConnectionCreator)
@@ -26,8 +26,8 @@ class PlainConnectionTests(SynchronousTestCase):
         self.plain = Host("127.0.0.1", 7373)
         self.secure = Host("127.0.0.1", 7374, tls=UnusedOptions())
 
-    def new_factory(self, *hosts: Host) -> SerfClientFactory:
-        return SerfClientFactory(hosts, auth_key="s3cret", reactor=self.reactor)
+    def new_factory(self, *listed: Host) -> SerfClientFactory:
+        return SerfClientFactory(listed, auth_key="s3cret", reactor=self.reactor)
 
     def assert_refused(self, factory: SerfClientFactory, agent: Agent) -> None:
         connected = factory.when_connected()
@@ -38,9 +38,9 @@ class PlainConnectionTests(SynchronousTestCase):
         self.assertIn("start()", " ".join(self.log.texts))
 
     def test_connect_tcp_ends_before_the_handshake_and_is_not_repeated(self) -> None:
-        for hosts in ([self.secure], [self.plain, self.secure]):
-            with case(hosts):
-                factory = self.new_factory(*hosts)
+        for listed in ([self.secure], [self.plain, self.secure]):
+            with case(listed):
+                factory = self.new_factory(*listed)
                 agent = self.reactor.connectTCP("127.0.0.1", 7374, factory).accept()
                 self.assert_refused(factory, agent)
                 self.assertEqual(self.reactor.getDelayedCalls(), [])
@@ -64,6 +64,6 @@ class ArgumentTests(SynchronousTestCase):
         self.assertIn("optionsForClientTLS()", str(error))
 
     def test_an_old_twisted_is_named(self) -> None:
-        self.patch(twisted, "__version__", "25.5.0")
+        self.patch(hosts, "TWISTED_YEAR", 25)
         error = self.assertRaises(InvalidHostURL, Host, tls=UnusedOptions())
         self.assertIn("needs Twisted 26.4", str(error))

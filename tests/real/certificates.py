@@ -15,12 +15,12 @@ from tests.real.conftest import Listen
 from tests.real.helpers import Proxy
 
 
-def new_certificate() -> PrivateCertificate:
+def new_certificate(*, has_alt_name: bool = True) -> PrivateCertificate:
     """Make a self-signed certificate for ``localhost``."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
     now = datetime.datetime.now(datetime.timezone.utc)
-    certificate = (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -28,9 +28,12 @@ def new_certificate() -> PrivateCertificate:
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - datetime.timedelta(days=1))
         .not_valid_after(now + datetime.timedelta(days=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
-        .sign(key, hashes.SHA256())
     )
+    if has_alt_name:
+        alt_name = x509.SubjectAlternativeName([x509.DNSName("localhost")])
+        builder = builder.add_extension(alt_name, critical=False)
+    certificate = builder.sign(key, hashes.SHA256())
+
     pem = serialization.Encoding.PEM
     pkcs8 = serialization.PrivateFormat.PKCS8
     private_key = key.private_bytes(pem, pkcs8, serialization.NoEncryption())

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from twisted.internet.endpoints import TCP4ClientEndpoint, wrapClientTLS
 from twisted.internet.ssl import Certificate, PrivateCertificate, optionsForClientTLS
 
 import txserf
@@ -37,6 +39,33 @@ async def test_a_factory_with_tls_sends_its_key_only_over_tls(
     reactor.connectSSL("127.0.0.1", port, secure, tls)
     await (await secure.when_connected()).call("members")
     await secure.disconnect()
+
+
+@pytest.mark.parametrize("kind", ["Host", "endpoint"])
+@in_reactor
+async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
+    auth_agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr("twisted.internet._sslverify._log", Mock())  # it logs a failure
+    nameless = new_certificate(has_alt_name=False)
+    proxy = Proxy(auth_agent)
+    received: list[bytes] = []
+    monkeypatch.setattr(proxy, "reader", lambda direction: received.append)
+    port = listen_with_tls(listen, proxy, nameless)
+
+    tls = optionsForClientTLS("agent.example", trustRoot=nameless)
+    host = txserf.Host("127.0.0.1", port, tls=tls)
+    if kind == "endpoint":  # as for --agent tls:...
+        host = txserf.Host(
+            endpoint=wrapClientTLS(tls, TCP4ClientEndpoint(reactor, "127.0.0.1", port))
+        )
+    factory = txserf.SerfClientFactory(host, auth_key=auth_agent.rpc_auth)
+    factory.maxRetries = 0
+    factory.start()
+
+    error = await fails(factory.when_connected(), txserf.ConnectError)
+    assert "subjectAltName" in str(error)
+    assert received == []
 
 
 def trust(folder: Path, certificate: Certificate) -> str:

@@ -16,7 +16,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from txserf._core.connection.hosts import Host, make_endpoint, needs_lookup
+from txserf._core.connection.hosts import TWISTED_YEAR, Host, make_endpoint, needs_lookup
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf._support.log import Logger
@@ -61,9 +61,33 @@ def connect_to(
     """
     try:
         endpoint = make_endpoint(host, reactor_or_global(reactor), math.inf)
-        return endpoint.connect(_Builder(build, on_dial))
+        connected = endpoint.connect(_Builder(build, on_dial))
     except Exception:
         return fail()
+    if host.tls is not None or hasattr(host.endpoint, "_wrappedEndpoint"):
+        connected.addCallback(_require_alt_name)
+    return connected
+
+
+def _require_alt_name(protocol: Any) -> Any:
+    """Refuse a certificate without names, which Twisted 26 accepts as valid for every host."""
+    transport: Any = protocol.transport
+
+    def check(connection: Any, event: int, _: int) -> None:
+        from OpenSSL.SSL import SSL_CB_HANDSHAKE_DONE
+        from service_identity.pyopenssl import extract_patterns
+
+        if event & SSL_CB_HANDSHAKE_DONE:  # the RPC key has not been sent yet
+            try:
+                if not extract_patterns(connection.get_peer_certificate()):
+                    raise ValueError("its certificate has no subjectAltName")
+            except Exception:
+                transport.failVerification(Failure())
+
+    # Older releases check the name in this same callback, so it must not be replaced there.
+    if TWISTED_YEAR >= 26 and hasattr(transport, "failVerification"):
+        transport.getHandle().set_info_callback(check)
+    return protocol
 
 
 class _Builder(Factory):

@@ -34,6 +34,8 @@ from txserf._support.reasons import failures_text
 from txserf._support.tracebacks import hides_arguments
 from txserf.errors import ConnectError, InvalidHostURL, InvalidRequest
 
+TWISTED_YEAR = int(twisted.__version__.partition(".")[0])
+
 # A host name or IPv4 address: labels of 1 to 63 characters, because Python cannot look up others.
 # It is never only digits, because that is a port in the wrong place.
 _NAME = r"(?!\d+(?![\w.-]))[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
@@ -97,8 +99,8 @@ class Host:
                 f"{_redact(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
             )
         if self.tls is not None and not IOpenSSLClientConnectionCreator.providedBy(self.tls):
-            raise InvalidHostURL("tls must be the result of ssl.optionsForClientTLS() of Twisted")
-        if self.tls is not None and int(twisted.__version__.partition(".")[0]) < 26:
+            raise InvalidHostURL("tls must come from twisted.internet.ssl.optionsForClientTLS()")
+        if self.tls is not None and TWISTED_YEAR < 26:
             raise InvalidHostURL("tls needs Twisted 26.4; run: pip install -U 'twisted[tls]'")
         if isinstance(self.address, str) and self.address.isdecimal():
             raise InvalidHostURL(f"{self.address!r} is not a host; write a port as HOST:PORT")
