@@ -232,6 +232,22 @@ def test_ctrl_c_ends_a_script_at_any_moment(shared_cluster: list[Agent], moment:
     assert (result.returncode, result.stderr) == (-signal.SIGINT, b"")
 
 
+@pytest.mark.parametrize("argv", [["query", "half", "--payload", "-"], ["event", "half", "-"]])
+def test_ctrl_c_that_also_ends_the_input_sends_nothing(agent: Agent, argv: list[str]) -> None:
+    program = [
+        "import signal, sys",
+        "from unittest.mock import Mock",
+        "sys.stdin = Mock(**{'buffer.read': lambda: signal.raise_signal(signal.SIGINT) or b'v'})",
+        "from txserf._app.formatting.console import Console",
+        "Console.is_terminal = property(lambda self: True, lambda self, value: None)",
+        TXSERF,
+    ]
+    command = [sys.executable, "-c", "\n".join(program), *argv, "-a", agent.rpc]
+    assert subprocess.run(command, env=environment()).returncode == -signal.SIGINT
+    stats = json.loads(agent.serf("info", "-format=json"))["serf"]
+    assert (stats["event_time"], stats["query_time"]) == ("1", "1")  # Lamport clocks begin at 1
+
+
 def test_ctrl_c_during_imports_prints_no_traceback(tmp_path: Path) -> None:
     (tmp_path / "click.py").write_text("import os, signal; os.kill(os.getpid(), signal.SIGINT)")
     loading = txserf(

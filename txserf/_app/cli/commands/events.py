@@ -29,6 +29,8 @@ async def event(context: CommandContext, name: str, payload: str | None, coalesc
 
     If PAYLOAD is -, it is read from standard input.
     """
+    data = read_payload(payload)  # before connecting, as in the command query
+
     # Other commands select members by tags, so a person could reach all nodes by mistake.
     is_interactive = context.output.console.is_terminal
     if is_interactive and payload and await _is_existing_tag(context.serf, payload):
@@ -37,7 +39,7 @@ async def event(context: CommandContext, name: str, payload: str | None, coalesc
             f"an event reaches all members; to reach only those with this tag, run '{alternative}'"
         )
 
-    await context.serf.event(name, read_payload(payload), coalesce=coalesce)
+    await context.serf.event(name, data, coalesce=coalesce)
     context.output.write_result({"event": name}, f"sent the event {printable(name)}")
 
 

@@ -66,10 +66,11 @@ async def query(
     if context.timeout == 0:
         raise click.UsageError("--timeout must be above 0, because every query has a time limit")
 
-    serf = context.serf
+    # Read before connecting. Ctrl-C also ends the input, and half a payload must not be sent.
+    data = read_payload(payload)
     selector, members, skipped = await _choose_recipients(context, name, select)
     names = [member.name for member in members]
-    send = partial(serf.query, name, read_payload(payload), timeout=context.timeout, expect="all")
+    send = partial(context.serf.query, name, data, timeout=context.timeout, expect="all")
     if batch is None:
         nodes, tags = selector.query_filters(members)
         await _ask_all(context, send(nodes=nodes, tags=tags), names, required)
