@@ -94,7 +94,7 @@ class TagsTests(CliCase):
 
     def test_a_selector_does_not_delete_the_tag_of_the_own_node(self) -> None:
         self.run_command("tags", "set", "drain=yes")
-        for word in ("n2", "role=web", "n.*"):
+        for word in ("n2", "role=web", "n.*", "n2,n3", "10.0.0.12:7373"):
             self.assertEqual(self.start("tags", "delete", word, "drain").exit_code(within=2), 2)
         self.assertEqual(self.run_command("tags").lines, ["n1: drain=yes"])
 

@@ -51,6 +51,7 @@ class SelectorTests(CliCase):
     def test_a_list_does_not_select_everybody(self) -> None:
         self.assert_refused("drain!=yes,true", "drain!=(yes, true)", "drain!={yes,true}")
         self.assert_refused(r"ver!=1\.2,1\.3", "name!=web-[12],db", "name!=web-{1,2}", "name!=db,")
+        self.assert_refused("name!=db plain", "role!=db\nweb")
 
     def test_a_shell_wildcard_does_not_select_everybody(self) -> None:
         self.assert_refused("drain!=y*", "name!=web-*", "name!=*-1", "name!=web-?", "name!=web-0*")
@@ -71,7 +72,7 @@ class SelectorTests(CliCase):
             self.assertEqual(self.restart("role=cache", word), ["other"], word)
 
     def test_the_negations_of_other_tools_are_refused(self) -> None:
-        for words in ([".*", "!db"], ["not", "db"], ["!", "db"], ["name", "notin", "db"]):
+        for words in ([".*", "!db"], ["not", "db"], ["!", "db"], ["notin", "db"], ["except", "db"]):
             self.assertEqual(self.start("query", "restart", *words).exit_code(within=0.5), 2, words)
 
     def test_not_equal_also_excludes_the_exact_text(self) -> None:

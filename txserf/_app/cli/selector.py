@@ -13,7 +13,11 @@ from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf._support.text import did_you_mean, printable, short_list
 
-# Parts of a pattern that are written on purpose: [0-9], \d, {1,2}, and leading zeros as in 0*1.
+# The value of drain!==yes or drain!=yes,role=web.
+_SECOND_OPERATOR = re.compile(r"^=|[,\s][\w./-]+!?=")
+# As in eu-* or web-?, but not in eu-.* or https?.
+_SHELL_WILDCARD = re.compile(r"[\w/:-]\*|[_-]\d?\?+$")
+# Parts that cannot be a list or a wildcard: [0-9], \d, {1,2}, and leading zeros as in 0*1.
 _REGEX_SYNTAX = re.compile(r"\[[^]]*\]|\\.|(?<=[^-])\{\d*,\d*\}|0\*(?=[\d\[(\\])")
 
 # After "name!=" or "status!=", the user means the member itself, and not only a tag.
@@ -27,7 +31,7 @@ class Selector:
     :param words: names, statuses, ``TAG=PATTERN`` and ``TAG!=PATTERN``. Names are patterns too.
         An exclusion also applies to its exact text, as in ``ver!=1.2+b3``.
     :param default_status: the status to select if *words* contains none. None means any status.
-    :raises click.UsageError: for an empty name, tag or pattern, and for an invalid pattern.
+    :raises click.UsageError: for an empty or invalid word, and for a mistake in an exclusion.
     """
 
     def __init__(self, words: Sequence[str], default_status: str | None = None) -> None:
@@ -38,7 +42,7 @@ class Selector:
         for word in words:
             if not word:
                 raise click.UsageError("a name is empty; leave it out to select all members")
-            if word in ("not", "notin") or re.match("!(?!=)", word):  # Salt, kubectl and Ansible
+            if word in ("not", "notin", "except") or re.match("!(?!=)", word):  # of other tools
                 raise click.UsageError(f"{word!r} excludes nobody; write name!=NAME or TAG!=VALUE")
             if word in list(MemberStatus):
                 statuses.append(word)
@@ -153,19 +157,21 @@ def _parse_tag_filter(word: str) -> tuple[str, str, str]:
 
 def _find_mistake(tag: str, pattern: str) -> str | None:
     """Say why ``TAG!=PATTERN`` would exclude nobody, so that a query would reach all members."""
-    if re.search("[,*]", tag) or re.search(r"^=|[,\s][\w./-]+!?=", pattern):
+    if re.search("[,*]", tag) or _SECOND_OPERATOR.search(pattern):
         return "has two conditions or operators; use a word for each"
     if tag != tag.strip() or pattern != pattern.strip():
         return "has a space around its tag or value; remove it, or write [ ] for a space"
 
     plain = _REGEX_SYNTAX.sub(".", pattern).strip("(){}")
-    if re.search(r"[\w/:-]\*|[_-]\d?\?+$", plain):
+    if _SHELL_WILDCARD.search(plain):
         return "has a shell wildcard; write .* for any text, . for a character, [x]* to repeat x"
 
+    if "\n" in plain or (tag == "name" and " " in plain):  # as from "name!=$HOSTS"
+        return "is a list; use a word for each value"
     # A pattern such as .*,db or (^|.*,)db is not a list, but looks for a value in a tag's list.
     items = plain.split(",")
     if len(items) > 1 and not {".*", ".+"} & set(items) and not re.search("[()|]", plain):
-        return "is a list; use a word for each value, or write [,] for a comma"
+        return "looks like a list; write [,] for a comma in a value, or a word for each value"
     return None
 
 

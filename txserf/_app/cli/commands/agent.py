@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from typing import TYPE_CHECKING
 
 import click
@@ -144,15 +145,15 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
 
 
 async def _refuse_selectors(context: CommandContext, items: tuple[str, ...]) -> None:
-    """Refuse ``tags delete web-1 drain``, which would change the agent's own node."""
+    """Refuse ``tags delete web-1 drain``, which would delete drain on the agent's own node."""
     node = await context.serf.me()
     absent = [item for item in items if item not in node.tags]
-    if len(absent) in (0, len(items)):
+    if not absent or len(absent) == len(items):
         return  # all words are tags, or nothing would be deleted, as when a script runs again
 
     names = {member.name for member in await context.serf.members()} - {node.name}
     for item in absent:
-        if "=" in item or "*" in item or item in names:
+        if item in names or re.search(r"[=*,]|^\d+(\.\d+){3}", item):  # a selector or an address
             raise click.UsageError(
                 f"{item!r} is not a tag of {printable(node.name)}; "
                 "name only tags, and choose another node with --agent"
