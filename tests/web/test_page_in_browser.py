@@ -464,6 +464,21 @@ async def test_no_query_is_sent_while_the_list_shows_only_failed_members(
 
 
 @in_reactor
+async def test_a_query_with_too_many_names_shows_its_error(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in range(10):
+        cluster.add(f"web-{number:0100}")
+    page = await serve().open()
+    await page.wait_for_text("#headline", "All 13 alive")
+
+    await page.fill("#search", "web")
+    await page.click("#send-query")
+    await submit_dialog(page, name="load", token=TOKEN.decode())
+    await page.wait_for_text("#action-dialog[open] #action-status", "exceeds limit")
+
+
+@in_reactor
 async def test_a_reported_failure_is_shown_as_one(serve: Serve, cluster: EmbeddedCluster) -> None:
     cluster.agents["n2"].handle_query("deploy", lambda query: "txserf-error: <i>disk</i> full")
     for name in ("n1", "n3"):

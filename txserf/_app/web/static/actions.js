@@ -53,7 +53,7 @@ export class Actions {
     setText(byId("action-description"), action.description);
     setText(byId("action-status"), "");
     setText(this.#submitButton, action.submitLabel);
-    this.#submitButton.disabled = action.fields.nodes?.length === 0;
+    this.#submitButton.disabled = action.isDisabled === true;
 
     const inputs = this.#form.elements;
     toggleInput(inputs.name, hasPayload(action));
@@ -79,13 +79,16 @@ export class Actions {
     try {
       const response = await this.#post(path, body);
       this.#dialog.close();
-      await response.text(); // keep reading, because txserf ends the query if this request ends
+      const text = await response.text(); // keep reading, or txserf would end the query
+      const failure = /^event: error\ndata: (.*)$/m.exec(text);
+      if (failure) throw new Error(JSON.parse(failure[1]).error);
       if (path === "query") {
         await this.#cluster.loadAnswers(this.#token);
       }
     } catch (error) {
       setText(byId("action-status"), error.message);
       this.#submitButton.disabled = false;
+      if (this.#action.path === path && !this.#dialog.open) this.#dialog.showModal();
     }
   }
 
@@ -141,14 +144,13 @@ function filterQueryAction(members, filter) {
   const fields = { tags: Object.fromEntries(patterns), expect: "all" };
   if (search !== "") {
     recipients += `, found by the search for “${search}”`;
-  }
-  if (search !== "" || matching.length === 0) {
-    fields.nodes = matching.map(({ name }) => name); // Serf cannot filter by a search or a status
+    fields.nodes = matching.map(({ name }) => name); // Serf cannot search
   }
   return {
     title: "Send a query",
     description: `Recipients: ${recipients}.`,
     submitLabel: "Send",
+    isDisabled: matching.length === 0,
     path: "query",
     fields,
   };

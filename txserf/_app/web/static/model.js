@@ -79,11 +79,8 @@ export function matchesStatus(member, status) {
 }
 
 export function matchesTagsAndSearch(member, { tags, search }) {
-  return matchesTags(member, tags) && matchesSearch(member, search);
-}
-
-function matchesTags(member, tags) {
-  return Object.entries(tags).every(([tag, value]) => tagValue(member, tag) === value);
+  const hasTags = Object.entries(tags).every(([tag, value]) => tagValue(member, tag) === value);
+  return hasTags && matchesSearch(member, search);
 }
 
 function matchesSearch(member, search) {
