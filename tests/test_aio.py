@@ -26,6 +26,7 @@ import txserf
 from tests.agents import HANG_TIMEOUT
 from tests.fakes import case
 from tests.mistakes import MESSAGES
+from txserf._support.asyncio_reactor import LoopReactor
 from txserf.aio import ClusterView, QueryEvent, Serf, from_twisted
 from txserf.embedded import EmbeddedCluster
 
@@ -55,6 +56,13 @@ async def calls_run_concurrently(serf: Serf, cluster: EmbeddedCluster) -> None:
 async def an_endpoint_of_another_reactor_is_refused(serf: Serf, cluster: EmbeddedCluster) -> None:
     with pytest.raises(txserf.InvalidHostURL, match="another reactor"):
         await Serf(UNIXClientEndpoint(MemoryReactor(), "serf.sock")).ping()
+
+
+@scenario
+async def an_endpoint_on_the_same_loop_is_used(serf: Serf, cluster: EmbeddedCluster) -> None:
+    reactor = LoopReactor(asyncio.get_running_loop())  # not the one that txserf has created
+    async with Serf([serf.hosts[0], UNIXClientEndpoint(reactor, "serf.sock")]) as other:
+        await other.ping()
 
 
 @scenario

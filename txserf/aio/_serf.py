@@ -12,7 +12,7 @@ from typing_extensions import Self
 
 from txserf._cluster.handlers import service as router_service
 from txserf._cluster.handlers.router import Router, attach, routes_of
-from txserf._core.connection.hosts import Host, Hosts, is_on_other_reactor
+from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, MemberEvent, UserEvent
 from txserf._core.serf import advertise, serf
@@ -122,12 +122,9 @@ class Serf(Wrapper[serf.Serf]):
                     "this Serf is still open on another event loop; "
                     "use 'async with txserf.aio.Serf()' on each loop"
                 )
-            reactor = reactor_for_loop(loop)
+            reactor_for_loop(loop)
             for host in self._twisted.hosts:
-                if is_on_other_reactor(host, reactor):  # it would never connect
-                    raise InvalidHostURL(
-                        f"{host.label} is on another reactor; for TLS, use Host(tls=)"
-                    )
+                _check_endpoint(host, loop)
             self._loop = loop
 
     def _is_in_use(self) -> bool:
@@ -251,3 +248,12 @@ class Serf(Wrapper[serf.Serf]):
             yield service
         finally:
             await from_twisted(service._twisted.stopService())
+
+
+def _check_endpoint(host: Host, loop: asyncio.AbstractEventLoop) -> None:
+    """Refuse an endpoint of Twisted whose reactor is not on *loop*, so that it cannot connect."""
+    endpoint = getattr(host.endpoint, "_wrappedEndpoint", host.endpoint)
+    is_from_twisted = type(endpoint).__module__ == "twisted.internet.endpoints"
+    reactor = getattr(endpoint, "_reactor", None) if is_from_twisted else None
+    if reactor is not None and getattr(reactor, "_asyncioEventloop", None) is not loop:
+        raise InvalidHostURL(f"{host.label} is on another reactor; use an address, or Host(tls=)")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 
-import attrs
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IProtocol
@@ -33,7 +32,7 @@ class AdditionalConnections:
         if may_be_host_name:  # a name may resolve to several agents
             peer = shared.transport.getPeer()
             if isinstance(peer, (IPv4Address, IPv6Address)):
-                host = attrs.evolve(host, address=peer.host)  # type: ignore[misc]  # as in hosts.py
+                host = Host(peer.host, host.port, host.auth_key, tls=host.tls)
         return self.open_to(host)
 
     def open_to(self, host: Host) -> Deferred[SerfProtocol]:

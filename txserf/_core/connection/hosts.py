@@ -154,13 +154,6 @@ def needs_lookup(host: Host) -> bool:
     return isinstance(address, str) and not (isIPAddress(address) or isIPv6Address(address))
 
 
-def is_on_other_reactor(host: Host, reactor: object) -> bool:
-    """Return whether a host is one of Twisted's endpoints, and was made for another reactor."""
-    endpoint = getattr(host.endpoint, "_wrappedEndpoint", host.endpoint)
-    is_from_twisted = type(endpoint).__name__ in _ENDPOINT_FORMATS
-    return is_from_twisted and getattr(endpoint, "_reactor", reactor) is not reactor
-
-
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
 # address.
 _ENDPOINT_FORMATS = {
@@ -316,7 +309,7 @@ def parse_hosts(
     if hosts is not None:
         parsed = list(_parse_items(hosts))
     else:
-        # The serf command reads ":PORT" as this machine. In an argument, it is an unset variable.
+        # serf reads ":PORT" as this machine. In an argument, it usually comes from an unset $HOST.
         default = re.sub(r"^(?=:[0-9])", constant.DEFAULT_HOST, environ.get("SERF_RPC_ADDR", ""))
         try:
             parsed = list(_parse_items(default or Host()))
@@ -331,7 +324,7 @@ def parse_hosts(
 
 def _with_default_key(host: Host, key: str | None) -> Host:
     if host.auth_key is None:
-        return attrs.evolve(host, auth_key=key)  # type: ignore[misc]  # __init__ has a decorator
+        return Host(host.address, host.port, key, endpoint=host.endpoint, tls=host.tls)
     return host
 
 
