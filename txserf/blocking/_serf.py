@@ -80,7 +80,7 @@ class Serf:
         ``127.0.0.1:7373``.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
     :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
-        `constant.SERF_TIMEOUT`. A query waits this long for an agent, whatever its own timeout is.
+        `constant.SERF_TIMEOUT`.
     :param connect_timeout: seconds to connect, and again for the handshake. Several hosts
         :ref:`get less at first <silent-hosts>`. The default is `constant.CONNECT_TIMEOUT`.
     :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only

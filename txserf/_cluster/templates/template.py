@@ -169,11 +169,11 @@ def _absolute_path(value: object, argument: str) -> Path:
 
 
 def _check_files(source: Path, destination: Path) -> None:
-    is_swapped = destination.suffix == ".j2" and source.suffix != ".j2"
+    is_swapped = destination.suffix == ".j2" and ".j2" not in source.suffixes
     if is_swapped or os.path.realpath(source) == os.path.realpath(destination):
         raise InvalidRequest(
             f"Template: the result would replace the template {destination}; "
-            "name the template first, and then another file"
+            "name the template first, and then a file that does not end in .j2"
         )
 
 
@@ -204,6 +204,6 @@ def _check_delays(settle: float, at_most: float | None) -> tuple[float, float]:
 def _check_mode(mode: object) -> None:
     if mode is None:
         return
-    # A decimal mode such as 644 has the sticky bit, which means nothing for a file.
+    # Decimal modes from 600 to 777 have the sticky bit, which means nothing for a file.
     if type(mode) is not int or not 0 <= mode <= 0o7777 or mode & 0o1000:
         raise InvalidRequest(f"Template: mode must be an octal int such as 0o644, not {mode!r}")

@@ -141,7 +141,7 @@ class CommandQueues:
             if not await shared._agent_check.check():
                 reason = await shared.when_closed()
                 self._on_lost(self._put_back(job), reason)
-            elif job.connection is None and is_timeout(reason):  # it was frozen, and got nothing
+            elif job.connection is None and is_timeout(reason):  # frozen, and nothing was sent
                 self._on_lost(self._put_back(job), reason)
             else:
                 self._on_unanswered(self._put_back(job), reason)

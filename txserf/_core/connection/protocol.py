@@ -114,7 +114,7 @@ class SerfProtocol(Protocol):
         self._handshake_result: Deferred[SerfError | None] = Deferred()
         self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
         self._handshake_share: float = 1  # the part of ``connect_timeout`` that it gets
-        self._handshake_needs_tls = False  # whether its `Host` has ``tls``
+        self._handshake_needs_tls = False  # set by a factory whose `Host` has ``tls``
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()

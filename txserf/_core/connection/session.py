@@ -306,7 +306,7 @@ class Session:
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
         if exchange.command is commands.LEAVE and len(self.factory.hosts) > 1:
-            return False  # it would stop the next agent, which is healthy
+            return False  # it is not for the next agent, so it need not wait for that one
         may_have_effect = exchange.connection is not None and exchange.command.mutates
         return not may_have_effect
 

@@ -284,7 +284,7 @@ def _key_command(name: str, summary: str) -> Command:
     return Command(
         name,
         summary,
-        (Arg("Key", FILLED_TEXT, "key", secret=True),),  # agents "remove" an empty one, too
+        (Arg("Key", FILLED_TEXT, "key", secret=True),),  # agents would accept an empty one
         reply=ResponseShape.ALWAYS_BODY,
         shape=_KEY_REPLY_SHAPE,
         mutates=True,

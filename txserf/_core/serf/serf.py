@@ -102,7 +102,7 @@ class Serf(Service):
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
-        `constant.SERF_TIMEOUT`. A query waits this long for an agent, whatever its own timeout is.
+        `constant.SERF_TIMEOUT`.
     :param connect_timeout: seconds to connect, and again for the handshake. Several hosts
         :ref:`get less at first <silent-hosts>`. The default is `constant.CONNECT_TIMEOUT`.
     :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only

@@ -212,7 +212,7 @@ class MemberWatcher:
             raise ConnectionLost("the two answers may come from different agents")
 
         previous = [] if self._snapshot is None else self._snapshot.members
-        members = _reuse_or_check(previous, listed)
+        members = _without_oversized(listed, previous)
         self._report_oversized(len(listed) - len(members))
         now = self._serf.clock.seconds()
         if self._snapshot is None or self._snapshot.connection is not connection:
@@ -332,7 +332,7 @@ def _count(members: list[Member]) -> dict[str, str]:
     }
 
 
-def _reuse_or_check(old: list[Member], new: list[Member]) -> list[Member]:
+def _without_oversized(new: list[Member], old: list[Member]) -> list[Member]:
     """
     Return *new* without oversized members, and with the old object of every unchanged member.
 
