@@ -12,25 +12,7 @@ from txserf.aio._forwarding import QueryEvent
 from txserf.aio._serf import Advertisement, RouterService, Serf
 from txserf.aio._streams import Changes, EventStream, LogStream, Query, Stream
 from txserf.aio._view import ClusterView
-from txserf.errors import (
-    AuthenticationError,
-    Closed,
-    ConnectError,
-    ConnectionLost,
-    Disconnected,
-    InvalidHostURL,
-    InvalidRequest,
-    JoinError,
-    KeyringError,
-    NoMember,
-    Overloaded,
-    ProtocolError,
-    QueryError,
-    RequestTimeout,
-    RpcError,
-    SerfError,
-    StopReceiveData,
-)
+from txserf.errors import *
 
 __all__ = [
     "Advertisement",

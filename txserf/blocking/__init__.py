@@ -18,25 +18,7 @@ from txserf.blocking._exceptions import ConnectionError
 from txserf.blocking._serf import Advertisement, RouterService, Serf
 from txserf.blocking._streams import EventStream, Feed, LogStream, QueryEvent, Stream
 from txserf.blocking._view import ClusterView
-from txserf.errors import (
-    AuthenticationError,
-    Closed,
-    ConnectError,
-    ConnectionLost,
-    Disconnected,
-    InvalidHostURL,
-    InvalidRequest,
-    JoinError,
-    KeyringError,
-    NoMember,
-    Overloaded,
-    ProtocolError,
-    QueryError,
-    RequestTimeout,
-    RpcError,
-    SerfError,
-    StopReceiveData,
-)
+from txserf.errors import *
 
 __all__ = [
     "Advertisement",
