@@ -63,10 +63,11 @@ export class Actions {
   }
 
   async #submit() {
-    const { path, fields } = this.#action;
+    const action = this.#action;
+    const { path, fields } = action;
     const inputs = this.#form.elements;
     const body = { ...fields };
-    if (hasPayload(this.#action)) {
+    if (hasPayload(action)) {
       body.name = inputs.name.value;
       body.payload = inputs.payload.value;
     }
@@ -88,7 +89,7 @@ export class Actions {
     } catch (error) {
       setText(byId("action-status"), error.message);
       this.#submitButton.disabled = false;
-      if (this.#action.path === path && !this.#dialog.open) this.#dialog.showModal();
+      if (this.#action === action && !this.#dialog.open) this.#dialog.showModal();
     }
   }
 
