@@ -12,8 +12,9 @@ from txserf.aio._forwarding import QueryEvent
 from txserf.aio._serf import Advertisement, RouterService, Serf
 from txserf.aio._streams import Changes, EventStream, LogStream, Query, Stream
 from txserf.aio._view import ClusterView
-from txserf.errors import *
+from txserf.errors import *  # noqa: F403
 
+# ruff: noqa: F405  # tests/styles/test_parity.py checks the names of the errors
 __all__ = [
     "Advertisement",
     "AuthenticationError",

@@ -18,8 +18,9 @@ from txserf.blocking._exceptions import ConnectionError
 from txserf.blocking._serf import Advertisement, RouterService, Serf
 from txserf.blocking._streams import EventStream, Feed, LogStream, QueryEvent, Stream
 from txserf.blocking._view import ClusterView
-from txserf.errors import *
+from txserf.errors import *  # noqa: F403
 
+# ruff: noqa: F405  # tests/styles/test_parity.py checks the names of the errors
 __all__ = [
     "Advertisement",
     "AuthenticationError",
