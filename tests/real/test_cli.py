@@ -207,18 +207,27 @@ def test_ctrl_c_ends_a_waiting_command_quietly(
 @pytest.mark.parametrize(
     "moment",
     [
+        "sys.meta_path.insert(0, Mock(find_spec=interrupt_an_import))",
         "reactor.addSystemEventTrigger('during', 'shutdown', ctrl_c)",
         "atexit.register(ctrl_c)",
         "sys.stdin = Mock(**{'buffer.read': lambda: ctrl_c() or threading.Event().wait()})",
     ],
-    ids=["after the command", "at the exit", "while it reads its input"],
+    ids=[
+        "in a finalizer during an import",
+        "after the command",
+        "at the exit",
+        "while it reads its input",
+    ],
 )
 def test_ctrl_c_ends_a_script_at_any_moment(shared_cluster: list[Agent], moment: str) -> None:
     program = [
-        "import atexit, signal, sys, threading",
+        "import atexit, signal, sys, threading, weakref",
         "from unittest.mock import Mock",
         "from twisted.internet import reactor",
         "ctrl_c = lambda: signal.raise_signal(signal.SIGINT)",
+        "def interrupt_an_import(name, *_):",
+        "    if name == 'txserf._app.cli.runner':  # Python ignores an exception in a finalizer",
+        "        weakref.finalize(set(), ctrl_c)",
         moment,
         TXSERF,
     ]

@@ -46,6 +46,8 @@ def run_service(reactor: IReactor, context: ServiceContext) -> int:
     service.setServiceParent(application)
     globalLogBeginner.beginLoggingTo([application.getComponent(ILogObserver)])
 
+    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # the reactor replaces only Python's own
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     service.startService()
     signals = StopSignals(lambda: bool(service.running))
     reactor.callWhenRunning(signals.install)
