@@ -52,6 +52,9 @@ class ImportTests(SynchronousTestCase):
         deferred_modules = {"twisted.internet.endpoints", "twisted.internet.reactor", "OpenSSL"}
         self.assertEqual(loaded & deferred_modules, set())
 
+    def test_the_embedded_cluster_does_not_import_endpoints(self) -> None:
+        self.assertNotIn("twisted.internet.endpoints", modules_after(_USE_A_SERF))
+
     def test_using_a_serf_loads_nothing_of_the_upper_packages(self) -> None:
         loaded = modules_after(_USE_A_SERF)
         upper = {name for name in loaded if name.startswith(("txserf._cluster", "txserf._app"))}

@@ -125,6 +125,8 @@ class Host:
 
 def make_endpoint(host: Host, reactor: IReactorTime, timeout: float) -> IStreamClientEndpoint:
     """Return an endpoint for a host. A program's own endpoint ignores *timeout*."""
+    if host.endpoint is not None and host.tls is None:
+        return host.endpoint
     # Imported here, because they also load everything for TLS.
     from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, wrapClientTLS
 
