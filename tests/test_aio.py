@@ -59,7 +59,7 @@ async def an_endpoint_of_another_reactor_is_refused(serf: Serf, cluster: Embedde
 
 
 @scenario
-async def an_endpoint_on_the_same_loop_is_used(serf: Serf, cluster: EmbeddedCluster) -> None:
+async def an_endpoint_on_the_same_loop_is_accepted(serf: Serf, cluster: EmbeddedCluster) -> None:
     reactor = LoopReactor(asyncio.get_running_loop())  # not the one that txserf has created
     async with Serf([serf.hosts[0], UNIXClientEndpoint(reactor, "serf.sock")]) as other:
         await other.ping()

@@ -12,7 +12,7 @@ from typing_extensions import Self
 
 from txserf._cluster.handlers import service as router_service
 from txserf._cluster.handlers.router import Router, attach, routes_of
-from txserf._core.connection.hosts import Host, Hosts
+from txserf._core.connection.hosts import Host, Hosts, without_tls
 from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, MemberEvent, UserEvent
 from txserf._core.serf import advertise, serf
@@ -252,7 +252,7 @@ class Serf(Wrapper[serf.Serf]):
 
 def _check_endpoint(host: Host, loop: asyncio.AbstractEventLoop) -> None:
     """Refuse an endpoint of Twisted whose reactor is not on *loop*, so that it cannot connect."""
-    endpoint = getattr(host.endpoint, "_wrappedEndpoint", host.endpoint)
+    endpoint = without_tls(host.endpoint)
     is_from_twisted = type(endpoint).__module__ == "twisted.internet.endpoints"
     reactor = getattr(endpoint, "_reactor", None) if is_from_twisted else None
     if reactor is not None and getattr(reactor, "_asyncioEventloop", None) is not loop:

@@ -16,7 +16,13 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from txserf._core.connection.hosts import TWISTED_YEAR, Host, make_endpoint, needs_lookup
+from txserf._core.connection.hosts import (
+    TWISTED_YEAR,
+    Host,
+    make_endpoint,
+    needs_lookup,
+    without_tls,
+)
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf._support.log import Logger
@@ -64,7 +70,7 @@ def connect_to(
         connected = endpoint.connect(_Builder(build, on_dial))
     except Exception:
         return fail()
-    if host.tls is not None or hasattr(host.endpoint, "_wrappedEndpoint"):
+    if host.tls is not None or without_tls(endpoint) is not endpoint:
         connected.addCallback(_require_alt_name)
     return connected
 

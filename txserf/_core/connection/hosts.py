@@ -151,9 +151,14 @@ def needs_lookup(host: Host) -> bool:
     """Return whether a host has a name instead of an IP address, also in Twisted's endpoints."""
     address: object = host.address
     if host.endpoint is not None:
-        endpoint = getattr(host.endpoint, "_wrappedEndpoint", host.endpoint)
+        endpoint = without_tls(host.endpoint)
         address = getattr(endpoint, "_hostText", getattr(endpoint, "_host", None))
     return isinstance(address, str) and not (isIPAddress(address) or isIPv6Address(address))
+
+
+def without_tls(endpoint: object) -> object:
+    """Return the endpoint inside a result of ``wrapClientTLS()``, or else *endpoint* itself."""
+    return getattr(endpoint, "_wrappedEndpoint", endpoint)
 
 
 # How to show Twisted's endpoints. Most have no repr, and only private attributes contain the
@@ -169,8 +174,8 @@ _ENDPOINT_FORMATS = {
 
 def _endpoint_label(endpoint: object) -> str:
     """Return an endpoint in the form of Twisted's endpoint strings, or else its repr."""
-    wrapped = getattr(endpoint, "_wrappedEndpoint", None)
-    if wrapped is not None:
+    wrapped = without_tls(endpoint)
+    if wrapped is not endpoint:
         return f"tls:{_endpoint_label(wrapped).removeprefix('tcp:')}"
     try:
         return _ENDPOINT_FORMATS[type(endpoint).__name__].format(endpoint)
