@@ -12,9 +12,26 @@ from txserf.aio._forwarding import QueryEvent
 from txserf.aio._serf import Advertisement, RouterService, Serf
 from txserf.aio._streams import Changes, EventStream, LogStream, Query, Stream
 from txserf.aio._view import ClusterView
-from txserf.errors import *  # noqa: F403
+from txserf.errors import (
+    AuthenticationError,
+    Closed,
+    ConnectError,
+    ConnectionLost,
+    Disconnected,
+    InvalidHostURL,
+    InvalidRequest,
+    JoinError,
+    KeyringError,
+    NoMember,
+    Overloaded,
+    ProtocolError,
+    QueryError,
+    RequestTimeout,
+    RpcError,
+    SerfError,
+    StopReceiveData,
+)
 
-# ruff: noqa: F405  # tests/styles/test_parity.py checks the names of the errors
 __all__ = [
     "Advertisement",
     "AuthenticationError",

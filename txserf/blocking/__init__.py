@@ -18,9 +18,26 @@ from txserf.blocking._exceptions import ConnectionError
 from txserf.blocking._serf import Advertisement, RouterService, Serf
 from txserf.blocking._streams import EventStream, Feed, LogStream, QueryEvent, Stream
 from txserf.blocking._view import ClusterView
-from txserf.errors import *  # noqa: F403
+from txserf.errors import (
+    AuthenticationError,
+    Closed,
+    ConnectError,
+    ConnectionLost,
+    Disconnected,
+    InvalidHostURL,
+    InvalidRequest,
+    JoinError,
+    KeyringError,
+    NoMember,
+    Overloaded,
+    ProtocolError,
+    QueryError,
+    RequestTimeout,
+    RpcError,
+    SerfError,
+    StopReceiveData,
+)
 
-# ruff: noqa: F405  # tests/styles/test_parity.py checks the names of the errors
 __all__ = [
     "Advertisement",
     "AuthenticationError",
