@@ -326,6 +326,9 @@ class Client(BaseClient):
         """
         Wait for the connection. This does not start it.
 
+        A missing RPC key shows only at the first command, because agents accept the handshake
+        without a key.
+
         :param timeout: seconds. The default is `constant.SERF_TIMEOUT`, and ``math.inf`` means no
             limit.
         :returns: a Deferred of this client, which you can cancel. It fails with `ConnectError`,

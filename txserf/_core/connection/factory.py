@@ -215,6 +215,9 @@ class SerfClientFactory(ReconnectingClientFactory):
         """
         Wait for an open connection. This does not start the factory.
 
+        A missing RPC key shows only at the first command, because agents accept the handshake
+        without a key.
+
         :returns: a Deferred of the `SerfProtocol`, which you can cancel. It fails with
             `ConnectError`, `AuthenticationError` or `Disconnected` if the factory gives up or has
             given up. It keeps waiting if a subclass neither retries nor calls `stopTrying`, or if
