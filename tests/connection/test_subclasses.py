@@ -245,6 +245,12 @@ class AttributeTests(SynchronousTestCase):
             self.assertEqual(getattr(protocol, name), "mine", name)
             self.assertEqual(getattr(protocol.factory, name), "mine", name)
 
+    def test_the_repr_of_a_factory_names_the_subclass(self) -> None:
+        class Mine(SerfClientFactory):
+            pass
+
+        self.assertEqual(repr(Mine("127.0.0.1:7400")), "<Mine: 127.0.0.1:7400, not trying>")
+
     def test_the_counters_cannot_be_overwritten_by_accident(self) -> None:
         for name in ("connections", "failovers"):
             with case(name):

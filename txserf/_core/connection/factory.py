@@ -187,7 +187,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._waiters: Waiters[SerfProtocol] = Waiters()
 
     def __repr__(self) -> str:
-        return f"<SerfClientFactory: {self._summary}>"
+        return f"<{type(self).__name__}: {self._summary}>"
 
     # 1. An attempt begins
 
