@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import itertools
 import math
+import typing
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
-from typing import Any, Protocol, TypeAlias
+from typing import Any, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
@@ -25,7 +26,7 @@ _DEADLINE = 0
 _ITEM = 2
 
 
-class Expirable(Protocol):
+class Expirable(typing.Protocol):
     """
     Something with a deadline.
 

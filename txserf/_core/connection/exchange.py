@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import typing
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -18,7 +19,7 @@ from txserf.errors import ProtocolError, RpcError, SerfError, StopReceiveData
 _log = Logger(namespace="txserf.connection")
 
 
-class Connection(Protocol):
+class Connection(typing.Protocol):
     """The part of a `Multiplexer` that exchanges use. Importing it here would be a cycle."""
 
     host: str

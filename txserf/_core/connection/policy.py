@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import copy
 import random
+import typing
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
 from twisted.internet import error as network
 
@@ -23,7 +23,7 @@ _MIN_UPTIME = 1.0
 _RECONNECT_SPREAD = 1.0
 
 
-class Settings(Protocol):
+class Settings(typing.Protocol):
     """The attributes of the factory that the policy uses. Programs may change them at any time."""
 
     initialDelay: float
