@@ -12,6 +12,7 @@ import itertools
 import math
 import typing
 from collections.abc import Callable
+from functools import cached_property
 from heapq import heapify, heappop, heappush
 from typing import Any, TypeAlias
 
@@ -49,7 +50,6 @@ class Deadlines:
 
     def __init__(self, get_clock: Callable[[], IReactorTime]) -> None:
         self._get_clock = get_clock
-        self._seconds = self._bind_clock
         self._unsorted: dict[Expirable, None] = {}  # not in the heap yet, in the order of `add`
         self._sorted: dict[Expirable, _Entry] = {}  # the entries in the heap
         self._heap: list[_Entry] = []
@@ -83,10 +83,10 @@ class Deadlines:
                 self._timer = None
                 self._timer_deadline = math.inf
 
-    def _bind_clock(self) -> float:
-        """Return the time, and let later calls of ``_seconds`` go directly to the clock."""
-        self._seconds = self._get_clock().seconds
-        return self._seconds()
+    @cached_property
+    def _seconds(self) -> Callable[[], float]:
+        """The clock's ``seconds``. It is looked up late, because that may install a reactor."""
+        return self._get_clock().seconds
 
     def _move_to_heap(self) -> None:
         """Move the new deadlines into the heap."""
