@@ -230,7 +230,7 @@ class AttributeTests(SynchronousTestCase):
 
     def test_subclasses_may_use_common_names_for_their_own_purposes(self) -> None:
         names = "send stop check calls time abort opened connection summary probe".split()
-        names += ["_heartbeat", "_timer"]
+        names += ["_heartbeat", "_timer", "_clock", "_abort"]
         own = dict.fromkeys(names, "mine")
         protocol_class = type("OwnProtocol", (SerfProtocol,), own)
         agent = self.connect(
@@ -239,7 +239,8 @@ class AttributeTests(SynchronousTestCase):
         protocol: Any = agent.protocol
         self.reactor.advance(30)
         agent.expect_request("stop")  # the heartbeat
-        agent.lose()
+        agent.send(b"\xc1")  # not MessagePack, so the protocol aborts
+        agent.finish_closing()
 
         for name in names:
             self.assertEqual(getattr(protocol, name), "mine", name)

@@ -423,7 +423,7 @@ class FailureTests(SerfCase):
         connection = self.serf.factory.open_connection
         assert connection is not None
 
-        connection._abort(ConnectionLost("no answer"))
+        connection._abort_with(ConnectionLost("no answer"))
         self.serf.close()
         self.agent.finish_closing()
         self.clock.advance(0)

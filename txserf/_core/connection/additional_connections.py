@@ -61,7 +61,7 @@ class AdditionalConnections:
         for protocol in self._protocols:
             if protocol.close_reason is None:
                 # An answer may be waiting in the socket, so give the reactor a turn to read it.
-                self._factory._get_clock().callLater(0, protocol._abort, reason)
+                self._factory._get_clock().callLater(0, protocol._abort_with, reason)
 
     def close(self) -> Deferred[list[SerfError]]:
         """Close all connections. The Deferred fires when they are closed."""

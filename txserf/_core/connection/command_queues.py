@@ -138,7 +138,7 @@ class CommandQueues:
 
         if job.exchanges:
             # An agent may close a connection to refuse a request, so ask whether it is still alive.
-            if not await shared._agent_check.check():
+            if not await shared._agent_heartbeat.check():
                 reason = await shared.when_closed()
                 self._on_lost(self._put_back(job), reason)
             elif job.connection is None and is_timeout(reason):  # frozen, and nothing was sent
@@ -166,7 +166,7 @@ class CommandQueues:
                     await change_tags(connection, list(job.exchanges), self._factory._get_clock())
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # frames would keep failed calls
-                    connection._abort(error)
+                    connection._abort_with(error)
             else:
                 multiplexer.send(list(job.exchanges))
         multiplexer.when_answered().addCallback(lambda _: connection.close())

@@ -565,7 +565,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if self.open_connection is None:
             self._attempt.is_overdue = True
         else:
-            self.open_connection._agent_check.wake_up()
+            self.open_connection._agent_heartbeat.wake_up()
 
     def _switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""
@@ -573,7 +573,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             return  # a reload has replaced the host since the caller chose it
         self._policy.try_next(host)
         if self.open_connection is not None:
-            self.open_connection._abort(reason)
+            self.open_connection._abort_with(reason)
 
     @property
     def _summary(self) -> str:

@@ -4,6 +4,8 @@ A connection to an agent. Its methods are in the order in which they are called.
 `makeConnection` starts `_serve`, which shakes hands and then lets the `Heartbeat` check the agent.
 `call` and `dataReceived` leave the requests and their answers to the `Multiplexer`. However the
 connection ends, Twisted finally calls `connectionLost`, which fails the pending calls.
+
+Private names avoid those that subclasses often use, such as ``_heartbeat`` and ``_clock``.
 """
 
 from __future__ import annotations
@@ -141,20 +143,20 @@ class SerfProtocol(Protocol):
             self._reports_to = self.factory
             self.factory._add_protocol(self)
 
-        self._clock: IReactorTime = time_source(self._reactor)
+        self._time_source: IReactorTime = time_source(self._reactor)
         if self.close_reason is not None:  # `close` was called while we were still connecting
             self._abort_transport()
             return
 
-        self._multiplexer = Multiplexer(transport, self.host, self._clock, self._next_seq)
-        self._agent_check = Heartbeat(
+        self._multiplexer = Multiplexer(transport, self.host, self._time_source, self._next_seq)
+        self._agent_heartbeat = Heartbeat(
             self._multiplexer,
-            abort=self._abort,
-            clock=self._clock,
+            abort=self._abort_with,
+            clock=self._time_source,
             get_interval=self._get_heartbeat_interval,
             timeout=self._connect_timeout,
         )
-        self._reactor_was_running = getattr(self._clock, "running", False)
+        self._reactor_was_running = getattr(self._time_source, "running", False)
         if ITCPTransport.providedBy(transport):
             transport.setTcpNoDelay(True)
 
@@ -193,14 +195,14 @@ class SerfProtocol(Protocol):
         """Shake hands, then check regularly that the agent still answers."""
         try:
             await self._handshake()
-            self._opened_at = self._clock.seconds()
+            self._opened_at = self._time_source.seconds()
             self._multiplexer.open()
             early_calls, self._early_calls = self._early_calls, []
             self._multiplexer.send(early_calls)
             self._handshake_result.callback(None)
-            await self._agent_check.check_periodically()
+            await self._agent_heartbeat.check_periodically()
         except SerfError as reason:
-            self._abort(reason)
+            self._abort_with(reason)
 
     async def _handshake(self) -> None:
         """Send the handshake and the RPC key together, then wait until both are accepted."""
@@ -209,7 +211,9 @@ class SerfProtocol(Protocol):
             raise AuthenticationError(message, host=self.host)
 
         timeout = connect_timeout_or_default(self._connect_timeout) * self._handshake_share
-        self._socket_timer.start(self._clock, timeout, partial(self._abort_handshake, timeout))
+        self._socket_timer.start(
+            self._time_source, timeout, partial(self._abort_handshake, timeout)
+        )
 
         self._handshake_calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
         if self.auth_key is not None:
@@ -231,7 +235,7 @@ class SerfProtocol(Protocol):
         message += f"; is the agent frozen, or {_NOT_SERF_HINT}"
         reason = connection_lost_error(self.host, message)
         reason.__cause__ = network.TimeoutError()  # the `FailoverPolicy` looks for it
-        self._abort(reason)
+        self._abort_with(reason)
 
     def _handshake_error(self, refusal: RpcError) -> SerfError:
         message = commands.AUTH.redact_message(refusal.message, {"AuthKey": self.auth_key})
@@ -286,7 +290,7 @@ class SerfProtocol(Protocol):
             return fail(Overloaded(message))
 
         def on_timeout(*_: object) -> None:
-            self._agent_check.wake_up()  # find out whether the agent is still there
+            self._agent_heartbeat.wake_up()  # find out whether the agent is still there
             raise RequestTimeout(f"{known.name}: no answer from {self.host} within {timeout} s")
 
         if self.is_open:
@@ -294,7 +298,7 @@ class SerfProtocol(Protocol):
         else:  # an agent that refuses the RPC key misreads the requests that follow it
             self._early_calls.append(call)
         if timeout is not None and timeout != math.inf:
-            call.result.addTimeout(timeout, self._clock, on_timeout)
+            call.result.addTimeout(timeout, self._time_source, on_timeout)
         return call.result
 
     def _deliver(self, on_record: Callback[Mapping[str, Any]], record: Mapping[str, Any]) -> object:
@@ -314,7 +318,7 @@ class SerfProtocol(Protocol):
         try:
             self._multiplexer.receive(data)
         except AuthenticationError as error:
-            self._abort(AuthenticationError(f"{error}; {self._key_advice}", host=self.host))
+            self._abort_with(AuthenticationError(f"{error}; {self._key_advice}", host=self.host))
         except ProtocolError as error:
             self._handle_protocol_error(data, str(error))
 
@@ -325,7 +329,7 @@ class SerfProtocol(Protocol):
                 if data.startswith(prefix):
                     message = f"the server speaks {protocol_name}"
             message += "; it is not a Serf agent"
-        self._abort(ProtocolError(f"{self.host}: {message}"))
+        self._abort_with(ProtocolError(f"{self.host}: {message}"))
 
     # Closing
 
@@ -342,10 +346,10 @@ class SerfProtocol(Protocol):
         self._multiplexer.flush()
         self._multiplexer.close()
         # An unreachable agent never takes the remaining data, so the socket would stay open.
-        self._socket_timer.start(self._clock, CLOSE_TIMEOUT, self._abort_transport)
+        self._socket_timer.start(self._time_source, CLOSE_TIMEOUT, self._abort_transport)
         self.transport.loseConnection()
 
-    def _abort(self, reason: SerfError) -> None:
+    def _abort_with(self, reason: SerfError) -> None:
         """Close the connection immediately. Pending calls fail with *reason*."""
         if self.transport is None:  # never connected, so there are no calls
             self.close()
@@ -360,7 +364,7 @@ class SerfProtocol(Protocol):
         except AttributeError:
             # The transport of a process, such as an SSH tunnel, cannot abort and may never close.
             self.transport.loseConnection()
-            self._clock.callLater(0, self.connectionLost, connectionDone)
+            self._time_source.callLater(0, self.connectionLost, connectionDone)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the pending calls, and fire `when_closed`. A subclass has to call this."""
@@ -371,9 +375,9 @@ class SerfProtocol(Protocol):
             self.close_reason = self._explain_loss(reason)
         self._multiplexer.close()
         self._socket_timer.cancel()
-        self._agent_check.wake_up()  # the heartbeat then ends, so `_serve` returns
+        self._agent_heartbeat.wake_up()  # the heartbeat then ends, so `_serve` returns
 
-        if self._reactor_was_running and not getattr(self._clock, "running", False):
+        if self._reactor_was_running and not getattr(self._time_source, "running", False):
             # The program is exiting, as after Ctrl-C. Failed calls would only print tracebacks.
             self._ended_at_exit = True
             self.connected = self._has_socket = False
