@@ -381,7 +381,7 @@ class HandshakeTests(ClientCase):
 
 
 class OrderTests(ClientCase):
-    """A command with its own connection keeps its place among commands that change something."""
+    """A command on a dedicated connection keeps its place among commands that change something."""
 
     def test_a_risky_filter_waits_for_earlier_changes(self) -> None:
         client, _ = self.connect_client()

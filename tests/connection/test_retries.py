@@ -17,7 +17,7 @@ from txserf._core.rpc.commands import Command
 from txserf._core.serf.call import Call
 from txserf.errors import AuthenticationError, SerfError
 
-# The name is a pattern that gives ``members-filtered`` its own connection.
+# The name is a pattern that gives ``members-filtered`` a dedicated connection.
 ARGUMENTS = {"name": "n[12]", "node": "n1", "addresses": ["n2"], "level": "INFO", "key": "k"}
 MORE_ARGUMENTS = {"auth_key": "wrong", "seq": 1, "id": 1}
 

@@ -19,7 +19,7 @@ KEY = "s3cret"
 #: Starts the program of a style. The argument is Python code for its hosts.
 Start = Callable[[str], ServiceProcess]
 
-# Every program sets a tag, which needs a second connection, and then prints what its stream gets.
+# Every program sets a tag, which needs a dedicated connection, and prints what its stream gets.
 BEGINNING = f"""
 import asyncio, logging, os, sys
 from pathlib import Path

@@ -228,7 +228,7 @@ class SingleHostTests(DefaultsCase):
         self.send_event("deploy")
         self.assertEqual([type(item) for item in received], [UserEvent])
 
-    def test_a_call_on_a_second_connection_survives_a_frozen_agent(self) -> None:
+    def test_a_call_on_a_dedicated_connection_survives_a_frozen_agent(self) -> None:
         serf = self.connected_serf(self.n1.endpoint())
         self.n1.pause()
         changed = serf.set_tags({"role": "web"})

@@ -76,7 +76,7 @@ class QueuedCommand(Exchange):
         response = RESPONSES[command.name](self._request, error, body)
 
         self.done = bool(error) or not command.streams
-        if self.needs_own_connection:
+        if self.needs_dedicated_connection:
             batch.session.mark_done(self)
         if self.done:
             batch.responses.append(response)
@@ -348,21 +348,21 @@ def _split_into_parts(queue: list[QueuedCommand]) -> list[list[QueuedCommand]]:
     Split commands into parts. Each is sent after all answers to the one before it.
 
     This is necessary after ``auth``, because an agent that refuses the RPC key misreads everything
-    that follows. It also keeps commands in order if one of them uses its own connection and another
-    one changes something.
+    that follows. It also keeps commands in order if one of them uses a dedicated connection and
+    another one changes something.
     """
     parts: list[list[QueuedCommand]] = [[]]
     has_change = False
-    has_own_connection = False
+    has_dedicated = False
     follows_auth = False
     for queued in queue:
         has_change = has_change or queued.command.mutates
-        has_own_connection = has_own_connection or queued.needs_own_connection
-        must_wait = follows_auth or (has_change and has_own_connection)
+        has_dedicated = has_dedicated or queued.needs_dedicated_connection
+        must_wait = follows_auth or (has_change and has_dedicated)
         if must_wait and parts[-1] and not _can_merge(parts[-1][-1], queued):
             parts.append([])
             has_change = queued.command.mutates
-            has_own_connection = queued.needs_own_connection
+            has_dedicated = queued.needs_dedicated_connection
 
         parts[-1].append(queued)
         follows_auth = queued.command is commands.AUTH

@@ -1,5 +1,5 @@
 """
-Commands that could block or end the shared connection, and therefore get their own.
+Commands that could block or end the shared connection, and therefore get a dedicated one.
 
 They wait in queues. Commands about the same thing share a queue that uses one connection at a time,
 because requests on different connections overtake each other in the agent.
@@ -15,7 +15,7 @@ from itertools import islice, takewhile
 import attrs
 from twisted.internet.defer import Deferred
 
-from txserf._core.connection.additional_connections import AdditionalConnections
+from txserf._core.connection.dedicated_connections import DedicatedConnections
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.policy import is_timeout
@@ -52,7 +52,7 @@ class _Queue:
 
 class CommandQueues:
     """
-    Sends exchanges on additional connections to the agent of the shared connection.
+    Sends exchanges on dedicated connections to the agent of the shared connection.
 
     :param on_unanswered: receives exchanges whose connection ended although the agent is alive.
     :param on_lost: receives exchanges whose agent was lost. They keep their place until done.
@@ -61,7 +61,7 @@ class CommandQueues:
     def __init__(
         self,
         factory: SerfClientFactory,
-        connections: AdditionalConnections,
+        connections: DedicatedConnections,
         on_unanswered: FailureHandler,
         on_lost: FailureHandler,
     ) -> None:

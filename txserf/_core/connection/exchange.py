@@ -45,7 +45,7 @@ class Exchange:
 
     :param command: the command, from `txserf._core.rpc.commands`.
     :param values: the arguments, already checked.
-    :ivar needs_own_connection: whether it could block or end the shared connection.
+    :ivar needs_dedicated_connection: whether it could block or end the shared connection.
     :ivar seq: the Seq, once the request was sent. It never changes.
     :ivar connection: the connection that has sent the request; None while it waits for one.
     :ivar done: whether nobody waits for an answer any more. Late answers are ignored.
@@ -72,7 +72,7 @@ class Exchange:
         self.at_last_record = False
         self.invalid_reply = False
         self.packed_body: bytes = command.body(values)
-        self.needs_own_connection: bool = command.needs_own_connection(values)
+        self.needs_dedicated_connection: bool = command.needs_dedicated_connection(values)
 
     def placeholder(self) -> Exchange:
         """Return an exchange that ignores the late reply, so that this one can be freed."""

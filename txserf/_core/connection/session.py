@@ -16,9 +16,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from txserf import constant
-from txserf._core.connection.additional_connections import AdditionalConnections
 from txserf._core.connection.command_queues import CommandQueues
 from txserf._core.connection.deadlines import Deadlines
+from txserf._core.connection.dedicated_connections import DedicatedConnections
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts
@@ -82,9 +82,9 @@ class Session:
             self.factory.maxRetries = 0
         self.deadlines = Deadlines(self.factory._get_clock)
         self.last_event_at = -math.inf
-        self.additional_connections = AdditionalConnections(self.factory)
+        self.dedicated_connections = DedicatedConnections(self.factory)
         self.command_queues = CommandQueues(
-            self.factory, self.additional_connections, self._fail_unanswered, self._retry_or_fail
+            self.factory, self.dedicated_connections, self._fail_unanswered, self._retry_or_fail
         )
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
@@ -217,21 +217,21 @@ class Session:
         self.connect()
 
     def _send(self, connection: SerfProtocol, exchanges: Sequence[Exchange]) -> None:
-        """Send exchanges together, except for those that need a connection of their own."""
+        """Send exchanges together, except for those that need a dedicated connection."""
         batch = []
-        separate = []
+        dedicated = []
         for exchange in exchanges:
             if exchange.command.is_handshake and self._reuse_handshake(connection, exchange):
                 continue
             if exchange.seq is None:
                 exchange.seq = self.next_seq()
             self.record_if_event(exchange)
-            if exchange.needs_own_connection:
-                separate.append(exchange)
+            if exchange.needs_dedicated_connection:
+                dedicated.append(exchange)
             else:
                 batch.append(exchange)
-        if separate:
-            self.command_queues.submit(separate)
+        if dedicated:
+            self.command_queues.submit(dedicated)
         if batch:
             connection._multiplexer.send(batch)
 
@@ -277,7 +277,7 @@ class Session:
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
         """Handle the loss of the shared connection."""
-        self.additional_connections.abort(reason)
+        self.dedicated_connections.abort(reason)
         self._report_connection()
         self._retry_or_fail([*unanswered, *self.command_queues.shared_connection_lost()], reason)
 
@@ -345,7 +345,7 @@ class Session:
         exchange.done = True
         self.deadlines.discard(exchange)
         self._waiting.pop(exchange, None)
-        if exchange.needs_own_connection:
+        if exchange.needs_dedicated_connection:
             self.command_queues.discard(exchange)
 
     def abandon(self, exchange: Exchange) -> None:
@@ -369,7 +369,7 @@ class Session:
         waiting = [*self._waiting, *self.command_queues.clear()]
         self._waiting = {}
         shared_closed = self.factory.disconnect()
-        others_closed = self.additional_connections.close()
+        dedicated_closed = self.dedicated_connections.close()
         # Cancel the timer now: `Client.disconnect` returns no Deferred for which a test could wait.
         self.deadlines.close()
 
@@ -377,7 +377,7 @@ class Session:
             await deferLater(self.clock, 0)  # no errback may run inside the caller's stack
             self.fail(waiting, Closed("this program closed the connection"))
             await shared_closed
-            await others_closed
+            await dedicated_closed
             self.deadlines.close()
 
         return shield(Deferred.fromCoroutine(finish_closing()))

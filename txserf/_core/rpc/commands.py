@@ -201,7 +201,7 @@ class Command:
             message = f"{self.name}: {invalid[0]} cannot be encoded: {error.reason}"
             raise InvalidRequest(message) from None
 
-    def needs_own_connection(self, values: Mapping[str, Any]) -> bool:
+    def needs_dedicated_connection(self, values: Mapping[str, Any]) -> bool:
         """Return whether a call with these arguments could block or end a shared connection."""
         if self.slow:
             return True

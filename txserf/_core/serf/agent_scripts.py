@@ -231,8 +231,8 @@ class ScriptGuard:
             return
 
         # A connection can have only one monitor, and the program may want to monitor the shared
-        # connection. So read the log on an additional connection.
-        connection = await self._session.additional_connections.open()
+        # connection. So read the log on a dedicated connection.
+        connection = await self._session.dedicated_connections.open()
         try:
             log = _ScriptLog(scripts, clock)
             await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)

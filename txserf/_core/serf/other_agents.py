@@ -35,7 +35,7 @@ async def stats_of_other_agents(session: Session) -> list[tuple[Host, Stats]]:
 
 
 async def _call_stats(session: Session, host: Host) -> Reply:
-    connection = await session.additional_connections.open_to(host)
+    connection = await session.dedicated_connections.open_to(host)
     try:
         return await connection.call("stats")
     finally:

@@ -1,4 +1,4 @@
-"""The connections that a session opens beside its shared one. They are never opened again."""
+"""Connections that a session opens for one task, beside its shared one. They never reconnect."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txserf._core.connection.timeouts import connect_timeout_or_default
 from txserf.errors import SerfError
 
 
-class AdditionalConnections:
+class DedicatedConnections:
     """Opens connections with the settings of a factory. The caller closes them after use."""
 
     def __init__(self, factory: SerfClientFactory) -> None:
