@@ -38,15 +38,8 @@ class DedicatedConnections:
     def open_to(self, host: Host) -> Deferred[SerfProtocol]:
         """Open a connection to any host."""
         factory = self._factory
-        protocol = SerfProtocol(
-            host=host.label,
-            auth_key=factory._assigned_key or host.auth_key,
-            reactor=factory._get_clock(),
-            connect_timeout=factory.connect_timeout,
-            heartbeat=math.inf,
-        )
-        protocol._next_seq = factory._next_seq
-        protocol._key_advice = factory._key_advice
+        protocol = SerfProtocol(host=host.label, heartbeat=math.inf)
+        factory._configure_protocol(protocol, factory._assigned_key or host.auth_key)
         self._protocols.add(protocol)
         protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
 

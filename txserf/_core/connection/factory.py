@@ -266,7 +266,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         return protocol
 
     def _add_protocol(self, protocol: SerfProtocol) -> None:
-        """Give a protocol the settings of this factory, just before its ``connectionMade``."""
+        """Configure a protocol just before its ``connectionMade``, and wait for its handshake."""
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
             self.connector = protocol.transport.connector
         if self.connector is None:  # with an endpoint, only the transport knows the address
@@ -274,21 +274,33 @@ class SerfClientFactory(ReconnectingClientFactory):
         else:
             host = self._current_host
             protocol.host = host.label
-        protocol._set_defaults(
-            auth_key=self.auth_key,
+
+        # A program's own connector or endpoint may lead to any of the hosts.
+        candidates = [host] if isinstance(self.connector, FailoverConnector) else self.hosts
+        needs_tls = any(each.tls is not None for each in candidates)
+        self._configure_protocol(protocol, self.auth_key, self._policy.time_share, needs_tls)
+
+        self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`
+        protocol._handshake_result.addCallback(self._handshake_ended, protocol, host)
+
+    def _configure_protocol(
+        self,
+        protocol: SerfProtocol,
+        auth_key: str | None,
+        handshake_share: float = 1,
+        needs_tls: bool = False,
+    ) -> None:
+        """Pass the settings to a protocol of this factory, or to that of a dedicated connection."""
+        protocol._take_settings(
+            auth_key=auth_key,
             reactor=self._get_clock(),
             connect_timeout=self.connect_timeout,
             heartbeat=self.heartbeat,
             next_seq=self._next_seq,
             key_advice=self._key_advice,
+            handshake_share=handshake_share,
+            needs_tls=needs_tls,
         )
-        protocol._handshake_share = self._policy.time_share
-        # A program's own connector or endpoint may lead to any of the hosts.
-        candidates = [host] if isinstance(self.connector, FailoverConnector) else self.hosts
-        protocol._handshake_needs_tls = any(each.tls is not None for each in candidates)
-
-        self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`
-        protocol._handshake_result.addCallback(self._handshake_ended, protocol, host)
 
     # 3. The handshake ends
 

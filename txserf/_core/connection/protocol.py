@@ -106,17 +106,18 @@ class SerfProtocol(Protocol):
         #: Why the connection is closing or closed, as a `SerfError`; None before that.
         self.close_reason: SerfError | None = None
 
+        # Only `_take_settings` changes these.
         self._reactor = reactor
         self._connect_timeout = connect_timeout
         self._heartbeat_interval = heartbeat
         self._next_seq: Callable[[], int] = itertools.count().__next__
         self._key_advice = "pass it as auth_key="  # only a factory reads $SERF_RPC_AUTH
+        self._handshake_share: float = 1  # the part of ``connect_timeout`` that it gets
+        self._handshake_needs_tls = False  # set by a factory whose `Host` has ``tls``
 
         # Fires with None after the handshake, or with the reason why the connection ended first.
         self._handshake_result: Deferred[SerfError | None] = Deferred()
         self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
-        self._handshake_share: float = 1  # the part of ``connect_timeout`` that it gets
-        self._handshake_needs_tls = False  # set by a factory whose `Host` has ``tls``
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._close_waiters: Waiters[SerfError] = Waiters()
@@ -165,7 +166,7 @@ class SerfProtocol(Protocol):
         if self.close_reason is None:  # ``connectionMade`` may have closed it
             Deferred.fromCoroutine(self._serve())
 
-    def _set_defaults(
+    def _take_settings(
         self,
         *,
         auth_key: str | None,
@@ -174,8 +175,10 @@ class SerfProtocol(Protocol):
         heartbeat: float | None,
         next_seq: Callable[[], int],
         key_advice: str,
+        handshake_share: float,
+        needs_tls: bool,
     ) -> None:
-        """Use the settings of the factory where the protocol has none of its own."""
+        """Take the settings of a factory, except where the protocol has its own."""
         if self.auth_key is None:
             self.auth_key = auth_key
         if self._reactor is None:
@@ -186,6 +189,8 @@ class SerfProtocol(Protocol):
             self._heartbeat_interval = heartbeat
         self._next_seq = next_seq  # a request keeps its Seq when it moves to another connection
         self._key_advice = key_advice
+        self._handshake_share = handshake_share
+        self._handshake_needs_tls = needs_tls
 
     def _get_heartbeat_interval(self) -> float:
         can_fail_over = self._reports_to is not None and len(self._reports_to._hosts_in_use()) > 1
