@@ -12,7 +12,7 @@ from twisted.internet.abstract import isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IAddress, IConnector, IProtocol
-from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.protocol import ClientFactory, Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -23,10 +23,11 @@ from txserf._core.connection.hosts import (
     needs_lookup,
     without_tls,
 )
+from txserf._core.connection.policy import FailoverPolicy
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf._support.log import Logger
-from txserf._support.reactors import ReactorLike, reactor_or_global
+from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
 
 _log = Logger(namespace="txserf.connection")
 
@@ -150,15 +151,29 @@ class FailoverConnector:
     """
     Calls a factory like the connector of ``connectTCP()``, but every attempt uses the next host.
 
-    :param factory: a ``SerfClientFactory``.
+    :param policy: chooses the host of every attempt, and its share of the time.
+    :param reactor: makes the connections.
+    :param get_clock: returns the factory's clock, which the program may change at any time.
+    :param get_timeout: returns the factory's ``connect_timeout``, which may change, too.
     :ivar state: "disconnected", "connecting" or "connected", as in Twisted's connectors.
     :ivar target: the host of the latest attempt.
     """
 
-    def __init__(self, factory: Any) -> None:
+    def __init__(
+        self,
+        factory: ClientFactory,
+        policy: FailoverPolicy,
+        reactor: ReactorLike | None,
+        get_clock: Callable[[], IReactor],
+        get_timeout: Callable[[], float | None],
+    ) -> None:
         self.factory = factory
         self.state = "disconnected"
-        self.target: Host = factory.hosts[0]
+        self.target = policy.upcoming_hosts[0]
+        self._policy = policy
+        self._reactor = reactor
+        self._get_clock = get_clock
+        self._get_timeout = get_timeout
         self._attempt: Deferred[Any] | None = None  # until its connection has ended
         self._protocol: Any = None
         self._timer = HostTimer()  # ends the attempt
@@ -191,12 +206,12 @@ class FailoverConnector:
             raise RuntimeError(f"cannot connect while {self.state}")
 
         self.state = "connecting"
-        self.target = self.factory._policy.next_host()
+        self.target = self._policy.next_host()
         if not self.factory.numPorts:
             self.factory.doStart()
 
-        timeout = connect_timeout_or_default(self.factory.connect_timeout)
-        share = self.factory._policy.time_share
+        timeout = connect_timeout_or_default(self._get_timeout())
+        share = self._policy.time_share
         limit, timeout_error = attempt_limit(self.target, timeout, share)
         self._abort_after(limit, Failure(timeout_error))
 
@@ -206,7 +221,7 @@ class FailoverConnector:
 
         attempt = self._attempt = Deferred()
         build = partial(self._build, attempt)
-        attempt.addCallback(connect_to, self.factory._reactor, build, after_lookup)
+        attempt.addCallback(connect_to, self._reactor, build, after_lookup)
         self.factory.startedConnecting(self)
         if attempt is self._attempt:  # the factory may have stopped the attempt
             attempt.callback(self.target)
@@ -242,7 +257,7 @@ class FailoverConnector:
 
     def _build(self, attempt: Deferred[Any], address: IAddress) -> Any:
         if attempt is not self._attempt:  # the endpoint has ignored the cancellation
-            unwanted = SerfProtocol(reactor=self.factory._get_clock())
+            unwanted = SerfProtocol(reactor=self._get_clock())
             unwanted.close()
             return unwanted
 
@@ -286,4 +301,4 @@ class FailoverConnector:
             self.factory.doStop()
 
     def _abort_after(self, delay: float, reason: Failure) -> None:
-        self._timer.start(self.factory._get_clock(), delay, partial(self._abort, reason))
+        self._timer.start(self._get_clock(), delay, partial(self._abort, reason))

@@ -201,7 +201,9 @@ class SerfClientFactory(ReconnectingClientFactory):
             return
 
         if self.connector is None:
-            self.connector = FailoverConnector(self)
+            self.connector = FailoverConnector(
+                self, self._policy, self._reactor, self._get_clock, lambda: self.connect_timeout
+            )
         if self._connector_is_idle:
             self._policy.reset()
             # If ``clientConnectionLost`` has called `start`, the connector skips `doStart`.
@@ -267,6 +269,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def _add_protocol(self, protocol: SerfProtocol) -> None:
         """Configure a protocol just before its ``connectionMade``, and wait for its handshake."""
+        protocol._reports_to = self
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
             self.connector = protocol.transport.connector
         if self.connector is None:  # with an endpoint, only the transport knows the address

@@ -13,7 +13,8 @@ from __future__ import annotations
 import copy
 import itertools
 import math
-from collections.abc import Callable, Mapping
+import typing
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -27,6 +28,7 @@ from twisted.python.failure import Failure
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
+from txserf._core.connection.hosts import Host
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import (
     HostTimer,
@@ -67,6 +69,18 @@ CLOSE_TIMEOUT = 1.0
 _OTHER_PROTOCOLS = {b"HTTP/": "HTTP", b"SSH-": "SSH", b"\x15\x03": "TLS", b"-": "Redis"}
 
 _NOT_SERF_HINT = "is it another program or a TLS proxy?"
+
+
+class ProtocolOwner(typing.Protocol):
+    """What a protocol calls on its ``SerfClientFactory``. Importing that would be a cycle."""
+
+    def _add_protocol(self, protocol: SerfProtocol) -> None: ...
+
+    def _hosts_in_use(self) -> Sequence[Host]: ...
+
+    def _protocol_closed(
+        self, protocol: SerfProtocol, reason: SerfError, unanswered: Sequence[Exchange]
+    ) -> None: ...
 
 
 class SerfProtocol(Protocol):
@@ -125,7 +139,7 @@ class SerfProtocol(Protocol):
         self._has_socket = False  # like ``connected``, which subclasses often set themselves
         self._reactor_was_running = False
         self._ended_at_exit = False
-        self._reports_to: Any = None  # the factory, if it is a SerfClientFactory
+        self._reports_to: ProtocolOwner | None = None  # a SerfClientFactory sets this
 
     @property
     def is_open(self) -> bool:
@@ -141,8 +155,8 @@ class SerfProtocol(Protocol):
         if self.factory is None:  # ``buildProtocol`` of a subclass may omit the factory
             self.factory = factory_of(transport)
         if hasattr(self.factory, "_add_protocol"):  # any other factory can build this protocol, too
-            self._reports_to = self.factory
-            self.factory._add_protocol(self)
+            owner: ProtocolOwner = self.factory
+            owner._add_protocol(self)
 
         self._time_source: IReactorTime = time_source(self._reactor)
         if self.close_reason is not None:  # `close` was called while we were still connecting
