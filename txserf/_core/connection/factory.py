@@ -8,12 +8,7 @@ The ``ReconnectingClientFactory``. Its methods are in the order in which they ar
 5. Twisted's ``clientConnectionLost`` or ``clientConnectionFailed`` calls `retry`, which asks the
    `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
 
-The factory is in one of four states:
-
-- *idle*: nothing is running. If it has given up, `_final_error` says why;
-- *connecting*: `_attempt` has not finished its handshake;
-- *connected*: `_connection` is set, until its socket is closed;
-- *waiting*: `_retry_timer` runs, and begins the next attempt.
+`_connector_state` says where in these steps the factory is.
 
 With ``connectTCP()``, Twisted's own connector takes the place of ours. With ``endpoint.connect()``,
 there is no connector, and nobody calls `retry`.
@@ -25,6 +20,7 @@ That is why these steps rely on `doStart`, `_add_protocol` and `doStop` instead.
 from __future__ import annotations
 
 import copy
+import enum
 import itertools
 import typing
 from collections.abc import Callable, Sequence
@@ -73,6 +69,15 @@ class _Listener(typing.Protocol):
 
     def connection_failed(self, reason: SerfError) -> None:
         """Handle the end of all attempts to connect."""
+
+
+class _State(enum.Enum):
+    """What the connector of a factory is doing. Without a connector, the state is `IDLE`."""
+
+    IDLE = enum.auto()  # if the factory has given up, `_final_error` says why
+    CONNECTING = enum.auto()  # until the handshake has succeeded
+    CONNECTED = enum.auto()  # until the socket is closed
+    WAITING = enum.auto()  # until `_retry_timer` begins the next attempt
 
 
 @attrs.define
@@ -194,7 +199,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def start(self) -> None:
         """Begin to connect, unless the factory is connected or already trying."""
         require_init(self, "_policy")
-        if self._is_active:
+        if self._keeps_trying:
             return
         self.continueTrying = 1
         if self.open_connection is not None:
@@ -204,7 +209,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             self.connector = FailoverConnector(
                 self, self._policy, self._reactor, self._get_clock, lambda: self.connect_timeout
             )
-        if self._connector_is_idle:
+        if self._connector_state in (_State.IDLE, _State.WAITING):
             self._policy.reset()
             # If ``clientConnectionLost`` has called `start`, the connector skips `doStart`.
             self._begin_attempt()
@@ -361,7 +366,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             _log.warn("not retrying {which}: its factory has another connector", which=connector)
             return
         self.connector = connector
-        if self._is_busy:
+        if self._connector_state is not _State.IDLE:
             return
 
         try:
@@ -430,10 +435,11 @@ class SerfClientFactory(ReconnectingClientFactory):
             return
 
         error = attempt.error
+        is_undecided = self._connector_state is _State.IDLE and self._final_error is None
         if not self.continueTrying:  # the program has called `stopTrying`
             stopped = Closed("closed before a connection was made")
             self._give_up(error if isinstance(error, SerfError) else stopped)
-        elif isinstance(error, AuthenticationError) and not (self._is_busy or self._final_error):
+        elif isinstance(error, AuthenticationError) and is_undecided:
             # A subclass has not called `retry`, and its hooks only saw that the socket was closed.
             _log.warn("{reason}", reason=reason_text(error))
             self._give_up(error)
@@ -457,12 +463,12 @@ class SerfClientFactory(ReconnectingClientFactory):
 
         The next `start` begins with the same host, unless that host has failed.
         """
-        was_idle = self._connector_is_idle
-        if not was_idle and not self._attempt.has_failed:
+        in_attempt = self._connector_state in (_State.CONNECTING, _State.CONNECTED)
+        if in_attempt and not self._attempt.has_failed:
             self._policy.try_next(self._current_host)
         self._cancel_retry()
         super().stopTrying()
-        if was_idle:  # otherwise, `doStop` gives up when the attempt or its connection has ended
+        if not in_attempt:  # otherwise, `doStop` gives up when the attempt has ended
             self._give_up(Closed("closed before a connection was made"))
 
     def _give_up(self, reason: SerfError) -> None:
@@ -474,6 +480,28 @@ class SerfClientFactory(ReconnectingClientFactory):
         waiters.fail(reason)
 
     # State and settings
+
+    @property
+    def _connector_state(self) -> _State:
+        """The state. It is not stored, because a subclass may skip the hook that would set it."""
+        # The connector may be None, or that of a ``MemoryReactor``, which has no state.
+        socket_state = getattr(self.connector, "state", "disconnected")
+        if socket_state == "disconnected":
+            return _State.IDLE if self._retry_timer is None else _State.WAITING
+        if socket_state == "connected" and self._attempt.opened_at is not None:
+            return _State.CONNECTED
+        return _State.CONNECTING
+
+    @property
+    def _keeps_trying(self) -> bool:
+        """Whether the factory is trying to connect, or is connected and would try after a loss."""
+        state = self._connector_state
+        if state is _State.IDLE or not self.continueTrying:
+            return False
+        if state is _State.CONNECTED and self.maxRetries == 0:
+            # After a refused key, the round continues with the next host. That is not a retry.
+            return self._attempt.restart or self._attempt.key_was_refused
+        return True
 
     @property
     def open_connection(self) -> SerfProtocol | None:
@@ -529,30 +557,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             return self.connector.target
         return self._hosts_in_use()[0]
 
-    @property
-    def _is_busy(self) -> bool:
-        """Whether the connector is connecting, connected, or waiting for its next attempt."""
-        return not self._connector_is_idle or self._retry_timer is not None
-
-    @property
-    def _connector_is_idle(self) -> bool:
-        # The connector may be None, or that of a ``MemoryReactor``, which has no state.
-        return getattr(self.connector, "state", "disconnected") == "disconnected"
-
     # What a ``Session`` asks
-
-    @property
-    def _is_active(self) -> bool:
-        """Whether the factory is trying to connect, or is connected and would try after a loss."""
-        if not self.continueTrying or not self._is_busy:
-            return False
-        if self._attempt.opened_at is None or self._retry_timer is not None:
-            return True  # it is trying a host, or waiting for the next attempt
-        if self._attempt.key_was_refused:
-            return True  # the round continues with the next host
-
-        # It has a connection. It reconnects after a loss, unless the program wants no retries.
-        return self.maxRetries != 0 or self._attempt.restart
 
     @property
     def _why_disconnected(self) -> str:
@@ -561,7 +566,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if self._connection is None and self._policy.failures:
             notes.append(unreachable_text(self._policy.failures))
 
-        if self._is_active and not self._policy.last_round:
+        if self._keeps_trying and not self._policy.last_round:
             host = self._current_host
             if self._attempt.protocol is None and needs_lookup(host):
                 notes.append(f"still looking up {host.label}, or connecting to it")
@@ -595,7 +600,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         """The hosts and the state, for a repr."""
         if self.open_connection:
             state = "a connection is open"
-        elif self._is_active:
+        elif self._keeps_trying:
             state = "trying"
         else:
             state = "not trying"

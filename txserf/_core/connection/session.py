@@ -299,7 +299,7 @@ class Session:
         """Return whether an exchange may be repeated after a loss because of *reason*."""
         if isinstance(reason, Closed):
             return False  # this program closed the connection
-        if not self.factory._is_active:
+        if not self.factory._keeps_trying:
             return False  # a retry would restart the factory, and without a backoff
         if exchange.invalid_reply:
             return False  # the agent would send the same invalid reply again
