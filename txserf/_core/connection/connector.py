@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+import attrs
 from twisted.internet import error
 from twisted.internet.abstract import isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
@@ -146,6 +147,14 @@ class _Relay(Protocol):
             self._on_lost(reason)
 
 
+@attrs.define
+class _Dial:
+    """One call of an endpoint, and its connection. An endpoint may still report after the end."""
+
+    connecting: Deferred[Any] | None = None  # None while `FailoverConnector.connect` runs
+    has_ended: bool = False
+
+
 @implementer(IConnector)
 class FailoverConnector:
     """
@@ -174,7 +183,7 @@ class FailoverConnector:
         self._reactor = reactor
         self._get_clock = get_clock
         self._get_timeout = get_timeout
-        self._attempt: Deferred[Any] | None = None  # until its connection has ended
+        self._dial = _Dial(has_ended=True)  # that of the latest attempt
         self._protocol: Any = None
         self._timer = HostTimer()  # ends the attempt
 
@@ -219,30 +228,25 @@ class FailoverConnector:
             if self.target.endpoint is None:  # from now on, the host has only its own share
                 self._abort_after(timeout * share, Failure(error.TimeoutError()))
 
-        attempt = self._attempt = Deferred()
-        build = partial(self._build, attempt)
-        attempt.addCallback(connect_to, self._reactor, build, after_lookup)
+        dial = self._dial = _Dial()
         self.factory.startedConnecting(self)
-        if attempt is self._attempt:  # the factory may have stopped the attempt
-            attempt.callback(self.target)
-            self._watch(attempt)
+        if dial.has_ended:  # the factory has stopped the attempt
+            return
 
-    def _watch(self, attempt: Deferred[Any]) -> None:
-        """Report a failure, but never inside `connect`, which the factory may call again."""
-        inside_connect = True
+        build = partial(self._build, dial)
+        connecting = connect_to(self.target, self._reactor, build, after_lookup)
+        dial.connecting = connecting.addErrback(self._endpoint_failed, dial)
 
-        def failed(reason: Failure) -> None:
-            if attempt is not self._attempt:
-                return
-            if self.transport is not None:
-                self.transport.loseConnection()
-            elif inside_connect:
-                self._abort_after(0, reason)
-            else:
-                self._end(reason)
-
-        attempt.addErrback(failed)
-        inside_connect = False
+    def _endpoint_failed(self, reason: Failure, dial: _Dial) -> None:
+        if dial.has_ended:
+            return
+        if self.transport is not None:
+            self.transport.loseConnection()
+        elif dial.connecting is None:
+            # `connect` is still running. If the factory called it again now, it would recurse.
+            self._abort_after(0, reason)
+        else:
+            self._end(reason)
 
     def stopConnecting(self) -> None:
         if self.state != "connecting":
@@ -255,14 +259,14 @@ class FailoverConnector:
         elif self.transport is not None:
             self.transport.loseConnection()
 
-    def _build(self, attempt: Deferred[Any], address: IAddress) -> Any:
-        if attempt is not self._attempt:  # the endpoint has ignored the cancellation
+    def _build(self, dial: _Dial, address: IAddress) -> Any:
+        if dial.has_ended:  # the endpoint has ignored the cancellation
             unwanted = SerfProtocol(reactor=self._get_clock())
             unwanted.close()
             return unwanted
 
         def lost(reason: Failure) -> None:
-            if attempt is self._attempt:
+            if not dial.has_ended:
                 self._end(reason)
 
         self.state = "connected"
@@ -281,16 +285,17 @@ class FailoverConnector:
         return self._protocol
 
     def _abort(self, reason: Failure) -> None:
-        attempt, self._attempt = self._attempt, None
-        assert attempt is not None
-        attempt.addErrback(lambda _: None).cancel()
+        self._dial.has_ended = True  # so that the factory sees *reason*, and not the cancellation
+        if self._dial.connecting is not None:
+            self._dial.connecting.cancel()
         self._end(reason)
 
     def _end(self, reason: Failure) -> None:
         """End the attempt or its connection, and report that to the factory."""
         was_connected = self.state == "connected"
         self.state = "disconnected"
-        self._attempt = self._protocol = None
+        self._dial.has_ended = True
+        self._protocol = None
         self._timer.cancel()
 
         if was_connected:
