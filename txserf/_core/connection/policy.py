@@ -39,12 +39,13 @@ class FailoverPolicy:
     """
     Tries all hosts without a delay, which is one round, and backs off between rounds.
 
-    The first round of an outage is quick: every host but the last gets only a part of the time. If
-    a host has run out of that part, the round does not count, and is repeated immediately.
+    The first round of an outage is quick: every host but the last gets only a part of the time.
+    Suppose that host a is silent for its part, and b refuses the connection. Host a may only be
+    slow, so the round is *inconclusive*: it has not failed, and is repeated with the full time.
 
     :param get_hosts: returns the hosts of a round, which may change at any time.
     :ivar failed_rounds: the number of rounds that have failed in this outage.
-    :ivar last_round: a pair (host, reason) for every host of the last round, counted or not.
+    :ivar last_round: a pair (host, reason) for every host of the last complete round.
     """
 
     def __init__(self, settings: Settings, get_hosts: Callable[[], Sequence[Host]]) -> None:
@@ -94,12 +95,15 @@ class FailoverPolicy:
         if len(self._round) < len(self._get_hosts()):
             return
 
-        # In the quick round, only the last host has had the full time.
-        hurried = [] if self.last_round else self._round[:-1]
-        if not any(is_timeout(error) for _, error in hurried):
+        if not self._round_is_inconclusive():
             self.failed_rounds += 1
         self.last_round = tuple(self._round)
         self._round = []
+
+    def _round_is_inconclusive(self) -> bool:
+        """Return whether a host of the complete round has timed out without its full time."""
+        is_quick = not self.last_round
+        return is_quick and any(is_timeout(reason) for _, reason in self._round[:-1])
 
     @property
     def failures(self) -> tuple[tuple[str, BaseException], ...]:
@@ -119,7 +123,7 @@ class FailoverPolicy:
         if self._round:
             return 0  # the round continues
         if self.last_round and not self.failed_rounds:
-            return 0  # the quick round has not counted, and is repeated with the full time
+            return 0  # the only round so far was inconclusive
         if self._loss is not None and not self.last_round:
             return self._delay_after_loss(self._loss)
 
