@@ -18,9 +18,9 @@ from twisted.internet.defer import Deferred
 from txserf._core.connection.dedicated_connections import DedicatedConnections
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
-from txserf._core.connection.policy import is_timeout
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.tag_changes import change_tags
+from txserf._core.connection.timeouts import is_timeout
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._support.reasons import reason_text

@@ -7,9 +7,8 @@ import random
 import typing
 from collections.abc import Callable, Sequence
 
-from twisted.internet import error as network
-
 from txserf._core.connection.hosts import Host, unreachable_text
+from txserf._core.connection.timeouts import is_timeout
 from txserf.errors import AuthenticationError, ConnectError, SerfError
 
 # The part of ``connect_timeout`` that a host gets in a quick round. By default, that is enough for
@@ -180,8 +179,3 @@ class FailoverPolicy:
         self._flap_count = 0
         self._settings.delay = self._settings.initialDelay
         self._settings.retries = 0
-
-
-def is_timeout(reason: BaseException) -> bool:
-    """Return whether the connection or the handshake has run out of time."""
-    return isinstance(reason.__cause__ or reason, network.TimeoutError)

@@ -35,6 +35,7 @@ from txserf._core.connection.timeouts import (
     check_timeouts,
     connect_timeout_or_default,
     heartbeat_or_default,
+    mark_as_timeout,
 )
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
@@ -252,9 +253,7 @@ class SerfProtocol(Protocol):
     def _abort_handshake(self, timeout: float) -> None:
         message = f"no answer to the handshake within {timeout} s"
         message += f"; is the agent frozen, or {_NOT_SERF_HINT}"
-        reason = connection_lost_error(self.host, message)
-        reason.__cause__ = network.TimeoutError()  # the `FailoverPolicy` looks for it
-        self._abort_with(reason)
+        self._abort_with(mark_as_timeout(connection_lost_error(self.host, message)))
 
     def _handshake_error(self, refusal: RpcError) -> SerfError:
         message = commands.AUTH.redact_message(refusal.message, {"AuthKey": self.auth_key})

@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from twisted.internet import error as network
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import Clock
 
 from txserf import constant
 from txserf._core.rpc.commands import JOIN, Command
 from txserf._support.checks import check_seconds, check_time_limit
+from txserf.errors import ConnectionLost
 
 # See `HostTimer`. The handshakes of TLS 1.2 and Serf need more than six turns of a busy reactor.
 _STEPS = 10
@@ -50,6 +52,17 @@ def default_timeout(command: Command, values: Mapping[str, Any]) -> float:
     if command is JOIN:  # the agent waits ten seconds for every silent address, one after another
         return constant.SERF_TIMEOUT * (1 + len(values["Existing"]))
     return constant.SERF_TIMEOUT
+
+
+def mark_as_timeout(reason: ConnectionLost) -> ConnectionLost:
+    """Return *reason*, marked for `is_timeout`. Programs still see an ordinary `ConnectionLost`."""
+    reason.__cause__ = network.TimeoutError()
+    return reason
+
+
+def is_timeout(reason: BaseException) -> bool:
+    """Return whether the connection or the handshake has run out of time."""
+    return isinstance(reason.__cause__ or reason, network.TimeoutError)
 
 
 class HostTimer:
