@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.agents import Agent
-from tests.connection.test_retries import ARGUMENTS, MORE_ARGUMENTS
 from tests.fakes import case
 from tests.in_reactor import TEST_TIMEOUT, in_reactor
 from tests.real.helpers import fails
+from tests.session.test_retries import ARGUMENTS, MORE_ARGUMENTS
 from txserf._core.connection.hosts import parse_hosts
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.serf.call import Call
+from txserf._core.session.session import Session
 from txserf.errors import AuthenticationError
 
 

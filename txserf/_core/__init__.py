@@ -2,7 +2,8 @@
 The Twisted client. To see how it works, read ``connection/protocol.py`` and then ``factory.py``.
 
 - ``rpc``: Serf's RPC without I/O: the codec, the commands, and values such as `Member`.
-- ``connection``: `SerfProtocol`, `SerfClientFactory`, failover, and sending requests again.
+- ``connection``: `SerfProtocol`, `SerfClientFactory`, and failover.
+- ``session``: retrying requests after a loss, and dedicated connections for slow commands.
 - ``client``: `Client`, the API of serf-python.
 - ``serf``: `Serf`, the typed API.
 

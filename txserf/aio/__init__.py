@@ -6,7 +6,7 @@ They work on any event loop, because every loop gets a reactor of its own.
 
 from __future__ import annotations
 
-from txserf._core.connection.state import SerfState
+from txserf._core.session.state import SerfState
 from txserf._support.callbacks import from_twisted
 from txserf.aio._forwarding import QueryEvent
 from txserf.aio._serf import Advertisement, RouterService, Serf

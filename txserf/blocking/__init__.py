@@ -8,7 +8,7 @@ reactor in a background thread. You can share them between threads, and use them
 from __future__ import annotations
 
 from txserf import constant
-from txserf._core.connection.state import SerfState
+from txserf._core.session.state import SerfState
 from txserf.blocking import _exceptions
 from txserf.blocking import _exceptions as _exception  # as serf-python's manual spells it
 from txserf.blocking._client import Client

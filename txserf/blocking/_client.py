@@ -16,7 +16,7 @@ from txserf._core.client.batch import Batch, QueuedCommand, send_batch
 from txserf._core.client.client import BaseClient
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Hosts, parse_hosts
-from txserf._core.connection.session import Session
+from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback
 from txserf._support.checks import check_seconds
 from txserf._support.tracebacks import hides_arguments

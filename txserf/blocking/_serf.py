@@ -13,9 +13,9 @@ from typing_extensions import Self
 from txserf._cluster.handlers import service as router_service
 from txserf._cluster.handlers.router import Router, attach, routes_of
 from txserf._core.connection.hosts import Host, Hosts
-from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, MemberEvent, QueryResult, UserEvent
 from txserf._core.serf import advertise, serf
+from txserf._core.session.state import SerfState
 from txserf._support.callback_group import CallbackGroup, in_callback
 from txserf._support.callbacks import Callback
 from txserf._support.tracebacks import hides_arguments

@@ -18,10 +18,10 @@ from txserf._cluster.handlers.routes import Route, Routes
 from txserf._cluster.handlers.scripts import parse_spec
 from txserf._cluster.handlers.service import RouterService
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
-from txserf._core.connection.state import NotStarted
 from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
 from txserf._core.serf.serf import Serf
+from txserf._core.session.state import NotStarted
 from txserf._support.checks import check_positive_int, check_positive_seconds, check_time_limit
 from txserf._support.processes import require_posix
 from txserf.errors import InvalidRequest

@@ -20,11 +20,11 @@ from txserf._cluster.handlers.routes import Routes
 from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._core.connection.protocol import SerfProtocol
-from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Event, Gap
 from txserf._core.serf.durable_stream import DurableStream
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
+from txserf._core.session.state import SerfState
 from txserf._support.callbacks import close_at_exit
 from txserf._support.checks import check_positive_int, check_time_limit
 from txserf._support.log import Logger

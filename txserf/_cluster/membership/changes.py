@@ -10,9 +10,9 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from txserf import constant
-from txserf._core.connection.session import Session
 from txserf._core.rpc.model import Member
 from txserf._core.serf.feed import EndlessFeed, check_not_timed_out
+from txserf._core.session.session import Session
 from txserf._support.callbacks import CallbackChain, close_at_exit
 from txserf._support.log import Logger
 from txserf.errors import Closed, RequestTimeout, SerfError

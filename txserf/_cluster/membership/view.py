@@ -21,11 +21,11 @@ from txserf._cluster.membership.notifier import ChangeNotifier
 from txserf._cluster.membership.ring import Ring
 from txserf._cluster.membership.tracker import DEFAULT_GRACE, MemberTracker
 from txserf._cluster.membership.trust import JoinDetector, Trust, trust_in
-from txserf._core.connection.state import NotStarted, SerfState
 from txserf._core.rpc import commands
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Snapshot, Subscriber
+from txserf._core.session.state import NotStarted, SerfState
 from txserf._support.callbacks import check_callables, close_at_exit
 from txserf._support.checks import check_positive_int, check_positive_seconds, check_seconds
 from txserf._support.log import Logger

@@ -20,9 +20,9 @@ from txserf._core.client.requests import (
     ResponseStreamResult,
 )
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.session import Session
 from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
+from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
 from txserf.errors import (

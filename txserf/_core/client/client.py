@@ -19,8 +19,8 @@ from txserf._core.client.batch import Batch, QueuedCommand, command_names, send_
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Hosts, parse_hosts
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
+from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback, check_callables, close_at_exit
 from txserf._support.checks import check_seconds
 from txserf._support.reactors import ReactorLike

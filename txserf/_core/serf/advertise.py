@@ -11,10 +11,10 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.serf.call import Call
 from txserf._core.serf.watcher import MemberWatcher, Stats, Subscriber
+from txserf._core.session.session import Session
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text

@@ -34,10 +34,10 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.protocol import CLOSE_TIMEOUT
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.filters import EventFilter, parse_filter
 from txserf._core.rpc.model import LogLine, parse_log_line
+from txserf._core.session.session import Session
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text

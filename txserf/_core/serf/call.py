@@ -8,9 +8,9 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from txserf._core.connection.exchange import Connection, Exchange
-from txserf._core.connection.session import Session
 from txserf._core.rpc.commands import Command
 from txserf._core.rpc.tags import BROADCAST_TIMED_OUT
+from txserf._core.session.session import Session
 from txserf.errors import ProtocolError, SerfError
 
 

@@ -11,10 +11,10 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf._core.connection.state import SerfState
 from txserf._core.rpc.model import Gap, QueryEvent, UserEvent
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.streams import EventStream
+from txserf._core.session.state import SerfState
 from txserf.errors import RpcError, SerfError
 
 # Seconds for which a replaced stream stays open, because the agent may still have events for it.

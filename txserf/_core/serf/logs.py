@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.model import LogLine
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.streams import Stream
+from txserf._core.session.session import Session
 
 
 class LogStream(Stream[LogLine]):

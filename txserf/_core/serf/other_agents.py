@@ -6,8 +6,8 @@ from twisted.internet.defer import Deferred, DeferredList
 
 from txserf._core.connection.exchange import Reply
 from txserf._core.connection.hosts import Host
-from txserf._core.connection.session import Session
 from txserf._core.serf.watcher import Stats
+from txserf._core.session.session import Session
 from txserf._support.waiters import shield
 
 # Seconds that each of the other agents has to answer.

@@ -14,12 +14,12 @@ from twisted.python.failure import Failure
 from typing_extensions import Self
 
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import anchor_pattern
 from txserf._core.rpc.model import Ack, Answer, Member, MemberStatus, QueryResult
 from txserf._core.serf.call import Call
 from txserf._core.serf.feed import Feed
+from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
 from txserf.errors import ConnectionLost, ProtocolError, SerfError

@@ -21,8 +21,6 @@ from txserf._core.connection.hosts import (
     parse_hosts,
     several_hosts_error,
 )
-from txserf._core.connection.session import Session
-from txserf._core.connection.state import SerfState, StateListeners
 from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import timeout_to_nanoseconds
 from txserf._core.rpc.commands import Command
@@ -35,6 +33,8 @@ from txserf._core.serf.logs import LogStream
 from txserf._core.serf.query import PendingQuery, Query, member_filters
 from txserf._core.serf.streams import EventStream
 from txserf._core.serf.watcher import MemberWatcher
+from txserf._core.session.session import Session
+from txserf._core.session.state import SerfState, StateListeners
 from txserf._support.callbacks import Callback, close_at_exit
 from txserf._support.checks import check_positive_int, check_seconds
 from txserf._support.reactors import ReactorLike

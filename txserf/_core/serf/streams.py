@@ -12,7 +12,6 @@ from twisted.python.failure import Failure
 from typing_extensions import Self, TypeVar
 
 from txserf._core.connection.exchange import Connection, Exchange, Reply
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._core.rpc.decoders import is_oversized
@@ -20,6 +19,7 @@ from txserf._core.rpc.model import Gap, MemberEvent, QueryEvent, with_responder
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call
 from txserf._core.serf.feed import EndlessFeed, check_not_timed_out
+from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback, close_at_exit
 from txserf._support.log import Logger
 from txserf._support.reasons import reason_text

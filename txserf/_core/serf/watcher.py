@@ -22,9 +22,9 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.protocol import SerfProtocol
-from txserf._core.connection.state import SerfState
 from txserf._core.rpc.decoders import is_oversized
 from txserf._core.rpc.model import Member, MemberStatus
+from txserf._core.session.state import SerfState
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
 from txserf._support.reasons import reason_text

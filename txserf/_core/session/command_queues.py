@@ -15,14 +15,14 @@ from itertools import islice, takewhile
 import attrs
 from twisted.internet.defer import Deferred
 
-from txserf._core.connection.dedicated_connections import DedicatedConnections
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.protocol import SerfProtocol
-from txserf._core.connection.tag_changes import change_tags
 from txserf._core.connection.timeouts import is_timeout
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
+from txserf._core.session.dedicated_connections import DedicatedConnections
+from txserf._core.session.tag_changes import change_tags
 from txserf._support.reasons import reason_text
 from txserf.errors import ConnectError, SerfError
 

@@ -11,10 +11,10 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import Agent, Endpoint, case
-from txserf._core.connection.session import Session
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._core.serf.call import Call
+from txserf._core.session.session import Session
 from txserf.errors import AuthenticationError, SerfError
 
 # The name is a pattern that gives ``members-filtered`` a dedicated connection.

@@ -16,18 +16,18 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from txserf import constant
-from txserf._core.connection.command_queues import CommandQueues
-from txserf._core.connection.deadlines import Deadlines
-from txserf._core.connection.dedicated_connections import DedicatedConnections
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.protocol import SerfProtocol
-from txserf._core.connection.state import SerfState
 from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
+from txserf._core.session.command_queues import CommandQueues
+from txserf._core.session.deadlines import Deadlines
+from txserf._core.session.dedicated_connections import DedicatedConnections
+from txserf._core.session.state import SerfState
 from txserf._support.checks import check_seconds
 from txserf._support.reactors import IReactor, ReactorLike
 from txserf._support.waiters import shield

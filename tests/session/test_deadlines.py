@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.properties import given
-from txserf._core.connection.deadlines import Deadlines
+from txserf._core.session.deadlines import Deadlines
 
 
 class Expiring:

@@ -1,0 +1,6 @@
+"""
+What `Serf` and `Client` share: requests that outlive a connection. Begin with ``session.py``.
+
+A session sends most requests on the *shared* connection, which its factory keeps open. A command
+that could block or end that connection gets a *dedicated* one.
+"""
