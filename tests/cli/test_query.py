@@ -110,11 +110,15 @@ class QueryTests(CliCase):
                     command.errors, f"txserf: query load: no member matches {reason}\n"
                 )
 
-    def test_a_misspelled_name_is_not_skipped_silently(self) -> None:
+    def test_a_misspelled_name_stops_the_query(self) -> None:
         self.add_handlers("n1")
-        command = self.start("query", "load", "n1", "m2")
-        self.assertEqual(command.exit_code(within=1), 0)
-        self.assertEqual(command.errors, "txserf: skipping m2, which is not a member\n")
+        for word in ("m2", "name!=m2"):
+            with case(word):
+                command = self.start("query", "load", "n1", word)
+                self.assertEqual(command.exit_code(within=1), 3)
+                self.assertEqual(
+                    command.errors, "txserf: query load: no member is named m2; nothing was sent\n"
+                )
 
     def test_the_timeout_option_limits_the_query(self) -> None:
         command = self.start("query", "load", "--timeout", "1")

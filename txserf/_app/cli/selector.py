@@ -114,6 +114,14 @@ class Selector:
             if not any(_compile(name).fullmatch(member.name) for member in members)
         ]
 
+    def unknown_excluded_names(self, members: Sequence[Member]) -> list[str]:
+        """Return the names after ``name!=`` that leave out none of these members."""
+        return [
+            word.removeprefix("name!=")
+            for word in self._words
+            if word.startswith("name!=") and all(map(Selector([word]).matches, members))
+        ]
+
     def explain_no_match(self, members: Sequence[Member]) -> str:
         """Say that none of these members match, and which values exist."""
         hints = []

@@ -11,6 +11,7 @@ import click
 
 from txserf._app.cli.commands.decorator import IncompleteResult, command
 from txserf._app.cli.options import BASIC_FORMATS, POSITIVE_INT, read_payload, select_argument
+from txserf._support.text import printable, short_list
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -93,7 +94,7 @@ async def _choose_recipients(
     """
     Return the selector, the members to ask, and the names of those that are skipped as down.
 
-    :raises IncompleteResult: if no selected member is alive.
+    :raises IncompleteResult: if no selected member is alive, or if a name matches no member.
     """
     from txserf._app.cli.selector import Selector, escape_names
 
@@ -110,8 +111,10 @@ async def _choose_recipients(
             message += "; use --payload to send data"
         raise IncompleteResult(message)
 
-    for word in unknown_names:
-        context.log.write(f"skipping {word}, which is not a member")
+    # Such a word is a typo, a payload, or another tool's syntax, so the query is not as intended.
+    if mistakes := unknown_names + selector.unknown_excluded_names(members):
+        names = printable(short_list(mistakes))
+        raise IncompleteResult(f"query {name}: no member is named {names}; nothing was sent")
 
     recipients = []
     skipped = []
