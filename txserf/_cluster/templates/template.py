@@ -169,11 +169,11 @@ def _absolute_path(value: object, argument: str) -> Path:
 
 
 def _check_files(source: Path, destination: Path) -> None:
-    is_swapped = destination.suffix == ".j2" and ".j2" not in source.suffixes
-    if is_swapped or os.path.realpath(source) == os.path.realpath(destination):
+    is_template = destination.suffix in (".j2", ".jinja", ".jinja2")
+    if is_template or os.path.realpath(source) == os.path.realpath(destination):
         raise InvalidRequest(
             f"Template: the result would replace the template {destination}; "
-            "name the template first, and then a file that does not end in .j2"
+            "name the template first, and then the file to write"
         )
 
 
