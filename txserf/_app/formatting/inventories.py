@@ -150,7 +150,7 @@ def prometheus_targets(
 
 def _prometheus_labels(member: Member) -> dict[str, str]:
     labels = {"__meta_serf_name": member.name, "__meta_serf_status": str(member.status)}
-    for tag, value in sorted(member.tags.items()):
+    for tag, value in member.tags.items():
         labels[f"__meta_serf_tag_{_INVALID_IN_NAME.sub('_', tag)}"] = value
     return labels
 

@@ -47,4 +47,4 @@ def format_address(member: Member) -> str:
 
 def tag_pairs(member: Member) -> list[str]:
     """Return the sorted tags of a member, such as ``["role=web", "zone=a"]``."""
-    return [f"{key}={value}" for key, value in sorted(member.tags.items())]
+    return [f"{key}={value}" for key, value in member.tags.items()]

@@ -131,8 +131,8 @@ class Member(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def tags(self) -> Mapping[str, str]:
-        """The tags. You cannot change them, but ``dict(member.tags)`` is a copy."""
-        return Tags(self._tags)
+        """The tags, sorted by name. You cannot change them, but ``dict(member.tags)`` is a copy."""
+        return Tags(sorted(self._tags.items()))  # agents send them in random order
 
     @property
     def protocol(self) -> tuple[int, int, int]:
@@ -152,7 +152,7 @@ class Member(Struct, frozen=True, gc=False, kw_only=True):
         Bytes that are not UTF-8 become escapes such as ``\\xff``, also in events. To call Serf, use
         ``member.name``.
         """
-        tags = {codec.readable(tag): codec.readable(value) for tag, value in self._tags.items()}
+        tags = {codec.readable(tag): codec.readable(value) for tag, value in self.tags.items()}
         return {
             "name": codec.readable(self.name),
             "address": self.address,
@@ -171,7 +171,7 @@ class Member(Struct, frozen=True, gc=False, kw_only=True):
     def __repr__(self) -> str:
         return (
             f"Member.new({self.name!r}, {self.address!r}, port={self.port}, "
-            f"tags={self._tags}, status={str(self.status)!r})"
+            f"tags={self.tags}, status={str(self.status)!r})"
         )
 
 

@@ -131,7 +131,7 @@ async def show(context: CommandContext, node: str | None) -> None:
         return
 
     row = member_row(member)
-    tag_rows = [(f"tag {key}", value) for key, value in sorted(member.tags.items())]
+    tag_rows = [(f"tag {key}", value) for key, value in member.tags.items()]
     context.output.write_table(
         [
             ("name", row.name),
