@@ -91,8 +91,9 @@ class TemplateRenderer:
     def _location_of(self, error: Exception) -> str:
         """Return the name of the template, with the line of the error if that is known."""
         for frame in reversed(traceback.extract_tb(error.__traceback__)):
-            if frame.filename == self._template.filename:
-                return f"{self.source}, line {frame.lineno}"
+            path = Path(frame.filename)  # the template itself, or one that it includes
+            if path == self.source or (path.suffix != ".py" and self.source.parent in path.parents):
+                return f"{path}, line {frame.lineno}"
         return str(self.source)
 
 
