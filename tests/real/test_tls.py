@@ -6,7 +6,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from twisted.internet.endpoints import TCP4ClientEndpoint, wrapClientTLS
+from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol, wrapClientTLS
 from twisted.internet.ssl import Certificate, PrivateCertificate, optionsForClientTLS
 
 import txserf
@@ -41,7 +41,7 @@ async def test_a_factory_with_tls_sends_its_key_only_over_tls(
     await secure.disconnect()
 
 
-@pytest.mark.parametrize("kind", ["Host", "endpoint"])
+@pytest.mark.parametrize("kind", ["Host", "endpoint", "connectSSL", "closing"])
 @in_reactor
 async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
     auth_agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -61,7 +61,17 @@ async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
         )
     factory = txserf.SerfClientFactory(host, auth_key=auth_agent.rpc_auth)
     factory.maxRetries = 0
-    factory.start()
+    if kind == "closing":  # the RPC key is already waiting in the transport
+        endpoint = wrapClientTLS(tls, TCP4ClientEndpoint(reactor, "127.0.0.1", port))
+        protocol = await connectProtocol(endpoint, txserf.SerfProtocol(auth_key="s3cret"))
+        protocol.close()
+        await protocol.when_closed()
+        assert received == []
+        return
+    if kind == "connectSSL":
+        reactor.connectSSL("127.0.0.1", port, factory, tls)
+    else:
+        factory.start()
 
     error = await fails(factory.when_connected(), txserf.ConnectError)
     assert "subjectAltName" in str(error)

@@ -12,18 +12,12 @@ from twisted.internet import error
 from twisted.internet.abstract import isIPv6Address
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import IAddress, IConnector, IProtocol
+from twisted.internet.interfaces import IAddress, IConnector, IHandshakeListener, IProtocol
 from twisted.internet.protocol import ClientFactory, Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from txserf._core.connection.hosts import (
-    TWISTED_YEAR,
-    Host,
-    make_endpoint,
-    needs_lookup,
-    without_tls,
-)
+from txserf._core.connection.hosts import Host, make_endpoint, needs_lookup
 from txserf._core.connection.policy import FailoverPolicy
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
@@ -69,33 +63,9 @@ def connect_to(
     """
     try:
         endpoint = make_endpoint(host, reactor_or_global(reactor), math.inf)
-        connected = endpoint.connect(_Builder(build, on_dial))
+        return endpoint.connect(_Builder(build, on_dial))
     except Exception:
         return fail()
-    if host.tls is not None or without_tls(endpoint) is not endpoint:
-        connected.addCallback(_require_alt_name)
-    return connected
-
-
-def _require_alt_name(protocol: Any) -> Any:
-    """Refuse a certificate without names, which Twisted 26 accepts as valid for every host."""
-    transport: Any = protocol.transport
-
-    def check(connection: Any, event: int, _: int) -> None:
-        from OpenSSL.SSL import SSL_CB_HANDSHAKE_DONE
-        from service_identity.pyopenssl import extract_patterns
-
-        if event & SSL_CB_HANDSHAKE_DONE:  # the RPC key has not been sent yet
-            try:
-                if not extract_patterns(connection.get_peer_certificate()):
-                    raise ValueError("its certificate has no subjectAltName")
-            except Exception:
-                transport.failVerification(Failure())
-
-    # Older releases check the name in this same callback, so it must not be replaced there.
-    if TWISTED_YEAR >= 26 and hasattr(transport, "failVerification"):
-        transport.getHandle().set_info_callback(check)
-    return protocol
 
 
 class _Builder(Factory):
@@ -115,6 +85,7 @@ class _Builder(Factory):
         return self._build(addr)
 
 
+@implementer(IHandshakeListener)
 class _Relay(Protocol):
     """Passes everything on to a protocol, and then reports its loss, as in ``ClientService``."""
 
@@ -135,6 +106,10 @@ class _Relay(Protocol):
     def _protocol_closed(self, _: object) -> None:
         if self.connected:  # the transport of a process cannot abort, and may stay open
             self._on_lost(connectionDone)
+
+    def handshakeCompleted(self) -> None:
+        if IHandshakeListener.providedBy(self.wrappedProtocol):
+            self.wrappedProtocol.handshakeCompleted()
 
     def dataReceived(self, data: bytes) -> None:
         self.wrappedProtocol.dataReceived(data)

@@ -20,10 +20,17 @@ from typing import Any
 
 from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IReactorTime, ISSLTransport, ITCPTransport, ITransport
+from twisted.internet.interfaces import (
+    IHandshakeListener,
+    IReactorTime,
+    ISSLTransport,
+    ITCPTransport,
+    ITransport,
+)
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.policies import WrappingFactory
 from twisted.python.failure import Failure
+from zope.interface import implementer
 
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
@@ -84,6 +91,7 @@ class ProtocolOwner(typing.Protocol):
     ) -> None: ...
 
 
+@implementer(IHandshakeListener)
 class SerfProtocol(Protocol):
     """
     A connection to an agent, as returned by ``SerfClientFactory.when_connected()``.
@@ -249,6 +257,18 @@ class SerfProtocol(Protocol):
             for call in self._handshake_calls:  # after the first error, nobody awaits the rest
                 call.result.addErrback(lambda _: None)
         self._socket_timer.cancel()
+
+    def handshakeCompleted(self) -> None:
+        """Check the certificate. Twisted calls this after TLS's handshake, before it sends data."""
+        # If the names are missing or invalid, Twisted 26 accepts a certificate for every host.
+        try:
+            from service_identity.pyopenssl import extract_patterns
+
+            if not extract_patterns(self.transport.getPeerCertificate()):
+                raise ValueError("its certificate has no subjectAltName")
+        except Exception as error:
+            self._abort_with(connection_lost_error(self.host, reason_text(error)))
+            self._abort_transport()  # also after `close`, which would still send the RPC key
 
     def _abort_handshake(self, timeout: float) -> None:
         message = f"no answer to the handshake within {timeout} s"
