@@ -92,6 +92,9 @@ class EndpointTests(SynchronousTestCase):
         for text in (":7373", "tcp::7373", "tcp:port=7373:host="):
             self.assertIn("no host before its port", self.error_message(text), text)
 
+    def test_ssl_is_refused_because_it_checks_no_certificate(self) -> None:
+        self.assertIn("write tls:", self.error_message("ssl:db1:7373"))
+
     def test_a_missing_certificate_is_named(self) -> None:
         message = self.error_message("tls:db1:7373:certificate=/no/such.pem")
         self.assertIn("No such file or directory: /no/such.pem", message)

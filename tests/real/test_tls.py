@@ -78,6 +78,11 @@ async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
     assert received == []
 
 
+def test_options_that_check_no_name_are_refused(certificate: PrivateCertificate) -> None:
+    with pytest.raises(txserf.InvalidHostURL, match="optionsForClientTLS"):
+        txserf.Host(tls=certificate.options())
+
+
 def trust(folder: Path, certificate: Certificate) -> str:
     """Write a certificate, and return the options of an endpoint string that trusts it."""
     folder.mkdir()

@@ -118,6 +118,8 @@ def _is_endpoint(entry: str) -> bool:
 
 
 def _parse_endpoint(text: str) -> IStreamClientEndpoint:
+    if text.casefold().startswith("ssl:"):  # by default, it accepts every certificate
+        raise ConfigError("--agent: instead of ssl:, write tls:HOST:PORT:trustRoots=FOLDER")
     try:
         endpoint: IStreamClientEndpoint = clientFromString(reactor_or_global(), text)
     except KeyboardInterrupt:
@@ -139,7 +141,7 @@ def _parse_endpoint(text: str) -> IStreamClientEndpoint:
 
 def _describe_error(name: str, error: BaseException) -> str:
     """Say why an endpoint string is invalid, without values that may be RPC keys."""
-    if name.casefold() in ("tls", "ssl") and find_spec("OpenSSL") is None:
+    if name.casefold() == "tls" and find_spec("OpenSSL") is None:
         return "it needs pyOpenSSL; run: pip install 'twisted[tls]'"
     if isinstance(error, OSError):
         return f"{error.strerror or type(error).__name__}: {error.filename}"

@@ -98,7 +98,9 @@ class Host:
             raise InvalidHostURL(
                 f"{_redact(self.endpoint)} is not an endpoint; use an IStreamClientEndpoint"
             )
-        if self.tls is not None and not IOpenSSLClientConnectionCreator.providedBy(self.tls):
+        is_creator = IOpenSSLClientConnectionCreator.providedBy(self.tls)
+        checks_no_name = hasattr(self.tls, "getContext")  # as Twisted's ``CertificateOptions``
+        if self.tls is not None and (checks_no_name or not is_creator):
             raise InvalidHostURL("tls must come from twisted.internet.ssl.optionsForClientTLS()")
         if self.tls is not None and TWISTED_YEAR < 26:
             raise InvalidHostURL("tls needs Twisted 26.4; run: pip install -U 'twisted[tls]'")
