@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol, wrapClientTLS
 from twisted.internet.ssl import Certificate, PrivateCertificate, optionsForClientTLS
+from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 
 import txserf
 from tests.agents import Agent
@@ -41,7 +42,9 @@ async def test_a_factory_with_tls_sends_its_key_only_over_tls(
     await secure.disconnect()
 
 
-@pytest.mark.parametrize("kind", ["Host", "endpoint", "connectSSL", "closing"])
+@pytest.mark.parametrize(
+    "kind", ["Host", "endpoint", "connectSSL", "closing", "subclass", "wrapper"]
+)
 @in_reactor
 async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
     auth_agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -61,6 +64,11 @@ async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
         )
     factory = txserf.SerfClientFactory(host, auth_key=auth_agent.rpc_auth)
     factory.maxRetries = 0
+    if kind == "subclass":  # without super()
+        monkeypatch.setattr(txserf.SerfProtocol, "handshakeCompleted", lambda _: None)
+    if kind == "wrapper":  # it does not pass on ``handshakeCompleted``
+        wrapper = ProtocolWrapper(WrappingFactory(factory), factory.buildProtocol(None))
+        monkeypatch.setattr(factory, "buildProtocol", lambda _: wrapper)
     if kind == "closing":  # the RPC key is already waiting in the transport
         endpoint = wrapClientTLS(tls, TCP4ClientEndpoint(reactor, "127.0.0.1", port))
         protocol = await connectProtocol(endpoint, txserf.SerfProtocol(auth_key="s3cret"))

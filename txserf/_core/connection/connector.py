@@ -19,7 +19,7 @@ from zope.interface import implementer
 
 from txserf._core.connection.hosts import Host, make_endpoint, needs_lookup
 from txserf._core.connection.policy import FailoverPolicy
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import SerfProtocol, require_alt_name
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
@@ -108,6 +108,7 @@ class _Relay(Protocol):
             self._on_lost(connectionDone)
 
     def handshakeCompleted(self) -> None:
+        require_alt_name(self.transport)  # a subclass or a wrapper may skip the protocol's check
         if IHandshakeListener.providedBy(self.wrappedProtocol):
             self.wrappedProtocol.handshakeCompleted()
 

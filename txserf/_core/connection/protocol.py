@@ -260,15 +260,7 @@ class SerfProtocol(Protocol):
 
     def handshakeCompleted(self) -> None:
         """Check the certificate. Twisted calls this after TLS's handshake, before it sends data."""
-        # If the names are missing or invalid, Twisted 26 accepts a certificate for every host.
-        try:
-            from service_identity.pyopenssl import extract_patterns
-
-            if not extract_patterns(self.transport.getPeerCertificate()):
-                raise ValueError("its certificate has no subjectAltName")
-        except Exception as error:
-            self._abort_with(connection_lost_error(self.host, reason_text(error)))
-            self._abort_transport()  # also after `close`, which would still send the RPC key
+        require_alt_name(self.transport)
 
     def _abort_handshake(self, timeout: float) -> None:
         message = f"no answer to the handshake within {timeout} s"
@@ -467,6 +459,19 @@ def require_init(instance: object, attribute: str) -> None:
     """Raise a clear error if a subclass has not called ``__init__``, which sets *attribute*."""
     if not hasattr(instance, attribute):
         raise TypeError(f"{type(instance).__name__}.__init__() has to call its base class")
+
+
+def require_alt_name(transport: Any) -> None:
+    """Refuse a certificate without valid names, which Twisted 26 accepts for every host."""
+    try:
+        from service_identity.pyopenssl import extract_patterns
+
+        if not extract_patterns(transport.getPeerCertificate()):
+            raise ValueError("its certificate has no subjectAltName")
+    except Exception:
+        # With ``connectSSL()``, the transport is the socket, and TLS is its protocol.
+        tls = transport if hasattr(transport, "failVerification") else transport.protocol
+        tls.failVerification(Failure())
 
 
 def factory_of(transport: Any) -> Any:
