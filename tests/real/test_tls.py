@@ -86,6 +86,22 @@ async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
     assert received == []
 
 
+@in_reactor
+async def test_an_older_twisted_needs_no_recent_service_identity(
+    agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, certificate: PrivateCertificate
+) -> None:
+    monkeypatch.setattr("txserf._core.connection.protocol.TWISTED_YEAR", 24)
+    monkeypatch.delattr("service_identity.pyopenssl.extract_patterns")
+    port = listen_with_tls(listen, Proxy(agent), certificate)
+    tls = optionsForClientTLS("localhost", trustRoot=certificate)
+
+    factory = txserf.SerfClientFactory()
+    factory.maxRetries = 0
+    reactor.connectSSL("127.0.0.1", port, factory, tls)
+    await factory.when_connected()
+    await factory.disconnect()
+
+
 def test_options_that_check_no_name_are_refused(certificate: PrivateCertificate) -> None:
     with pytest.raises(txserf.InvalidHostURL, match="optionsForClientTLS"):
         txserf.Host(tls=certificate.options())

@@ -35,7 +35,7 @@ from zope.interface import implementer
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
-from txserf._core.connection.hosts import Host
+from txserf._core.connection.hosts import TWISTED_YEAR, Host
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import (
     HostTimer,
@@ -463,6 +463,8 @@ def require_init(instance: object, attribute: str) -> None:
 
 def require_alt_name(transport: Any) -> None:
     """Refuse a certificate without valid names, which Twisted 26 accepts for every host."""
+    if TWISTED_YEAR < 26:  # it needs no help, and may run without ``extract_patterns``
+        return
     try:
         from service_identity.pyopenssl import extract_patterns
 
