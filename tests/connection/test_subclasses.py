@@ -318,3 +318,19 @@ class MissingSuperTests(SynchronousTestCase):
                     self.failureResultOf(call, ConnectionLost)
                     self.assertIn(self.MESSAGE, log.texts, way)
                     reactor.advance(1)
+
+
+class StartFactoryTests(SynchronousTestCase):
+    def test_it_can_stop_the_attempt(self) -> None:
+        class Stopping(SerfClientFactory):
+            def startFactory(self) -> None:
+                self.stopTrying()
+
+        reactor = MemoryReactorClock()
+        factory = Stopping("127.0.0.1", reactor=reactor)
+        factory.start()
+
+        self.failureResultOf(factory.when_connected(), Closed)
+        self.assertEqual(reactor.tcpClients, [])
+        self.assertEqual(reactor.getDelayedCalls(), [])
+        self.assertEqual(factory.numPorts, 0)

@@ -192,8 +192,12 @@ class FailoverConnector:
 
         self.state = "connecting"
         self.target = self._policy.next_host()
+        dial = self._dial = _Dial()
         if not self.factory.numPorts:
             self.factory.doStart()
+        if dial.has_ended:  # ``startFactory`` has stopped it, before `doStop` could count that
+            self.factory.doStop()
+            return
 
         timeout = connect_timeout_or_default(self._get_timeout())
         share = self._policy.time_share
@@ -204,7 +208,6 @@ class FailoverConnector:
             if self.target.endpoint is None:  # from now on, the host has only its own share
                 self._abort_after(timeout * share, Failure(error.TimeoutError()))
 
-        dial = self._dial = _Dial()
         self.factory.startedConnecting(self)
         if dial.has_ended:  # the factory has stopped the attempt
             return
