@@ -35,14 +35,26 @@ class Logger(logger.Logger):
         escaped = {name: _escape(value) for name, value in fields.items()}
         observer = thread_observer.get()
         if observer is None and is_asyncio_program():
-            observer = _write_to_logging
+            observer = write_to_logging
         if observer is None:
             super().emit(level, format, **escaped)
         else:
             logger.Logger(self.namespace, observer=observer).emit(level, format, **escaped)
 
 
-def make_record(event: logger.LogEvent) -> logging.LogRecord | None:
+@provider(logger.ILogObserver)
+def write_to_logging(event: logger.LogEvent) -> None:
+    """Pass an event to ``logging``. An error in a program's filter only goes to standard error."""
+    try:
+        if record := _make_record(event):
+            logging.getLogger(record.name).handle(record)
+    except Exception:
+        name, message = event["log_namespace"], logger.formatEvent(event)
+        failed = logging.LogRecord(name, logging.ERROR, "", 0, message, (), None)
+        logging.Handler().handleError(failed)
+
+
+def _make_record(event: logger.LogEvent) -> logging.LogRecord | None:
     """Return an event as a record of ``logging``; None if its level is turned off there."""
     name = event["log_namespace"]
     level = _LEVELS[event["log_level"]]
@@ -56,20 +68,6 @@ def make_record(event: logger.LogEvent) -> logging.LogRecord | None:
         record.exc_info = (failure.type, failure.value, failure.value.__traceback__)
         record.exc_text = failure.getTraceback().rstrip()  # with escaped control characters
     return record
-
-
-def write_record(record: logging.LogRecord) -> None:
-    """Pass a record to its logger. An error in a program's filter only goes to standard error."""
-    try:
-        logging.getLogger(record.name).handle(record)
-    except Exception:
-        logging.Handler().handleError(record)
-
-
-@provider(logger.ILogObserver)
-def _write_to_logging(event: logger.LogEvent) -> None:
-    if record := make_record(event):
-        write_record(record)
 
 
 def _escape(value: object) -> object:
