@@ -369,7 +369,8 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
 @pytest.mark.subprocess
 def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
     (tmp_path / "test_failover.py").write_text(readme_program("TestCase"))
-    output = run_command(["trial", "./test_failover.py"], tmp_path, environment())
+    command = ["python3", "-m", "twisted.trial", "test_failover"]
+    output = run_command(command, tmp_path, environment())
     assert "PASSED (successes=1)" in output
 
 
