@@ -127,7 +127,7 @@ class HelpTests(CommandLineCase):
         self.assertEqual(text, self.run_main("-h"))
 
         sections, _, _ = text.partition("Options:")
-        first_words = [line.split()[0] for line in sections.splitlines() if line.startswith("  ")]
+        first_words = re.findall(r"^  (\S+)", sections, re.MULTILINE)
         listed = [word for word in first_words if word in PROGRAM.commands]
         self.assertEqual(listed, list(PROGRAM.commands))
         self.assertIn("\nEvents and queries:\n  event ", text)
