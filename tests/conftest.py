@@ -35,7 +35,9 @@ _APPS = Path(__file__).parent / "apps"
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # The user's settings would change the output, or even send the tests to the user's own cluster.
-for variable in ("SERF_RPC_ADDR", "SERF_RPC_AUTH", "TXSERF_CLUSTER", "NO_COLOR", "NOTIFY_SOCKET"):
+for variable in ("SERF_RPC_ADDR", "SERF_RPC_AUTH", "TXSERF_CLUSTER", "NOTIFY_SOCKET"):
+    os.environ.pop(variable, None)
+for variable in ("NO_COLOR", "FORCE_COLOR", "PY_COLORS", "PYTHON_COLORS"):
     os.environ.pop(variable, None)
 os.environ["no_proxy"] = "localhost,127.0.0.1," + os.environ.get("no_proxy", "")
 
