@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import signal
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -95,6 +96,13 @@ def control_time(monkeypatch: pytest.MonkeyPatch) -> ControlTime:
         return skip_time
 
     return control
+
+
+@pytest.fixture
+def socket_path() -> Iterator[str]:
+    """A path for a UNIX socket. One in ``tmp_path`` can exceed the limit of about 100 bytes."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield f"{folder}/socket"
 
 
 @pytest.fixture

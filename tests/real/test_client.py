@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 from twisted.internet.endpoints import UNIXClientEndpoint, UNIXServerEndpoint
 
@@ -89,14 +87,14 @@ async def test_a_factory_reconnects_with_connect_tcp(
 
 @in_reactor
 async def test_hosts_may_be_unix_sockets_and_names(
-    new_client: NewClient, shared_cluster: list[Agent], listen: Listen, tmp_path: Path
+    new_client: NewClient, shared_cluster: list[Agent], socket_path: str, listen: Listen
 ) -> None:
     near, far = shared_cluster
     proxy = Proxy(near)
-    path = str(tmp_path / "serf.sock")
-    listen(proxy, UNIXServerEndpoint(reactor, path))
-    missing = UNIXClientEndpoint(reactor, f"{path}.not")
-    hosts = [missing, UNIXClientEndpoint(reactor, path), f"localhost:{far.rpc.partition(':')[2]}"]
+    listen(proxy, UNIXServerEndpoint(reactor, socket_path))
+    missing = UNIXClientEndpoint(reactor, f"{socket_path}.not")
+    present = UNIXClientEndpoint(reactor, socket_path)
+    hosts = [missing, present, f"localhost:{far.rpc.partition(':')[2]}"]
     client = new_client(hosts, auto_reconnect=True)
 
     names = []
