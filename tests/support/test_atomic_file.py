@@ -184,6 +184,8 @@ class InPlaceTests(SynchronousTestCase):
     def test_a_file_in_a_protected_folder_is_overwritten(self) -> None:
         before = self.path.stat()
         if os.geteuid() == 0:
+            if not all(folder.stat().st_mode & 0o001 for folder in self.path.parents):
+                raise SkipTest("only root can enter $TMPDIR")
             os.seteuid(65534)
             self.addCleanup(os.seteuid, 0)
         else:
