@@ -72,7 +72,7 @@ class _Listener(typing.Protocol):
 
 
 class _State(enum.Enum):
-    """What the connector of a factory is doing. Without a connector, the state is `IDLE`."""
+    """The state of a factory's connector. Without a connector, it is `IDLE`."""
 
     IDLE = enum.auto()  # if the factory has given up, `_final_error` says why
     CONNECTING = enum.auto()  # until the handshake has succeeded

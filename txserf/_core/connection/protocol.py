@@ -80,7 +80,7 @@ _NOT_SERF_HINT = "is it another program or a TLS proxy?"
 
 
 class ProtocolOwner(typing.Protocol):
-    """What a protocol calls on its ``SerfClientFactory``. Importing that would be a cycle."""
+    """The methods of ``SerfClientFactory`` that a protocol calls. An import would be a cycle."""
 
     def _add_protocol(self, protocol: SerfProtocol) -> None: ...
 

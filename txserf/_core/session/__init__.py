@@ -1,5 +1,5 @@
 """
-What `Serf` and `Client` share: requests that outlive a connection. Begin with ``session.py``.
+Requests that outlive a connection, for `Serf` and `Client`. Begin with ``session.py``.
 
 A session sends most requests on the *shared* connection, which its factory keeps open. A command
 that could block or end that connection gets a *dedicated* one.
