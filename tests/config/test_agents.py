@@ -95,6 +95,10 @@ class EndpointTests(SynchronousTestCase):
     def test_ssl_is_refused_because_it_checks_no_certificate(self) -> None:
         self.assertIn("write tls:", self.error_message("ssl:db1:7373"))
 
+    def test_an_empty_folder_name_does_not_trust_the_working_directory(self) -> None:
+        for text in ("tls:db1:7373:trustRoots=", "tls:db1:7373:trustRoots=:timeout=3"):
+            self.assertIn("trustRoots= is empty", self.error_message(text), text)
+
     def test_a_missing_certificate_is_named(self) -> None:
         message = self.error_message("tls:db1:7373:certificate=/no/such.pem")
         self.assertIn("No such file or directory: /no/such.pem", message)

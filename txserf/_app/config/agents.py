@@ -120,6 +120,8 @@ def _is_endpoint(entry: str) -> bool:
 def _parse_endpoint(text: str) -> IStreamClientEndpoint:
     if text.casefold().startswith("ssl:"):  # by default, it accepts every certificate
         raise ConfigError("--agent: instead of ssl:, write tls:HOST:PORT:trustRoots=FOLDER")
+    if re.search(":trustRoots=(:|$)", text):  # Twisted would trust the working directory
+        raise ConfigError("--agent: trustRoots= is empty; name the folder of your certificates")
     try:
         endpoint: IStreamClientEndpoint = clientFromString(reactor_or_global(), text)
     except KeyboardInterrupt:
