@@ -15,8 +15,8 @@ from tests.real.conftest import Listen
 from tests.real.helpers import Proxy
 
 
-def new_certificate(*, has_alt_name: bool = True) -> PrivateCertificate:
-    """Make a self-signed certificate for ``localhost``."""
+def new_certificate(*, alt_name: str | None = "localhost") -> PrivateCertificate:
+    """Make a self-signed certificate whose common name is ``localhost``."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
     now = datetime.datetime.now(datetime.timezone.utc)
@@ -29,9 +29,9 @@ def new_certificate(*, has_alt_name: bool = True) -> PrivateCertificate:
         .not_valid_before(now - datetime.timedelta(days=1))
         .not_valid_after(now + datetime.timedelta(days=1))
     )
-    if has_alt_name:
-        alt_name = x509.SubjectAlternativeName([x509.DNSName("localhost")])
-        builder = builder.add_extension(alt_name, critical=False)
+    if alt_name is not None:
+        extension = x509.SubjectAlternativeName([x509.DNSName(alt_name)])
+        builder = builder.add_extension(extension, critical=False)
     certificate = builder.sign(key, hashes.SHA256())
 
     pem = serialization.Encoding.PEM

@@ -3,20 +3,32 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
+import attrs
 import pytest
+from OpenSSL import SSL
+from service_identity.hazmat import DNS_ID
+from twisted.application.internet import ClientService
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol, wrapClientTLS
+from twisted.internet.interfaces import IOpenSSLClientConnectionCreator, IStreamClientEndpoint
 from twisted.internet.ssl import Certificate, PrivateCertificate, optionsForClientTLS
+from twisted.internet.threads import deferToThread
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
+from twisted.protocols.tls import TLSMemoryBIOProtocol
+from twisted.python.failure import Failure
+from zope.interface import implementer
 
 import txserf
 from tests.agents import Agent
+from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
 from tests.real.certificates import listen_with_tls, new_certificate
 from tests.real.conftest import Listen
 from tests.real.helpers import Proxy, fails
 from tests.real.service_process import ServiceLauncher
+from txserf import blocking
 
 
 @pytest.fixture(scope="module")
@@ -42,56 +54,184 @@ async def test_a_factory_with_tls_sends_its_key_only_over_tls(
     await secure.disconnect()
 
 
-@pytest.mark.parametrize(
-    "kind", ["Host", "endpoint", "connectSSL", "closing", "subclass", "wrapper"]
-)
-@in_reactor
-async def test_a_certificate_without_an_alt_name_is_not_valid_for_every_host(
-    auth_agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, kind: str
-) -> None:
+@attrs.frozen
+class Impostor:
+    """A TLS proxy whose certificate is trusted, but is not for the name that `tls` asks for."""
+
+    port: int
+    tls: IOpenSSLClientConnectionCreator
+    received: list[bytes]
+
+    @property
+    def host(self) -> txserf.Host:
+        return txserf.Host("127.0.0.1", self.port, tls=self.tls)
+
+    def endpoint(self, reactor: Any = reactor) -> IStreamClientEndpoint:
+        tcp = TCP4ClientEndpoint(reactor, "127.0.0.1", self.port)
+        return wrapClientTLS(self.tls, tcp, clock=reactor)
+
+    async def assert_refused_by(self, factory: txserf.SerfClientFactory, reason: str) -> None:
+        error = await fails(factory.when_connected(), txserf.ConnectError)
+        assert reason in str(error)
+        assert self.received == []
+
+
+@pytest.fixture
+def alt_name() -> str | None:
+    """The name in the impostor's certificate, unless a test has a parameter with this name."""
+    return None
+
+
+@pytest.fixture
+def impostor(
+    shared_cluster: list[Agent],
+    listen: Listen,
+    monkeypatch: pytest.MonkeyPatch,
+    alt_name: str | None,
+) -> Impostor:
     monkeypatch.setattr("twisted.internet._sslverify._log", Mock())  # it logs a failure
-    nameless = new_certificate(has_alt_name=False)
-    proxy = Proxy(auth_agent)
+    certificate = new_certificate(alt_name=alt_name)
+    proxy = Proxy(shared_cluster[0])
     received: list[bytes] = []
     monkeypatch.setattr(proxy, "reader", lambda direction: received.append)
-    port = listen_with_tls(listen, proxy, nameless)
+    port = listen_with_tls(listen, proxy, certificate)
+    return Impostor(port, optionsForClientTLS("db1", trustRoot=certificate), received)
 
-    tls = optionsForClientTLS("agent.example", trustRoot=nameless)
-    host = txserf.Host("127.0.0.1", port, tls=tls)
-    if kind == "endpoint":  # as for --agent tls:...
-        host = txserf.Host(
-            endpoint=wrapClientTLS(tls, TCP4ClientEndpoint(reactor, "127.0.0.1", port))
-        )
-    factory = txserf.SerfClientFactory(host, auth_key=auth_agent.rpc_auth)
+
+def new_factory(host: txserf.Host | IStreamClientEndpoint) -> txserf.SerfClientFactory:
+    factory = txserf.SerfClientFactory(host, auth_key="s3cret")
     factory.maxRetries = 0
-    if kind == "subclass":  # without super()
-        monkeypatch.setattr(txserf.SerfProtocol, "handshakeCompleted", lambda _: None)
-    if kind == "wrapper":  # it does not pass on ``handshakeCompleted``
-        wrapper = ProtocolWrapper(WrappingFactory(factory), factory.buildProtocol(None))
-        monkeypatch.setattr(factory, "buildProtocol", lambda _: wrapper)
-    if kind == "closing":  # the RPC key is already waiting in the transport
-        endpoint = wrapClientTLS(tls, TCP4ClientEndpoint(reactor, "127.0.0.1", port))
-        protocol = await connectProtocol(endpoint, txserf.SerfProtocol(auth_key="s3cret"))
-        protocol.close()
-        await protocol.when_closed()
-        assert received == []
-        return
-    if kind == "connectSSL":
-        reactor.connectSSL("127.0.0.1", port, factory, tls)
-    else:
-        factory.start()
+    return factory
 
-    error = await fails(factory.when_connected(), txserf.ConnectError)
-    assert "subjectAltName" in str(error)
-    assert received == []
+
+@pytest.mark.parametrize("alt_name", [None, "*.internal"])
+@in_reactor
+async def test_a_certificate_without_a_valid_name_is_not_valid_for_every_host(
+    impostor: Impostor,
+) -> None:
+    for host in (impostor.host, impostor.endpoint()):
+        with case(host):
+            factory = new_factory(host)
+            factory.start()
+            await impostor.assert_refused_by(factory, "subjectAltName")
+
+
+@pytest.mark.parametrize("alt_name", ["*.stranger.example"])
+@in_reactor
+async def test_a_name_that_cannot_be_compared_does_not_match(
+    impostor: Impostor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def verify(name: DNS_ID, pattern: object) -> bool:
+        if b"." not in name.hostname:
+            raise ValueError("as service_identity 24.2 does for a wildcard")
+        return False
+
+    monkeypatch.setattr(DNS_ID, "verify", verify)
+    factory = new_factory(impostor.host)
+    factory.start()
+    await impostor.assert_refused_by(factory, "subjectAltName")
 
 
 @in_reactor
-async def test_an_older_twisted_needs_no_recent_service_identity(
+async def test_start_checks_the_names_for_a_subclass_that_omits_super(impostor: Impostor) -> None:
+    class Forgetful(txserf.SerfProtocol):
+        def handshakeCompleted(self) -> None:
+            pass
+
+    factory = new_factory(impostor.host)
+    factory.protocol = Forgetful
+    factory.start()
+    await impostor.assert_refused_by(factory, "subjectAltName")
+
+
+@in_reactor
+async def test_start_checks_the_names_for_a_wrapped_protocol(
+    impostor: Impostor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    factory = new_factory(impostor.host)
+    wrapper = ProtocolWrapper(WrappingFactory(factory), factory.buildProtocol(None))
+    monkeypatch.setattr(factory, "buildProtocol", lambda _: wrapper)
+    factory.start()
+    await impostor.assert_refused_by(factory, "subjectAltName")
+
+
+@in_reactor
+async def test_connect_ssl_checks_the_names(impostor: Impostor) -> None:
+    factory = new_factory(impostor.host)
+    reactor.connectSSL("127.0.0.1", impostor.port, factory, impostor.tls)
+    await impostor.assert_refused_by(factory, "subjectAltName")
+
+
+@in_reactor
+async def test_a_client_service_checks_the_names(impostor: Impostor) -> None:
+    service = ClientService(impostor.endpoint(), new_factory(impostor.host))
+    service.startService()
+    protocol: Any = await service.whenConnected()
+    reason = await protocol.when_closed()
+    await service.stopService()
+
+    assert "subjectAltName" in str(reason)
+    assert impostor.received == []
+
+
+@in_reactor
+async def test_a_blocking_endpoint_checks_the_names(impostor: Impostor) -> None:
+    def read_members() -> None:
+        with blocking.Client(blocking.Endpoint(impostor.endpoint, auth_key="s3cret")) as client:
+            client.members().request()
+
+    error = await fails(deferToThread(read_members), txserf.ConnectError)
+    assert "subjectAltName" in str(error)
+    assert impostor.received == []
+
+
+@in_reactor
+async def test_closing_does_not_send_a_waiting_rpc_key_to_an_impostor(impostor: Impostor) -> None:
+    protocol = await connectProtocol(impostor.endpoint(), txserf.SerfProtocol(auth_key="s3cret"))
+    protocol.close()
+    await protocol.when_closed()
+    assert impostor.received == []
+
+
+@in_reactor
+async def test_a_transport_that_takes_no_reason_is_still_aborted(
+    impostor: Impostor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(TLSMemoryBIOProtocol, "failVerification")
+    started = new_factory(impostor.host)
+    started.start()
+    await impostor.assert_refused_by(started, "cannot connect")
+
+    classic = new_factory(impostor.host)
+    reactor.connectSSL("127.0.0.1", impostor.port, classic, impostor.tls)
+    await impostor.assert_refused_by(classic, "aborted")
+
+
+@pytest.mark.parametrize("alt_name", ["stranger.example"])
+@in_reactor
+async def test_a_programs_own_check_of_the_certificate_still_runs(impostor: Impostor) -> None:
+    @implementer(IOpenSSLClientConnectionCreator)
+    class Pinning:
+        def clientConnectionForTLS(self, tlsProtocol: Any) -> SSL.Connection:
+            def check(connection: SSL.Connection, event: int, _: int) -> None:
+                if event & SSL.SSL_CB_HANDSHAKE_DONE:
+                    tlsProtocol.failVerification(Failure(ValueError("not pinned")))
+
+            context = SSL.Context(SSL.TLS_METHOD)
+            context.set_info_callback(check)
+            return SSL.Connection(context)
+
+    factory = new_factory(txserf.Host("127.0.0.1", impostor.port, tls=Pinning()))
+    factory.start()
+    await impostor.assert_refused_by(factory, "not pinned")
+
+
+@in_reactor
+async def test_an_older_twisted_needs_no_service_identity(
     agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, certificate: PrivateCertificate
 ) -> None:
     monkeypatch.setattr("txserf._core.connection.protocol.TWISTED_YEAR", 24)
-    monkeypatch.delattr("service_identity.pyopenssl.extract_patterns")
+    monkeypatch.delattr("service_identity.pyopenssl.verify_hostname")
     port = listen_with_tls(listen, Proxy(agent), certificate)
     tls = optionsForClientTLS("localhost", trustRoot=certificate)
 

@@ -15,6 +15,7 @@ import itertools
 import math
 import typing
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -462,18 +463,35 @@ def require_init(instance: object, attribute: str) -> None:
 
 
 def require_alt_name(transport: Any) -> None:
-    """Refuse a certificate without valid names, which Twisted 26 accepts for every host."""
-    if TWISTED_YEAR < 26:  # it needs no help, and may run without ``extract_patterns``
+    """
+    End a TLS connection if the names in its certificate cannot be compared with the host's name.
+
+    Twisted 26 refuses a certificate for another name. But if the comparison itself raises an error,
+    as for a missing or malformed name, Twisted accepts the certificate. So repeat the comparison.
+    """
+    if TWISTED_YEAR < 26:  # it needs no help, and may run without service_identity
         return
     try:
-        from service_identity.pyopenssl import extract_patterns
+        from service_identity import VerificationError
+        from service_identity.pyopenssl import verify_hostname
 
-        if not extract_patterns(transport.getPeerCertificate()):
-            raise ValueError("its certificate has no subjectAltName")
-    except Exception:
-        # With ``connectSSL()``, the transport is the socket, and TLS is its protocol.
-        tls = transport if hasattr(transport, "failVerification") else transport.protocol
-        tls.failVerification(Failure())
+        connection = transport.getHandle()
+        name = connection.get_servername() or b"unknown.invalid"  # an IP address is not sent
+        with suppress(VerificationError):  # a mismatch is up to Twisted, or to the program's check
+            verify_hostname(connection, name.decode())
+    except Exception as error:
+        message = f"cannot verify its certificate's subjectAltName: {reason_text(error)}"
+        _refuse_certificate(transport, Failure(ValueError(message)))
+
+
+def _refuse_certificate(transport: Any, reason: Failure) -> None:
+    """End a TLS connection, and discard the RPC key that waits in its buffer."""
+    # With ``connectSSL()``, the transport is the socket, and TLS is its protocol.
+    for layer in (transport, getattr(transport, "protocol", None)):
+        if fail_verification := getattr(layer, "failVerification", None):
+            fail_verification(reason)
+            return
+    transport.abortConnection()  # as safe, but the reason is lost
 
 
 def factory_of(transport: Any) -> Any:
