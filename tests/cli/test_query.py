@@ -111,14 +111,23 @@ class QueryTests(CliCase):
                 )
 
     def test_a_misspelled_name_stops_the_query(self) -> None:
-        self.add_handlers("n1")
-        for word in ("m2", "name!=m2"):
-            with case(word):
-                command = self.start("query", "load", "n1", word)
+        received: list[QueryEvent] = []
+        self.cluster.agents["n1"].handle_query("load", received.append)
+        for words in (["n1", "m2"], ["n1", "name!=m2"], ["name!=m2", "--batch", "1"]):
+            with case(words):
+                command = self.start("query", "load", *words)
                 self.assertEqual(command.exit_code(within=1), 3)
                 self.assertEqual(
                     command.errors, "txserf: query load: no member is named m2; nothing was sent\n"
                 )
+                self.assertEqual(received, [])
+
+    def test_a_member_that_has_failed_can_still_be_left_out(self) -> None:
+        self.add_handlers("n1", "n2")
+        self.cluster.fail("n3")
+        self.run_command("wait", "1", "failed", within=30)
+        command = self.run_command("query", "load", "name!=n3", "-o", "names", within=1)
+        self.assertEqual(sorted(command.lines), ["n1", "n2"])
 
     def test_the_timeout_option_limits_the_query(self) -> None:
         command = self.start("query", "load", "--timeout", "1")
