@@ -10,7 +10,7 @@ import click
 
 from txserf._app.formatting.members import name_order, tag_pairs
 from txserf._cluster.membership.matching import MemberMatcher
-from txserf._core.rpc.model import Member, MemberStatus
+from txserf._core.rpc.model import Member, MemberStatus, unsorted_tags
 from txserf._support.text import did_you_mean, printable, short_list
 
 # The value of drain!==yes or drain!=yes,role=web.
@@ -69,8 +69,9 @@ class Selector:
 
     def matches(self, member: Member) -> bool:
         """Return whether a member matches."""
+        tags = unsorted_tags(member)
         for tag, pattern in self._excluded.items():
-            if tag in member.tags and pattern.fullmatch(member.tags[tag]):
+            if tag in tags and pattern.fullmatch(tags[tag]):
                 return False
             if tag in _ATTRIBUTES and pattern.fullmatch(getattr(member, tag)):
                 return False
@@ -94,7 +95,7 @@ class Selector:
         # Their patterns have no negation either, so list the values that are not excluded.
         tags = dict(self._required)
         for tag in self._excluded:
-            values = sorted({member.tags.get(tag, "") for member in selected})
+            values = sorted({unsorted_tags(member).get(tag, "") for member in selected})
             alternatives = "|".join(map(re.escape, values))
             if not alternatives.isprintable():  # a pattern has to be valid UTF-8
                 return names, self._required
@@ -192,13 +193,13 @@ def _compile(pattern: str) -> re.Pattern[str]:
 
 def _describe_tag(tag: str, members: Sequence[Member]) -> str:
     """List the values of a tag. If there are none, suggest a similar tag."""
-    values = _list_values(member.tags[tag] for member in members if tag in member.tags)
+    values = _list_values(tags[tag] for tags in map(unsorted_tags, members) if tag in tags)
     if values:
         return f"{tag} is: {values}"
 
     known_tags: set[str] = set()
     for member in members:
-        known_tags.update(member.tags)
+        known_tags.update(unsorted_tags(member))
     return f"no tag {tag!r}{did_you_mean(tag, known_tags)}"
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from txserf._app.formatting.members import format_address
 from txserf._core.connection.hosts import address_label, port_number
-from txserf._core.rpc.model import Member
+from txserf._core.rpc.model import Member, unsorted_tags
 from txserf._support.text import encodable
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,251}[A-Za-z0-9_])?")
@@ -158,6 +158,7 @@ def _prometheus_labels(member: Member) -> dict[str, str]:
 def _scrape_port(member: Member, port: int | None, port_tag: str | None) -> int | None:
     if port_tag is None:
         return port or member.port
-    if port_tag in member.tags:
-        return port_number(member.tags[port_tag])
+    tags = unsorted_tags(member)
+    if port_tag in tags:
+        return port_number(tags[port_tag])
     return port

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from txserf._cluster.membership.view import ClusterView, wait_while_joining
 from txserf._core.rpc import codec
-from txserf._core.rpc.model import Member
+from txserf._core.rpc.model import Member, unsorted_tags
 from txserf._support.files import special_file_type
 from txserf._support.log import Logger
 from txserf._support.processes import inherited_environment
@@ -106,7 +106,7 @@ def _environment() -> dict[str, str]:
 def _is_safe(member: Member) -> bool:
     if not _SAFE_NAME.fullmatch(member.name):
         return False
-    tags = member.tags
+    tags = unsorted_tags(member)
     return not _CONTROL_CHARACTER.search("".join([*tags, *tags.values()]))
 
 

@@ -25,7 +25,15 @@ from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import timeout_to_nanoseconds
 from txserf._core.rpc.commands import Command
 from txserf._core.rpc.filters import parse_filter
-from txserf._core.rpc.model import Coordinate, Event, Gap, KeyReply, Member, MemberStatus
+from txserf._core.rpc.model import (
+    Coordinate,
+    Event,
+    Gap,
+    KeyReply,
+    Member,
+    MemberStatus,
+    unsorted_tags,
+)
 from txserf._core.serf.advertise import Advertisement, Advertiser
 from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call, Ping
@@ -783,7 +791,7 @@ def _check_buffer(command: str, value: object) -> int:
 
 def _members_with_tags(members: list[Member], tags: Mapping[str, str]) -> list[Member]:
     # Agents treat a missing tag as an empty string, which ".*" matches.
-    return [member for member in members if member.tags.keys() >= tags.keys()]
+    return [member for member in members if unsorted_tags(member).keys() >= tags.keys()]
 
 
 def _estimate_rtt(results: list[tuple[bool, Any]], a: str, b: str) -> float:
