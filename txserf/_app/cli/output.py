@@ -61,12 +61,10 @@ class CommandOutput:
     def write_lines(self, lines: Iterable[str]) -> None:
         self.write("".join(f"{line}\n" for line in lines))
 
-    def write_json(self, data: object) -> None:
+    def write_json(self, data: object, *, sort_keys: bool = False) -> None:
         """Write a JSON document. It is indented, unless the format is ``jsonl``."""
-        if self.format == "jsonl":
-            self.write_line(json.dumps(data))
-        else:
-            self.write_line(json.dumps(data, indent=2))
+        indent = None if self.format == "jsonl" else 2
+        self.write_line(json.dumps(data, indent=indent, sort_keys=sort_keys))
 
     def write_table(
         self, rows: Iterable[Sequence[Cell]], header: Sequence[str] = (), *, truncate: bool = False

@@ -21,7 +21,7 @@ async def info(context: CommandContext) -> None:
     """Show information about the agent."""
     stats = await context.serf.stats()
     if context.output.is_json:
-        context.output.write_json(stats)
+        context.output.write_json(stats, sort_keys=True)  # agents send maps in random order
         return
 
     rows = []

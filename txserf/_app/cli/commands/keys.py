@@ -54,7 +54,7 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
 async def _list_keys(context: CommandContext) -> None:
     reply = await context.serf.list_keys()
     if context.output.is_json:
-        context.output.write_json({"keys": reply.keys, "nodes": reply.nodes})
+        context.output.write_json({"keys": reply.keys, "nodes": reply.nodes}, sort_keys=True)
     else:
         rows = [(key, f"{count}/{reply.nodes}") for key, count in sorted(reply.keys.items())]
         context.output.write_table(rows, ("KEY", "NODES"))
@@ -83,7 +83,7 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
     result = {
         "nodes": reply.nodes,
         "responses": reply.responses,
-        "messages": reply.messages,
+        "messages": dict(sorted(reply.messages.items())),
         "failed": failed,
     }
     summary = f"{action}: done on {reply.responses} of {reply.nodes} nodes"
