@@ -89,6 +89,17 @@ class RenderTests(TemplateCase):
         self.assertEqual(self.file.read_text(), "a part")
         self.assertEqual(self.count_logged("t.j2, line 1: "), 1)
 
+    def test_a_mistake_in_an_included_template_is_reported_there(self) -> None:
+        for name, mistake in (
+            ("undefined.j2", "{{ nobody }}"),
+            ("syntax.j2", "{% if %}"),
+            ("settings.py", "{{ select(role='(') }}"),
+        ):
+            with case(name):
+                (self.folder / name).write_text(f"one\ntwo\n{mistake}\n")
+                self.source.write_text(f"{{% include '{name}' %}}")
+                self.assertIn(f"{self.folder / name}, line 3: ", str(self.start_template().error))
+
     def test_a_render_error_is_logged_and_retried_at_the_next_change(self) -> None:
         for expression in (
             "{{ nobody }}",

@@ -89,11 +89,10 @@ class TemplateRenderer:
         return members
 
     def _location_of(self, error: Exception) -> str:
-        """Return the name of the template, with the line of the error if that is known."""
-        for frame in reversed(traceback.extract_tb(error.__traceback__)):
-            path = Path(frame.filename)  # the template itself, or one that it includes
-            if path == self.source or (path.suffix != ".py" and self.source.parent in path.parents):
-                return f"{path}, line {frame.lineno}"
+        """Return the file and line of an error, which may be in an included template."""
+        for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
+            if "__spec__" not in frame.f_globals:  # unlike Python code, a template has no module
+                return f"{frame.f_code.co_filename}, line {line}"
         return str(self.source)
 
 
