@@ -161,6 +161,7 @@ class ArgumentTests(TemplateCase):
             ({"destination": self.source}, "would replace the template"),
             ({"source": self.file, "destination": "swapped.j2"}, "would replace the template"),
             ({"destination": "other.j2"}, "would replace the template"),
+            ({"destination": "OTHER.J2"}, "would replace the template"),
             ({"destination": "swapped.jinja"}, "would replace the template"),
             ({"source": b"x"}, "source"),
             ({"source": 3}, "source"),

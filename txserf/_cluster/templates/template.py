@@ -52,7 +52,7 @@ class Template(Service):
         until it is rendered.
     :param destination: the name of the file to write. If this is a link, the link stays, and its
         target is replaced. The link must already exist, and belong to root or to the user of the
-        process.
+        process. The name must not end in ``.j2``, ``.jinja`` or ``.jinja2``.
     :param check: a shell command that tests the new file. It must contain ``%s``, which is replaced
         with that file's name. If the command fails, or takes longer than
         ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a
@@ -169,11 +169,11 @@ def _absolute_path(value: object, argument: str) -> Path:
 
 
 def _check_files(source: Path, destination: Path) -> None:
-    is_template = destination.suffix in (".j2", ".jinja", ".jinja2")
+    is_template = destination.suffix.lower() in (".j2", ".jinja", ".jinja2")
     if is_template or os.path.realpath(source) == os.path.realpath(destination):
         raise InvalidRequest(
             f"Template: the result would replace the template {destination}; "
-            "name the template first, and then the file to write"
+            "name one template, and then a file that does not end in .j2, .jinja or .jinja2"
         )
 
 
