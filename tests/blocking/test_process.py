@@ -260,6 +260,32 @@ def test_errors_are_escaped_and_go_only_to_logging(run_program: ProgramRunner) -
     assert "\x1b" not in output
 
 
+def test_a_log_handler_can_close_its_serf_during_dict_config(run_program: ProgramRunner) -> None:
+    output = run_program("""
+        import logging.config
+        signal.alarm(int(HANG_TIMEOUT))
+        logging.root.setLevel(logging.INFO)
+        handler = logging.Handler()
+        handler.close = serf.close
+        serf.ping()
+        logging.config.dictConfig({"version": 1})
+        print(serf.state.value)
+    """)
+    assert output == "closed"
+
+
+def test_a_level_that_is_turned_off_does_not_wait_for_logging(run_program: ProgramRunner) -> None:
+    run_program("""
+        import logging.config
+        signal.alarm(int(HANG_TIMEOUT))
+        blocking._log._WRITE_TIMEOUT = None  # so that every wait for the lock is a deadlock
+        handler = logging.Handler()
+        handler.close = serf.close  # this logs at the level INFO
+        serf.ping()
+        logging.config.dictConfig({"version": 1})
+    """)
+
+
 def test_it_works_beside_the_global_reactor(run_program: ProgramRunner) -> None:
     run_program("""
         from twisted.internet.task import react

@@ -16,7 +16,7 @@ from twisted import logger
 from txserf._support.reactors import is_asyncio_program
 from txserf._support.text import printable
 
-_LEVELS = {
+LEVELS = {
     logger.LogLevel.debug: logging.DEBUG,
     logger.LogLevel.info: logging.INFO,
     logger.LogLevel.warn: logging.WARNING,
@@ -57,7 +57,7 @@ def write_to_logging(event: logger.LogEvent) -> None:
 def _make_record(event: logger.LogEvent) -> logging.LogRecord | None:
     """Return an event as a record of ``logging``; None if its level is turned off there."""
     name = event["log_namespace"]
-    level = _LEVELS[event["log_level"]]
+    level = LEVELS[event["log_level"]]
     destination = logging.getLogger(name)
     if not destination.isEnabledFor(level):
         return None
