@@ -61,8 +61,8 @@ _log = Logger(namespace="txserf.connection")
 class _Listener(typing.Protocol):
     """What the factory tells the ``Session`` of a `Serf` or `Client`."""
 
-    def connection_made(self, previous: Host) -> None:
-        """Handle a new connection. *previous* is the host of the last one, or the first host."""
+    def connection_made(self, host: Host, previous: Host) -> None:
+        """Handle a connection to *host*. *previous* is that of the last one, or the first host."""
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
         """Handle the end of a connection."""
@@ -329,7 +329,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
         _log.info("connected to {host}", host=protocol.host)
         if self._listener is not None:
-            self._listener.connection_made(previous)
+            self._listener.connection_made(host, previous)
         if protocol.is_open:  # the listener may have closed it
             self._waiters.fire(protocol)
 

@@ -266,10 +266,10 @@ class Session:
 
     # Called by the factory
 
-    def connection_made(self, previous: Host) -> None:
+    def connection_made(self, host: Host, previous: Host) -> None:
         """Send the waiting exchanges on the new connection, but no ``leave`` to another agent."""
         self._report_connection()
-        if self.factory._last_host.label != previous.label:
+        if host.label != previous.label:
             message = f"leave: {previous.label} is unreachable, and no other agent was stopped"
             leaves = [each for each in self._waiting if each.command is commands.LEAVE]
             self.fail(leaves, ConnectionLost(message, host=previous.label))
