@@ -1,4 +1,8 @@
-"""The connector behind ``SerfClientFactory.start()``. The factory decides when it connects."""
+"""
+The connector behind ``SerfClientFactory.start()``. The factory decides when it connects.
+
+Dedicated connections have no connector, and use only `connect_to` and `attempt_limit`.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +91,7 @@ class _Builder(Factory):
 
 @implementer(IHandshakeListener)
 class _Relay(Protocol):
-    """Passes everything on to a protocol, and then reports its loss, as in ``ClientService``."""
+    """Passes everything on to a protocol, checks the certificate, and reports the loss."""
 
     transport: Any
 
@@ -127,7 +131,7 @@ class _Relay(Protocol):
 class _Dial:
     """One call of an endpoint, and its connection. An endpoint may still report after the end."""
 
-    connecting: Deferred[Any] | None = None  # None while `FailoverConnector.connect` runs
+    connecting: Deferred[Any] | None = None  # None until the call of the endpoint has returned
     has_ended: bool = False
 
 

@@ -41,13 +41,13 @@ class Exchange:
     """
     A request and its answers. It can move to another connection after a loss.
 
-    The connection and the session call its methods, but never after it is done.
+    The multiplexer calls its methods with the answers, and the session after a loss or a timeout.
 
     :param command: the command, from `txserf._core.rpc.commands`.
     :param values: the arguments, already checked.
     :ivar needs_dedicated_connection: whether it could block or end the shared connection.
-    :ivar seq: the Seq, once the request was sent. It never changes.
-    :ivar connection: the connection that has sent the request; None while it waits for one.
+    :ivar seq: the Seq, which is assigned before the request is sent. A retry keeps it.
+    :ivar connection: the multiplexer that has sent the request; None while it waits for one.
     :ivar done: whether nobody waits for an answer any more. Late answers are ignored.
     :ivar opened: whether an agent has accepted this stream, on this connection or an earlier one.
     :ivar at_last_record: whether the current record is the last one.

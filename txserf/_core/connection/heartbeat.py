@@ -32,7 +32,7 @@ class Heartbeat:
     :param abort: closes the connection with a reason.
     :param get_interval: returns the seconds until the next check; ``math.inf`` to check only after
         `wake_up`.
-    :param timeout: seconds to wait for the answer to a ping.
+    :param timeout: seconds to wait for the answer to a ping; None for `constant.CONNECT_TIMEOUT`.
     """
 
     def __init__(

@@ -2,7 +2,7 @@
 Host lists and ``serf://`` URLs.
 
 A host is the address of an agent's RPC, or any client endpoint of Twisted, together with the
-agent's key.
+agent's RPC key.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ class SerfProtocol(Protocol):
         self._heartbeat_interval = heartbeat
         self._next_seq: Callable[[], int] = itertools.count().__next__
         self._key_advice = "pass it as auth_key="  # only a factory reads $SERF_RPC_AUTH
-        self._handshake_share: float = 1  # the part of ``connect_timeout`` that it gets
+        self._handshake_share: float = 1  # the part of ``connect_timeout`` for the handshake
         self._handshake_needs_tls = False  # set by a factory whose `Host` has ``tls``
 
         # Fires with None after the handshake, or with the reason why the connection ended first.
@@ -149,7 +149,7 @@ class SerfProtocol(Protocol):
         self._has_socket = False  # like ``connected``, which subclasses often set themselves
         self._reactor_was_running = False
         self._ended_at_exit = False
-        self._reports_to: ProtocolOwner | None = None  # a SerfClientFactory sets this
+        self._reports_to: ProtocolOwner | None = None  # the SerfClientFactory that has built it
 
     @property
     def is_open(self) -> bool:
@@ -399,7 +399,7 @@ class SerfProtocol(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the pending calls, and fire `when_closed`. A subclass has to call this."""
-        if not self._has_socket:  # `_abort_transport` has already called this method
+        if not self._has_socket:  # `_abort_transport` has called this, or `close` came first
             return
 
         if self.close_reason is None:

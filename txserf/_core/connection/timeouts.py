@@ -1,5 +1,5 @@
 """
-The defaults of time limits, and the timer that waits for a host.
+The defaults of time limits, how to recognize a timeout, and the timer that waits for a host.
 
 ``connect_timeout`` and ``heartbeat`` are passed on as None if the program has left them out, so
 that the constants are read only when they are used.

@@ -37,7 +37,7 @@ FailureHandler = Callable[[Sequence[Exchange], SerfError], None]
 
 @attrs.define(eq=False)
 class _Job:
-    """One connection with its exchange. Only changes of tags share one."""
+    """A dedicated connection with its exchange. Only changes of tags share a job."""
 
     command: Command
     exchanges: dict[Exchange, None]  # an ordered set of the exchanges that are not done

@@ -1,5 +1,5 @@
 """
-Calls and streams that survive the loss of a connection, for both APIs.
+Calls and streams that survive the loss of a connection, for `Serf` and `Client`.
 
 With ``reconnect``, commands that only read are sent again after a loss, and streams are opened
 again. Commands that change something fail, because the agent may already have carried them out.
@@ -88,7 +88,7 @@ class Session:
         )
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
-        self._previous_key: str | None = None
+        self._previous_key: str | None = None  # restored if no agent accepts a waiting ``auth``
 
     @property
     def clock(self) -> IReactor:
@@ -202,7 +202,7 @@ class Session:
             raise Overloaded(f"{limit} calls are pending; the limit is constant.CALLS_LIMIT")
 
     def submit(self, exchanges: Sequence[Exchange]) -> None:
-        """Send exchanges in one write, as soon as there is a connection."""
+        """Send exchanges as soon as there is a connection."""
         connection = self.factory.open_connection
         if connection is not None:
             self._send(connection, exchanges)
@@ -306,7 +306,7 @@ class Session:
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
         if exchange.command is commands.LEAVE and len(self.factory.hosts) > 1:
-            return False  # it is not for the next agent, so it need not wait for that one
+            return False  # a failover follows, and ``leave`` must not stop the next agent
         may_have_effect = exchange.connection is not None and exchange.command.mutates
         return not may_have_effect
 
