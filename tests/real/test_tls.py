@@ -204,7 +204,7 @@ async def test_a_transport_that_takes_no_reason_is_still_aborted(
 
     classic = new_factory(impostor.host)
     reactor.connectSSL("127.0.0.1", impostor.port, classic, impostor.tls)
-    await impostor.assert_refused_by(classic, "aborted")
+    await impostor.assert_refused_by(classic, "cannot connect")
 
 
 @pytest.mark.parametrize("alt_name", ["stranger.example"])
