@@ -18,11 +18,6 @@ class AgentTests(CliCase):
         command = self.run_command("info", "-o", "table")
         self.assertEqual(command.lines[0].split(), ["SECTION", "NAME", "VALUE"])
 
-    def test_info_sorts_its_json(self) -> None:
-        stats = self.run_command("info", "-o", "json").json
-        for names in (stats, *stats.values()):
-            self.assertEqual(list(names), sorted(names))
-
     def test_join_reports_how_many_nodes_it_reached(self) -> None:
         outsider = self.cluster.add("outsider", join=False)
         command = self.start("join", outsider.bind)

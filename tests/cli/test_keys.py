@@ -23,12 +23,6 @@ class KeysTests(CliCase):
         result = self.run_command("keys", "list", "-o", "json", within=5).json
         self.assertEqual(result, {"keys": {self.old_key: 2}, "nodes": 2})
 
-    def test_keys_are_sorted_in_json(self) -> None:
-        lowest = base64.b64encode(bytes(32)).decode()
-        self.run_command("keys", "install", lowest, within=5)
-        result = self.run_command("keys", "-o", "json", within=5).json
-        self.assertEqual(list(result["keys"]), [lowest, self.old_key])
-
     def test_a_key_can_be_rotated(self) -> None:
         for action, key in (
             ("install", self.new_key),

@@ -17,7 +17,14 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.agents import GROWING_TIMEOUTS, HANG_TIMEOUT, Agent, cluster, holds_in_time
+from tests.agents import (
+    GROWING_TIMEOUTS,
+    HANG_TIMEOUT,
+    Agent,
+    cluster,
+    holds_in_time,
+    new_encrypt_key,
+)
 from tests.real.cli_process import ROOT, TXSERF, environment, has_output, in_terminal, piped, txserf
 
 # -- the cluster
@@ -32,6 +39,24 @@ def test_selectors_match_the_same_members_as_the_filters_of_serf(
     selectors = ["alive", "n.", "role=d", "role=w.*"]
     names = txserf("members", "-a", agent.rpc, *selectors, "-o", "names").stdout.splitlines()
     assert names == [member["name"] for member in listed] == ["n1"]
+
+
+def test_a_template_sees_sorted_tags_although_an_agent_shuffles_them(tmp_path: Path) -> None:
+    source = tmp_path / "tags.j2"
+    source.write_text("{% for tag in members.n1.tags %}{{ tag }}{% endfor %}")
+    with cluster(1, tags=[dict.fromkeys("lkjihgfedcba", "x")]) as (agent,):
+        assert txserf("template", str(source), "-", "-a", agent.rpc).stdout == "abcdefghijkl"
+
+
+def test_info_and_keys_sort_their_json_although_an_agent_shuffles_it() -> None:
+    with cluster(1, encrypt=new_encrypt_key(), profile="wan") as (agent,):
+        for _ in range(8):
+            agent.serf("keys", f"-install={new_encrypt_key()}")
+        keys = json.loads(txserf("keys", "-o", "json", "-a", agent.rpc).stdout)["keys"]
+        stats = json.loads(txserf("info", "-o", "json", "-a", agent.rpc).stdout)
+
+    for names in (keys, stats, *stats.values()):
+        assert list(names) == sorted(names)
 
 
 def test_an_operator_finds_and_removes_a_silent_web_server() -> None:

@@ -55,12 +55,6 @@ class RenderTests(TemplateCase):
         self.start_template()
         self.assertEqual(self.file.read_text(), """['127.0.0.1'] "127.0.0.1" True""")
 
-    def test_the_order_in_which_an_agent_sends_tags_does_not_change_the_file(self) -> None:
-        self.nodes.add("w1", {"zone": "a", "http": "80", "role": "web"})
-        self.source.write_text("{% for tag in members.w1.tags %}{{ tag }} {% endfor %}")
-        self.start_template()
-        self.assertEqual(self.file.read_text(), "http role zone ")
-
     def test_tags_can_have_the_names_of_dict_methods(self) -> None:
         self.nodes.add("items", {"items": "x", "get": "y"})
         self.source.write_text(
