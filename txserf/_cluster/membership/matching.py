@@ -73,9 +73,8 @@ class MemberMatcher:
         return True
 
     def matches_predicates(self, member: Member) -> bool:
-        return all(
-            predicate(unsorted_tags(member).get(tag)) for tag, predicate in self.predicates.items()
-        )
+        tags = unsorted_tags(member)
+        return all(predicate(tags.get(tag)) for tag, predicate in self.predicates.items())
 
 
 def _compile(label: str, text: str) -> re.Pattern[str]:
