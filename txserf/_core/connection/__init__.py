@@ -5,6 +5,6 @@ First read ``protocol.py``, with its parts ``multiplexer.py``, ``exchange.py`` a
 Then read ``factory.py``, with its parts ``connector.py`` and ``policy.py``. Nothing here sends a
 request again: that is up to ``session/``.
 
-Programs use `SerfProtocol` and `SerfClientFactory`, as far as the documentation describes them.
-Everything else is private to txserf.
+Programs use `SerfProtocol`, `SerfClientFactory`, `Host` and `Reply`, as far as the documentation
+describes them. Everything else is private to txserf.
 """

@@ -199,7 +199,9 @@ class FailoverConnector:
         dial = self._dial = _Dial()
         if not self.factory.numPorts:
             self.factory.doStart()
-        if dial.has_ended:  # ``startFactory`` has stopped it, before `doStop` could count that
+        if dial.has_ended:
+            # ``startFactory`` has stopped the attempt. Twisted has ignored the ``doStop`` for that,
+            # because it counts a start only after ``startFactory``.
             self.factory.doStop()
             return
 

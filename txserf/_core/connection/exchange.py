@@ -53,7 +53,7 @@ class Exchange:
     :ivar at_last_record: whether the current record is the last one.
     :ivar invalid_reply: whether the answer broke the rules of the protocol. The request is not
         retried then, because the answer would be the same.
-    :ivar decodes_bodies: whether it receives bodies as bytes. Otherwise it receives dicts.
+    :ivar decodes_bodies: whether it receives bytes and decodes them itself, instead of dicts.
     :ivar compute_values: for a change of tags that depends on the node's tags: receives these when
         it is its turn, and returns the arguments.
     """

@@ -138,8 +138,9 @@ class SerfClientFactory(ReconnectingClientFactory):
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 
-    #: Seconds to look up a name, again to connect, and again for the handshake. Several hosts
-    #: :ref:`get less at first <silent-hosts>`. If None, `constant.CONNECT_TIMEOUT`.
+    #: Seconds to look up a name, and again to connect, for the handshake, and for the answer to a
+    #: heartbeat. Several hosts :ref:`get less at first <silent-hosts>`. If None,
+    #: `constant.CONNECT_TIMEOUT`.
     connect_timeout: float | None = None
     #: Seconds between two checks of the connection; ``math.inf`` to check it only after a timeout.
     #: If None, `constant.HEARTBEAT`, or a tenth of it with several hosts.
@@ -356,7 +357,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     # 5. The next attempt
 
     def retry(self, connector: IConnector | None = None) -> None:
-        """Connect again after a suitable delay, or give up. Every failure and loss leads here."""
+        """After a failure or a loss, connect again with a suitable delay, or give up."""
         if not self.continueTrying or self._attempt.ended_at_exit:
             return
         connector = connector or self.connector
@@ -459,7 +460,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def stopTrying(self) -> None:
         """
-        Stop connecting. An existing connection stays; otherwise `when_connected` fails.
+        Stop connecting. A socket that is already connected stays; otherwise `when_connected` fails.
 
         The next `start` begins with the same host, unless that host has failed.
         """

@@ -77,7 +77,7 @@ class Heartbeat:
 
             try:
                 await self._ping(timeout)
-            except CancelledError:
+            except CancelledError:  # a timeout; unless the agent is silent, ping it again
                 if await self._is_silent(earlier_progress):
                     self._abort(f"no answer to a heartbeat within {timeout} s")
             except SerfError:
@@ -89,7 +89,7 @@ class Heartbeat:
         return connection.is_open
 
     async def _ping(self, timeout: float) -> None:
-        """Wait for the answer to a ping, or raise `CancelledError` after *timeout* seconds."""
+        """Ping the agent. Raise `CancelledError` after *timeout*, and `SerfError` after a loss."""
         ping = self._connection.ping()
         timer = HostTimer()
         timer.start(self._clock, timeout, ping.cancel)

@@ -241,7 +241,7 @@ class Multiplexer:
                 del self._streams[stream.seq]
                 stream.at_last_record = True
             elif not fields.get(command.sender_field):
-                return
+                return  # around a query's deadline, agents send records without a sender
         else:
             # Delivering consecutive records together takes half as long as one at a time.
             objects = self._objects

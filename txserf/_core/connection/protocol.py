@@ -3,7 +3,7 @@ A connection to an agent. Its methods are in the order in which they are called.
 
 `makeConnection` starts `_serve`, which shakes hands and then lets the `Heartbeat` check the agent.
 `call` and `dataReceived` leave the requests and their answers to the `Multiplexer`. However the
-connection ends, Twisted finally calls `connectionLost`, which fails the pending calls.
+connection ends, `connectionLost` fails the pending calls, or returns them to their session.
 
 Private names avoid those that subclasses often use, such as ``_heartbeat`` and ``_clock``.
 """
@@ -106,7 +106,7 @@ class SerfProtocol(Protocol):
     :param connect_timeout: seconds for the handshake, and for the answer to a heartbeat. The
         default is `constant.CONNECT_TIMEOUT`.
     :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
-        after a timeout. The default is `constant.HEARTBEAT`.
+        after a timeout. The default is `constant.HEARTBEAT`, or a tenth of it with several hosts.
     """
 
     transport: Any

@@ -3,6 +3,9 @@ Commands that could block or end the shared connection, and therefore get a dedi
 
 They wait in queues. Commands about the same thing share a queue that uses one connection at a time,
 because requests on different connections overtake each other in the agent.
+
+An exchange that is in a queue but not ``submitted`` has only reserved its place, as during a
+reconnect. It holds up those behind it until it is submitted or done.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ class _Job:
 
     command: Command
     exchanges: dict[Exchange, None]  # an ordered set of the exchanges that are not done
-    connection: SerfProtocol | None = None
+    connection: SerfProtocol | None = None  # None until its handshake has succeeded
 
 
 @attrs.define
@@ -55,7 +58,8 @@ class CommandQueues:
     Sends exchanges on dedicated connections to the agent of the shared connection.
 
     :param on_unanswered: receives exchanges whose connection ended although the agent is alive.
-    :param on_lost: receives exchanges whose agent was lost. They keep their place until done.
+    :param on_lost: receives exchanges whose agent was lost, or did not answer the handshake in
+        time. They keep their place until they are done.
     """
 
     def __init__(
@@ -141,7 +145,7 @@ class CommandQueues:
             if not await shared._agent_heartbeat.check():
                 reason = await shared.when_closed()
                 self._on_lost(self._put_back(job), reason)
-            elif job.connection is None and is_timeout(reason):  # frozen, and nothing was sent
+            elif job.connection is None and is_timeout(reason):  # the agent was frozen for a while
                 self._on_lost(self._put_back(job), reason)
             else:
                 self._on_unanswered(self._put_back(job), reason)

@@ -2,7 +2,7 @@
 Calls and streams that survive the loss of a connection, for `Serf` and `Client`.
 
 With ``reconnect``, commands that only read are sent again after a loss, and streams are opened
-again. Commands that change something fail, because the agent may already have carried them out.
+again. A change that was already sent fails, because the agent may have carried it out.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ class Session:
     The requests of one client, which are sent on whichever connection is open.
 
     :param reconnect: whether to stay connected until `disconnect`. Otherwise, every host is tried
-        once for each connection, and again with the full time if one was silent.
+        once for each connection, and again with the full time if one ran out of its shorter time.
     :param timeout: seconds for every wait that has no limit of its own.
     :param report_state: called with the state of the connection whenever it may have changed.
     :ivar next_seq: returns the next Seq.
-    :ivar deadlines: the deadlines of the exchanges.
+    :ivar deadlines: the deadlines of exchanges and batches.
     :ivar last_event_at: when a user event or query was last sent, or accepted by the agent.
     """
 
@@ -88,7 +88,7 @@ class Session:
         )
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
-        self._previous_key: str | None = None  # restored if no agent accepts a waiting ``auth``
+        self._previous_key: str | None = None  # the RPC key before the latest waiting ``auth``
 
     @property
     def clock(self) -> IReactor:
@@ -241,13 +241,13 @@ class Session:
             self.last_event_at = self.clock.seconds()
 
     def _fail_unanswered(self, exchanges: Sequence[Exchange], reason: SerfError) -> None:
-        """Fail exchanges whose agent is alive but has not answered them."""
+        """Fail exchanges whose dedicated connection has failed, although the agent is alive."""
         for exchange in exchanges:
             closed_by_agent = exchange.connection is not None and isinstance(reason, ConnectionLost)
             if exchange.command.may_close and closed_by_agent:
                 self.mark_done(exchange)
                 exchange.refused(exchange.command.make_error(_BAD_FILTER))
-        self.fail(exchanges, reason)
+        self.fail(exchanges, reason)  # this skips those that are done
 
     def _reuse_handshake(self, connection: SerfProtocol, exchange: Exchange) -> bool:
         """Answer a handshake or ``auth`` that the agent has already accepted; else return False."""
@@ -306,7 +306,7 @@ class Session:
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
         if exchange.command is commands.LEAVE and len(self.factory.hosts) > 1:
-            return False  # a failover follows, and ``leave`` must not stop the next agent
+            return False  # a failover may follow, and ``leave`` must not stop the next agent
         may_have_effect = exchange.connection is not None and exchange.command.mutates
         return not may_have_effect
 

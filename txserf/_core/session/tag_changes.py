@@ -40,7 +40,7 @@ _turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValu
 def change_tags(
     connection: SerfProtocol, changes: Sequence[Exchange], reactor: IReactorTime
 ) -> Deferred[None]:
-    """Give every change the effect and the answer that it would have if sent alone, in order."""
+    """Give the changes the effect that they would have one by one. They share one reply."""
     sent: Deferred[None] = Deferred()
 
     def take_turn(_: None) -> Deferred[None]:
