@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import datetime
+from ipaddress import ip_address
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from twisted.internet.abstract import isIPAddress
 from twisted.internet.endpoints import SSL4ServerEndpoint
 from twisted.internet.ssl import PrivateCertificate
 
@@ -30,7 +32,9 @@ def new_certificate(*, alt_name: str | None = "localhost") -> PrivateCertificate
         .not_valid_after(now + datetime.timedelta(days=1))
     )
     if alt_name is not None:
-        extension = x509.SubjectAlternativeName([x509.DNSName(alt_name)])
+        is_address = isIPAddress(alt_name)
+        entry = x509.IPAddress(ip_address(alt_name)) if is_address else x509.DNSName(alt_name)
+        extension = x509.SubjectAlternativeName([entry])
         builder = builder.add_extension(extension, critical=False)
     certificate = builder.sign(key, hashes.SHA256())
 

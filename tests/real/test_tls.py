@@ -59,8 +59,12 @@ class Impostor:
     """A TLS proxy whose certificate is trusted, but is not for the name that `tls` asks for."""
 
     port: int
-    tls: IOpenSSLClientConnectionCreator
+    certificate: Certificate
     received: list[bytes]
+
+    @property
+    def tls(self) -> IOpenSSLClientConnectionCreator:
+        return optionsForClientTLS("db1", self.certificate)
 
     @property
     def host(self) -> txserf.Host:
@@ -95,7 +99,7 @@ def impostor(
     received: list[bytes] = []
     monkeypatch.setattr(proxy, "reader", lambda direction: received.append)
     port = listen_with_tls(listen, proxy, certificate)
-    return Impostor(port, optionsForClientTLS("db1", trustRoot=certificate), received)
+    return Impostor(port, certificate, received)
 
 
 def new_factory(host: txserf.Host | IStreamClientEndpoint) -> txserf.SerfClientFactory:
@@ -127,9 +131,23 @@ async def test_a_name_that_cannot_be_compared_does_not_match(
         return False
 
     monkeypatch.setattr(DNS_ID, "verify", verify)
-    factory = new_factory(impostor.host)
-    factory.start()
-    await impostor.assert_refused_by(factory, "subjectAltName")
+    for sends_name in (True, False):
+        with case(sends_name):
+            tls = optionsForClientTLS("db1", impostor.certificate, sendServerName=sends_name)
+            factory = new_factory(txserf.Host("127.0.0.1", impostor.port, tls=tls))
+            factory.start()
+            await impostor.assert_refused_by(factory, "subjectAltName")
+
+
+@in_reactor
+async def test_a_certificate_may_be_for_an_ip_address(agent: Agent, listen: Listen) -> None:
+    certificate = new_certificate(alt_name="127.0.0.1")
+    port = listen_with_tls(listen, Proxy(agent), certificate)
+    for sends_name in (True, False):
+        tls = optionsForClientTLS("127.0.0.1", certificate, sendServerName=sends_name)
+        with case(sends_name):
+            async with txserf.Client(txserf.Host("127.0.0.1", port, tls=tls)) as client:
+                assert (await client.members().request()).is_success
 
 
 @in_reactor

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any
 
 from twisted.internet import error as network
+from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import (
     IHandshakeListener,
@@ -476,9 +477,11 @@ def require_alt_name(transport: Any) -> None:
         from service_identity.pyopenssl import verify_hostname
 
         connection = transport.getHandle()
-        name = connection.get_servername() or b"unknown.invalid"  # an IP address is not sent
+        name = (connection.get_servername() or b"").decode()
+        if not name or isIPAddress(name) or isIPv6Address(name):
+            name = "unknown"  # the worst case: service_identity 24 fails for a name without a dot
         with suppress(VerificationError):  # a mismatch is up to Twisted, or to the program's check
-            verify_hostname(connection, name.decode())
+            verify_hostname(connection, name)
     except Exception as error:
         message = f"cannot verify its certificate's subjectAltName: {reason_text(error)}"
         _refuse_certificate(transport, Failure(ValueError(message)))
