@@ -6,10 +6,11 @@ import io
 import json
 from typing import Any
 
-from twisted.logger import LogEvent, LogPublisher, eventAsJSON, textFileLogObserver
+import pytest
+from twisted.logger import LogEvent, LogLevel, LogPublisher, eventAsJSON, textFileLogObserver
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf._support.log import Logger
+from txserf._support.log import Logger, write_to_logging
 
 NAME = "evil\x1b[2J\r\x9b\u202e\udcff"
 ESCAPED = r"evil\x1b[2J\r\x9b\u202e\udcff"
@@ -48,3 +49,11 @@ class LoggerTests(SynchronousTestCase):
         (event,) = self.events
         self.assertIs(event["log_failure"].value, error)
         self.assertIn("log_failure", json.loads(eventAsJSON(event)))
+
+
+def test_a_record_that_is_written_late_has_the_time_of_its_event(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    write_to_logging({"log_namespace": "txserf", "log_level": LogLevel.error, "log_time": 7.25})
+    (record,) = caplog.records
+    assert (record.created, record.msecs) == (7.25, 250)
