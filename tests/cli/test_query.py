@@ -122,6 +122,12 @@ class QueryTests(CliCase):
                 )
                 self.assertEqual(received, [])
 
+    def test_a_name_that_does_not_match_as_a_pattern_gets_advice(self) -> None:
+        self.cluster.add("web+1")
+        command = self.start("query", "load", "n1", "web+1")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assertIn(r"so write 'web\+1'", command.errors)
+
     def test_a_member_that_has_failed_can_still_be_left_out(self) -> None:
         self.add_handlers("n1", "n2")
         self.cluster.fail("n3")

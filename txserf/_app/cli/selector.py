@@ -136,7 +136,7 @@ class Selector:
             names = _list_values(member.name for member in members)
             hints.append(f"names are: {names}")
         description = printable(" ".join(self._words))
-        advice = _suggest_escaping(self._words, members)
+        advice = suggest_escaping(self._words, members)
         return f"no member matches {description} ({'; '.join(hints)}){advice}"
 
 
@@ -203,7 +203,7 @@ def _describe_tag(tag: str, members: Sequence[Member]) -> str:
     return f"no tag {tag!r}{did_you_mean(tag, known_tags)}"
 
 
-def _suggest_escaping(words: Sequence[str], members: Sequence[Member]) -> str:
+def suggest_escaping(words: Sequence[str], members: Sequence[Member]) -> str:
     """Return advice if a word such as ``ver=1.2+b3`` exists, but does not match as a pattern."""
     existing = {member.name for member in members}
     for member in members:

@@ -96,7 +96,7 @@ async def _choose_recipients(
 
     :raises IncompleteResult: if no selected member is alive, or if a name matches no member.
     """
-    from txserf._app.cli.selector import Selector, escape_names
+    from txserf._app.cli.selector import Selector, escape_names, suggest_escaping
 
     Selector(select)  # reports a mistake before the agent is asked
     members = await context.serf.members()
@@ -114,7 +114,8 @@ async def _choose_recipients(
     # Such a word is a typo, a payload, or another tool's syntax, so the query is not as intended.
     if mistakes := unknown_names + selector.unknown_excluded_names(members):
         names = printable(short_list(mistakes))
-        raise IncompleteResult(f"query {name}: no member is named {names}; nothing was sent")
+        message = f"query {name}: no member is named {names}; nothing was sent"
+        raise IncompleteResult(message + suggest_escaping(mistakes, members))
 
     recipients = []
     skipped = []
