@@ -116,8 +116,9 @@ class OrderTests(SerfCase):
 
         first.reply(first.expect_request("tags").seq)
         first.finish_closing()
-        self.serf.set_tags({"c": "3"})
+        later = self.serf.set_tags({"c": "3"})
         self.assertEqual(self.answer_tags(), {"Tags": {"c": "3"}, "DeleteTags": []})
+        self.successResultOf(later)
 
     def test_key_commands_are_sent_one_after_another(self) -> None:
         self.serf.install_key("new")

@@ -33,7 +33,7 @@ _MAX_REPETITIONS = 4
 
 # Concurrent requests lose each other's tags at an agent with a -tags-file. So all clients of a
 # reactor take turns, such as the threads of a blocking Client. Every turn is a callback of one
-# Deferred, because a DeferredLock overflows the stack if a hundred waiters have given up.
+# Deferred. A DeferredLock would raise RecursionError after about 120 waiters that have given up.
 _turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValueDictionary()
 
 
