@@ -28,6 +28,11 @@ REACTIONS: dict[str, Reaction] = {
     "nothing": lambda factory, connector, base: None,
     "stop before": lambda factory, connector, base: (factory.stopTrying(), base()),
     "stop after": lambda factory, connector, base: (base(), factory.stopTrying()),
+    "stop and reset": lambda factory, connector, base: (
+        factory.stopTrying(),
+        factory.resetDelay(),
+        base(),
+    ),
     "stop by base class": lambda factory, connector, base: (
         base(),
         ReconnectingClientFactory.stopTrying(factory),

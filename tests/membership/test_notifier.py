@@ -41,6 +41,24 @@ class ListenerTests(ViewCase):
         self.run_for(EVENT_DELAY)
         self.assertEqual(received, ["second"])
 
+    def test_unsubscribing_discards_the_changes_that_wait_for_a_slow_listener(self) -> None:
+        received: list[str] = []
+        handled: Deferred[None] = Deferred()
+
+        def slow(change: Change) -> Deferred[None]:
+            received.append(change.name)
+            return handled
+
+        unsubscribe = self.ready_view().on_change(slow)
+        for name in ("w1", "w2"):
+            self.nodes.add(name)
+            self.run_for(EVENT_DELAY)
+
+        unsubscribe()
+        handled.callback(None)
+        self.run_for(0.5)
+        self.assertEqual(received, ["w1"])
+
     def test_an_iterator_ends_when_it_or_the_view_is_stopped(self) -> None:
         def stop_receiving(change: Change) -> None:
             raise StopReceiveData
