@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.agents import GROWING_TIMEOUTS
 from tests.contract.harness import CLOSED, EmbeddedBackend, Harness, RawClient, on_agents
 
 REFUSED = "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refused"
@@ -333,10 +334,11 @@ async def test_with_two_nodes_a_force_leave_stays_local(pair: Harness) -> None:
 async def test_with_three_nodes_an_alive_node_refutes_a_force_leave(three_agents: Harness) -> None:
     client = await three_agents.connect(0)
 
-    async def settled() -> bool:
-        # Until n1 knows that n3 has joined, its LTime is so low that n2 would ignore the message.
-        return int((await client.check_call("stats"))["serf"]["member_time"]) >= 3
-
-    await three_agents.wait_until(settled)
-    await client.check_call("force-leave", {"Node": "n2"})
-    await three_agents.wait_for_status(client, "n2", "alive")
+    # Gossip can miss n2, and n2 ignores the message if it already has that LTime for itself.
+    # Serf repairs neither case, so repeat the command, which also raises the LTime.
+    for timeout in GROWING_TIMEOUTS:
+        await client.check_call("force-leave", {"Node": "n2"})
+        await three_agents.sleep(timeout)
+        if await three_agents.status(client, "n2") == "alive":
+            return
+    pytest.fail("n2 has not refuted any force-leave")
