@@ -105,8 +105,9 @@ class Machine:
 @pytest.fixture
 def fleet(tmp_path: Path) -> Iterator[list[Machine]]:
     tags = [{"role": "web"}] * 3
+    # A deploy sends each query once. With the profile "local", one query in 300 misses its node.
     with (
-        cluster(3, rpc_auth=RPC_KEY, encrypt=new_encrypt_key(), tags=tags) as agents,
+        cluster(3, rpc_auth=RPC_KEY, encrypt=new_encrypt_key(), tags=tags, profile="lan") as agents,
         ExitStack() as cleanup,
     ):
         yield [Machine(agent, tmp_path / agent.name, cleanup) for agent in agents]
@@ -141,8 +142,9 @@ def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machi
     database.agent.serf("tags", "-delete", "postgres")
     watcher.wait_for_log("n3 is down")
 
-    for machine in (database, other):
-        machine.agent.stop()
+    database.agent.stop()
+    watcher.agent.wait_for_member("n3", "left")  # if gossip has missed n1, only n2 can tell it
+    other.agent.stop()
     watcher.wait_for_log("skipped\n" * 31)  # a page takes 30 rounds
     assert re.findall("on (.*) is down", watcher.log.read_text()) == ["n3"]
 
@@ -220,7 +222,7 @@ def a_killed_backend_leaves_the_load_balancer(
 
 def a_key_rotation_refuses_while_a_node_is_down(fleet: list[Machine]) -> None:
     first, second, last = fleet
-    # Let n2 leave, because on a busy machine it may miss the 1.6 s limit of a key command.
+    # Let n2 leave, because on a busy machine it may miss the 3.2 s limit of a key command.
     second.agent.stop()
     first.agent.wait_for_member("n2", "left")
     last.agent.kill()
