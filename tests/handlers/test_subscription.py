@@ -33,6 +33,15 @@ class SubscriptionTests(RouterCase):
         router.query("load")(self.received.append)
         return routes_of(router)
 
+    def test_when_active_waits_until_the_agent_has_opened_the_stream(self) -> None:
+        service = self.bind()
+        replace_routes(service, self.routes_for("deploy"))
+        active = service.when_active()
+        self.assertNoResult(active)
+
+        self.advance(0.1)
+        self.successResultOf(active)
+
     def test_the_filter_follows_the_routes(self) -> None:
         self.router.member_event()(self.received.append)
         service = self.bind()
