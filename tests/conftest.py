@@ -7,8 +7,6 @@ automatically. Tests that use the browser, and all tests in ``tests/apps``, get 
 
 from __future__ import annotations
 
-import os
-import signal
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -17,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
+from tests.user_settings import ignore_user_settings
 from txserf import constant
 
 if TYPE_CHECKING:
@@ -32,19 +31,10 @@ _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "shared_cluster"}
 _REAL = Path(__file__).parent / "real"
 _APPS = Path(__file__).parent / "apps"
 
-# The tests start Python hundreds of times. Without bytecode, each start takes up to twice as long.
-os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-# The user's settings would change the output, or even send the tests to the user's own cluster.
-for variable in ("SERF_RPC_ADDR", "SERF_RPC_AUTH", "TXSERF_CLUSTER", "NOTIFY_SOCKET"):
-    os.environ.pop(variable, None)
-for variable in ("NO_COLOR", "FORCE_COLOR", "PY_COLORS", "PYTHON_COLORS"):
-    os.environ.pop(variable, None)
-os.environ["no_proxy"] = "localhost,127.0.0.1," + os.environ.get("no_proxy", "")
-
-# A shell's background jobs ignore Ctrl-C. The programs that tests interrupt must not inherit that.
-if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    signal.signal(signal.SIGINT, signal.default_int_handler)
+@pytest.hookimpl(trylast=True)  # so that pytest has chosen its own colors
+def pytest_configure() -> None:
+    ignore_user_settings()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

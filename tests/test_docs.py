@@ -155,7 +155,7 @@ def check_output(block: Block, output: str) -> None:
 
 
 def environment() -> dict[str, str]:
-    environ = {name: value for name, value in os.environ.items() if not name.startswith("SERF_")}
+    environ = dict(os.environ)
     environ["PYTHONPATH"] = str(ROOT)
     environ["PATH"] = os.pathsep.join((str(Path(sys.executable).parent), environ["PATH"]))
     return environ

@@ -34,8 +34,6 @@ class MistakeCase(OptionsCase):
 
     def setUp(self) -> None:
         super().setUp()
-        environ = {key: value for key, value in os.environ.items() if not key.startswith("SERF_")}
-        self.patch(os, "environ", environ)
         self.clock = Clock()
         self.cluster: Any = EmbeddedCluster(self.clock, nodes=1, auth_key=self.auth_key, seed=1)
 

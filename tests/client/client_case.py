@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -17,9 +16,6 @@ class ClientCase(SynchronousTestCase):
     """A test with clients of two hosts in memory."""
 
     def setUp(self) -> None:
-        # The tests must not use an address or a key from the environment they run in.
-        environ = {key: value for key, value in os.environ.items() if not key.startswith("SERF_")}
-        self.patch(os, "environ", environ)
         self.clock = Clock()
         self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
 

@@ -24,9 +24,8 @@ TXSERF = "from txserf.__main__ import main; raise SystemExit(main())"
 
 
 def environment(extra: Mapping[str, str] = MappingProxyType({})) -> dict[str, str]:
-    """Return the environment of this process without Serf's variables, plus *extra*."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("SERF_")}
-    return {**inherited, "PYTHONPATH": str(ROOT), **extra}
+    """Return the environment of this process, plus *extra*."""
+    return {**os.environ, "PYTHONPATH": str(ROOT), **extra}
 
 
 def txserf(

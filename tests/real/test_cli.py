@@ -141,7 +141,7 @@ def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Pat
         pytest.skip("ansible is missing; install the extra 'ci' with Python 3.13 or older")
 
     script = tmp_path / "inventory.sh"
-    script.write_text(f'#!/bin/sh\nexec {sys.executable} -m txserf members -o ansible "$@"\n')
+    script.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m txserf members -o ansible "$@"\n')
     script.chmod(0o700)
     (tmp_path / "play.yml").write_text(PLAYBOOK)
 

@@ -25,7 +25,6 @@ class UsageTests(OptionsCase):
     """What a user of Twisted expects of a ``usage.Options``."""
 
     def output_of(self, option: str) -> str:
-        self.patch(os, "environ", {**os.environ, "COLUMNS": "80"})
         with contextlib.redirect_stdout(io.StringIO()) as out:
             self.assertEqual(self.assertRaises(SystemExit, self.load_options, option).code, 0)
         return out.getvalue()
