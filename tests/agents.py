@@ -277,7 +277,7 @@ class Agent:
         """Suspend the process. Its ports still accept connections, but nothing is answered."""
         self._signal(signal.SIGSTOP)
         assert self.process is not None
-        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)  # a signal may take a moment to arrive
+        os.waitpid(self.process.pid, os.WUNTRACED)  # a signal may take a moment to arrive
 
     def resume(self) -> None:
         """Let the suspended process continue."""

@@ -7,6 +7,7 @@ automatically. Tests that use the browser, and all tests in ``tests/apps``, get 
 
 from __future__ import annotations
 
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -46,6 +47,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.subprocess)
         if "browser" in fixtures or _APPS in item.path.parents:
             item.add_marker(pytest.mark.ci)
+        if item.get_closest_marker("linux"):
+            item.add_marker(pytest.mark.skipif(sys.platform != "linux", reason="it needs Linux"))
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

@@ -22,7 +22,7 @@ def test_the_benchmarks_compare_the_events_of_txserf_with_msgpack() -> None:
 
 @pytest.mark.ci
 @pytest.mark.real
-@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+@pytest.mark.linux
 def test_a_real_agent_accepts_the_fake_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_cluster, "SECONDS", 0.3)
     monkeypatch.setattr(large_cluster, "SAMPLES", 1)

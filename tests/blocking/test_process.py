@@ -120,6 +120,7 @@ def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(
     assert "before fork()" in output
 
 
+@pytest.mark.linux
 def test_a_child_does_not_keep_the_connection_of_its_parent_open(
     run_program: ProgramRunner,
 ) -> None:
@@ -137,6 +138,7 @@ def test_a_child_does_not_keep_the_connection_of_its_parent_open(
     """)
 
 
+@pytest.mark.linux
 def test_a_child_can_connect_after_a_fork_during_name_resolution(
     run_program: ProgramRunner,
 ) -> None:

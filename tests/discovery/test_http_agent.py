@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import socket
 from typing import Any
-from unittest import skipUnless
 
+import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionAborted
 from twisted.internet.interfaces import ISystemHandle
@@ -121,7 +121,7 @@ class RequestTests(EndpointCase):
         self.assertEqual(self.ports, [8001, 8002, 8002])
         pool.closeCachedConnections()
 
-    @skipUnless(hasattr(socket, "TCP_USER_TIMEOUT"), "only Linux has TCP_USER_TIMEOUT")
+    @pytest.mark.linux
     def test_connections_have_a_tcp_user_timeout(self) -> None:
         self.get(self.agent())
         with socket.socket() as handle:

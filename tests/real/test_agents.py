@@ -88,6 +88,7 @@ def test_a_dead_agent_shows_its_log_and_later_tests_get_a_new_one(tmp_path: Path
 
 @pytest.mark.skipif(find_setpriv() is None, reason="there is no setpriv of util-linux")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
+@pytest.mark.linux
 def test_the_command_and_the_agents_exit_with_the_program(
     number: signal.Signals, tmp_path: Path
 ) -> None:

@@ -265,6 +265,7 @@ def test_ctrl_c_during_imports_prints_no_traceback(tmp_path: Path) -> None:
     assert loading.stderr == ""
 
 
+@pytest.mark.linux
 def test_a_signal_ends_a_command_whose_output_is_blocked(shared_cluster: list[Agent]) -> None:
     agent = shared_cluster[0]
     with piped("events", "-a", agent.rpc) as process:
@@ -279,6 +280,7 @@ def test_a_signal_ends_a_command_whose_output_is_blocked(shared_cluster: list[Ag
         assert process.wait() == 143
 
 
+@pytest.mark.linux
 def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agent: Agent) -> None:
     def connections() -> int:
         port = int(agent.rpc.rpartition(":")[2])
@@ -358,6 +360,7 @@ def test_an_error_of_the_input_is_not_blamed_on_the_output(tmp_path: Path) -> No
 # -- completion
 
 
+@pytest.mark.linux  # The bash of macOS is too old for click.
 def test_bash_completes_commands_names_of_members_and_statuses(
     shared_cluster: list[Agent], tmp_path: Path
 ) -> None:

@@ -135,6 +135,7 @@ def second_agent(agent: Agent, folder: Path, **config: Any) -> Iterator[Agent]:
 
 
 @in_reactor
+@pytest.mark.linux
 async def test_a_script_gets_the_same_environment_and_input_byte_by_byte(
     new_harness: NewHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -104,6 +104,7 @@ async def test_scripts_and_functions_handle_events_and_answer_queries(
 
 
 @in_reactor
+@pytest.mark.linux
 async def test_the_json_log_records_events_without_payloads_or_keys(
     auth_agent: Agent, start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
@@ -267,6 +268,7 @@ def hang(event):
 
 
 @in_reactor
+@pytest.mark.linux
 async def test_a_second_signal_exits_immediately_and_kills_scripts(
     start_service: ServiceLauncher, tmp_path: Path
 ) -> None:

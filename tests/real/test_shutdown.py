@@ -116,6 +116,7 @@ def test_an_unanswered_change_is_not_an_error(two_agents: list[Agent], tmp_path:
 
 
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
+@pytest.mark.linux
 def test_a_program_exits_quietly_although_its_agent_is_unreachable(
     number: signal.Signals, two_agents: list[Agent], tmp_path: Path
 ) -> None:

@@ -6,6 +6,7 @@ import os
 import socket
 from pathlib import Path
 
+import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -107,12 +108,14 @@ class NotifierTests(SynchronousTestCase):
         self.clock.pump([9.5, 0.5, 9.5, 0.5])
         self.assertEqual(self.read_messages(), ["WATCHDOG=1"] * 2)
 
+    @pytest.mark.linux
     def test_an_abstract_address_begins_with_an_at_sign(self) -> None:
         self.receiver = listen(f"\0{self.path}")
         self.addCleanup(self.receiver.close)
         self.start_notifier(NOTIFY_SOCKET=f"@{self.path}")
         self.assertEqual(self.read_messages(), ["STATUS=not connected"])
 
+    @pytest.mark.linux
     def test_a_report_is_retried_if_the_socket_is_full(self) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as other:
             other.setblocking(False)

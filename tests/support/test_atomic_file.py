@@ -66,6 +66,7 @@ class ReplaceTests(SynchronousTestCase):
         self.assertEqual(self.mode(), 0o644)
         self.assertEqual(os.listdir(self.path.parent), ["file"])
 
+    @pytest.mark.linux
     def test_the_acl_is_preserved_and_not_inherited_from_the_folder(self) -> None:
         def readable_by(user: int) -> bytes:
             # Linux's format: a version, and entries for owner, user, group, mask and others.
@@ -77,7 +78,7 @@ class ReplaceTests(SynchronousTestCase):
         self.write(b"1")
         try:
             os.setxattr(self.path.parent, "system.posix_acl_default", readable_by(1001))
-        except (AttributeError, OSError):
+        except OSError:
             raise SkipTest("this file system has no ACLs") from None
         self.write(b"2")
         self.assertNotIn(acl, os.listxattr(self.path))
@@ -176,6 +177,7 @@ class InPlaceTests(SynchronousTestCase):
         self.assert_written(before)
 
     @pytest.mark.subprocess
+    @pytest.mark.linux
     def test_a_mount_point_in_a_read_only_folder_is_overwritten(self) -> None:
         self.write_in_namespace(
             "mount --bind . .; mount --bind file file; mount -o remount,bind,ro ."
@@ -205,6 +207,7 @@ class InPlaceTests(SynchronousTestCase):
         writer.discard()
         self.assert_written(before)
 
+    @pytest.mark.linux
     def test_a_full_disk_leaves_the_old_content(self) -> None:
         writer = AtomicWriter(self.path, b"new", None)
         with (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.agents import HANG_TIMEOUT, holds_in_time
@@ -52,6 +53,7 @@ class OutputTests(SynchronousTestCase):
         self.assertTrue(self.writer.wait_until_written(HANG_TIMEOUT))
         self.assertRaises(BrokenPipeError, self.writer.write, "b\n")
 
+    @pytest.mark.linux
     def test_writing_resumes_after_a_full_disk(self) -> None:
         pipe = os.dup(self.stream.fileno())
         self.addCleanup(os.close, pipe)

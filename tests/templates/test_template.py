@@ -201,6 +201,7 @@ async def write_with_commands(folder: Path, auth_key: str | None = None, **comma
 
 @in_reactor
 @pytest.mark.subprocess
+@pytest.mark.linux
 async def test_a_reload_can_leave_a_program_running(
     tmp_path: Path,
 ) -> None:
@@ -232,6 +233,7 @@ async def test_the_error_hides_an_rpc_key_that_the_command_has_found(tmp_path: P
 
 @in_reactor
 @pytest.mark.subprocess
+@pytest.mark.linux
 async def test_a_hanging_check_is_killed_with_its_children(
     tmp_path: Path, control_time: ControlTime
 ) -> None:

@@ -6,6 +6,8 @@ import resource
 import socket
 from typing import Any
 
+import pytest
+
 from tests.fakes import case
 from tests.web.web_case import AbortableTransport, ActionCase, MemoryClient
 from txserf._app.web import api, server
@@ -102,6 +104,7 @@ class OutputTests(ActionCase):
         client.protocol.write(b"x" * 300)
         return client
 
+    @pytest.mark.linux
     def test_the_kernel_keeps_little_output_for_a_client(self) -> None:
         with socket.socket() as handle:
             transport: Any = AbortableTransport()
