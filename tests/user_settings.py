@@ -12,7 +12,7 @@ from fnmatch import fnmatchcase
 # Any other variable could change some program's output, or name the user's own cluster.
 _KEPT_VARIABLES = (
     # Programs need these to start.
-    *("HOME", "USER", "PATH", "LD_*", "DYLD_*", "PYTHONHOME", "PYTHONPATH", "PYTHONUSERBASE"),
+    *("HOME", "PATH", "LD_*", "DYLD_*", "PYTHONHOME", "PYTHONPATH", "PYTHONUSERBASE"),
     # The download of serf needs these.
     *("APT_CONFIG", "XDG_CACHE_HOME", "http_proxy", "https_proxy", "no_proxy"),
     # These are options of the tests and their tools.
@@ -29,6 +29,8 @@ def ignore_user_settings() -> None:
             del os.environ[name]
     os.environ.update(TMPDIR=tempfile.tempdir, COLUMNS="80", LANG="C.UTF-8", TZ="UTC")
     os.environ["no_proxy"] = "localhost,127.0.0.1," + os.environ.get("no_proxy", "")
+    # pytest puts this name into tmp_path, and the name of a domain's user contains a backslash.
+    os.environ["USER"] = str(os.getuid())
     time.tzset()
     os.umask(0o022)
 
