@@ -94,6 +94,7 @@ async def test_haproxy_serves_the_members_that_are_alive(
     await free.stopListening()
 
     source = (ROOT / "examples" / "haproxy.cfg.j2").read_text()
+    source = source.replace("maxconn 4096", "maxconn 50")  # to stay below a low "ulimit -n"
     (tmp_path / "haproxy.cfg.j2").write_text(source.replace(":8080", f":{port}"))
     pids = tmp_path / "pids"
     (tmp_path / "txserf.toml").write_text(
