@@ -166,7 +166,7 @@ def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Pat
         pytest.skip("ansible is missing; install the extra 'ci' with Python 3.13 or older")
 
     script = tmp_path / "inventory.sh"
-    script.write_text(f'#!/bin/sh\nexec {sys.executable} -m txserf members -o ansible "$@"\n')
+    script.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m txserf members -o ansible "$@"\n')
     script.chmod(0o700)
     (tmp_path / "play.yml").write_text(PLAYBOOK)
 
@@ -290,6 +290,7 @@ def test_ctrl_c_during_imports_prints_no_traceback(tmp_path: Path) -> None:
     assert loading.stderr == ""
 
 
+@pytest.mark.linux
 def test_a_signal_ends_a_command_whose_output_is_blocked(shared_cluster: list[Agent]) -> None:
     agent = shared_cluster[0]
     with piped("events", "-a", agent.rpc) as process:
@@ -304,6 +305,7 @@ def test_a_signal_ends_a_command_whose_output_is_blocked(shared_cluster: list[Ag
         assert process.wait() == 143
 
 
+@pytest.mark.linux
 def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agent: Agent) -> None:
     def connections() -> int:
         port = int(agent.rpc.rpartition(":")[2])
@@ -383,6 +385,7 @@ def test_an_error_of_the_input_is_not_blamed_on_the_output(tmp_path: Path) -> No
 # -- completion
 
 
+@pytest.mark.linux  # The bash of macOS is too old for click.
 def test_bash_completes_commands_names_of_members_and_statuses(
     shared_cluster: list[Agent], tmp_path: Path
 ) -> None:
