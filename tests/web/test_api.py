@@ -68,7 +68,7 @@ class MembersTests(WebCase):
     def test_a_hostile_pattern_for_long_tags_does_not_backtrack(self) -> None:
         """Backtracking would compare 400 billion characters, so the test would hang."""
         with mock.patch(
-            "txserf._cluster.membership.matching.unsorted_tags", return_value="b" * 20_000_000
+            "txserf._cluster.membership.matching.get_tag", return_value="b" * 20_000_000
         ):
             self.assertEqual(self.member_names(f"/members?tag.x=.*{'b' * 7000}c"), [])
 

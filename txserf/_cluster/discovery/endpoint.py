@@ -17,7 +17,7 @@ from txserf import constant
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
 from txserf._cluster.membership.view import ClusterView, check_view
 from txserf._core.connection.hosts import Host, make_endpoint, port_number
-from txserf._core.rpc.model import Member, unsorted_tags
+from txserf._core.rpc.model import Member, get_tag
 from txserf._support.log import Logger
 from txserf._support.reasons import failures_text, reason_text
 from txserf._support.text import encodable
@@ -231,7 +231,7 @@ class ServiceEndpoint:
             assert self._port is not None
             return self._port
 
-        value = unsorted_tags(member).get(self._port_tag)
+        value = get_tag(member, self._port_tag)
         if value is None:
             _reject(member, f"it has no tag {self._port_tag!r}, which should contain its port")
         port = port_number(value)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from inspect import iscoroutinefunction
 
-from txserf._core.rpc.model import Member, unsorted_tags
+from txserf._core.rpc.model import Member, get_tag
 from txserf.errors import InvalidRequest
 
 #: A pattern that must match the whole value of a tag, or a predicate. A predicate receives the
@@ -67,14 +67,13 @@ class MemberMatcher:
 
     def matches_patterns(self, member: Member) -> bool:
         for tag, pattern in self.patterns.items():
-            value = member.status if tag is None else unsorted_tags(member).get(tag)
+            value = member.status if tag is None else get_tag(member, tag)
             if value is None or not pattern.fullmatch(value):
                 return False
         return True
 
     def matches_predicates(self, member: Member) -> bool:
-        tags = unsorted_tags(member)
-        return all(predicate(tags.get(tag)) for tag, predicate in self.predicates.items())
+        return all(predicate(get_tag(member, tag)) for tag, predicate in self.predicates.items())
 
 
 def _compile(label: str, text: str) -> re.Pattern[str]:

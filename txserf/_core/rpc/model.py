@@ -175,6 +175,11 @@ class Member(Struct, frozen=True, gc=False, kw_only=True):
         )
 
 
+def get_tag(member: Member, name: str) -> str | None:
+    """Return the value of one tag, or None. Unlike `Member.tags`, this does not copy them all."""
+    return member._tags.get(name)
+
+
 def unsorted_tags(member: Member) -> Mapping[str, str]:
     """Return the tags without a copy. For 10,000 members, `Member.tags` takes about 14 ms."""
     return member._tags
