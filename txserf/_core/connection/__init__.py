@@ -3,7 +3,7 @@ The connection to an agent: the Twisted protocol, and the factory that reconnect
 
 First read ``protocol.py``, with its parts ``multiplexer.py``, ``exchange.py`` and ``heartbeat.py``.
 Then read ``factory.py``, with its parts ``connector.py`` and ``policy.py``. Nothing here sends a
-request again: that is up to ``session/``.
+request again: that is up to ``_core/session/``.
 
 Programs use `SerfProtocol`, `SerfClientFactory`, `Host` and `Reply`, as far as the documentation
 describes them. Everything else is private to txserf.
