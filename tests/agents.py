@@ -467,6 +467,16 @@ def accepts(address: str) -> bool:
     return False
 
 
+def is_alive(pid: int) -> bool:
+    """Return whether a process runs. This needs Linux."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    # In a container without an init process, a dead orphan remains a zombie forever.
+    return "\nState:\tZ" not in status
+
+
 def holds_in_time(condition: Callable[[], bool]) -> bool:
     """Poll *condition* until it is true or the time is up, and return whether it became true."""
     deadline = time.monotonic() + HANG_TIMEOUT

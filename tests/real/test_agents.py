@@ -11,16 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import accepts, find_setpriv, free_ports, holds_in_time, serf_binary
+from tests.agents import accepts, find_setpriv, free_ports, holds_in_time, is_alive, serf_binary
 
 ROOT = Path(__file__).parents[2]
-
-
-def is_alive(pid: int) -> bool:
-    try:
-        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except FileNotFoundError:
-        return False
 
 
 def start_program(folder: Path, *command: str) -> subprocess.Popen[str]:

@@ -16,7 +16,7 @@ import pytest
 from twisted.internet.defer import gatherResults
 from twisted.internet.threads import deferToThread
 
-from tests.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time
+from tests.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time, is_alive
 from tests.in_reactor import in_reactor
 from tests.real.service_process import ROOT, ServiceLauncher, ServiceProcess
 from txserf import Serf
@@ -287,7 +287,7 @@ async def test_a_second_signal_exits_immediately_and_kills_scripts(
     assert await service.ended == -signal.SIGINT
     assert "received SIGINT while stopping" in service.log
     pid = int((tmp_path / "pid").read_text())
-    assert holds_in_time(lambda: not Path(f"/proc/{pid}").exists())
+    assert holds_in_time(lambda: not is_alive(pid))
 
 
 @in_reactor

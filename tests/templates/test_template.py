@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.threads import deferToThread
 
-from tests.agents import holds_in_time
+from tests.agents import holds_in_time, is_alive
 from tests.conftest import ControlTime
 from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor
@@ -211,7 +211,7 @@ async def test_a_reload_can_leave_a_program_running(
     reload = f"cp {shlex.quote(str(tmp_path / 'a b'))} {copy}; sleep 1000 & echo $! > {pid}"
     await write_with_commands(tmp_path, check="grep -q n1 %s", reload=reload)
     assert copy.read_text() == "n1\nn2\n"
-    assert is_running(int(pid.read_text()))
+    assert is_alive(int(pid.read_text()))
     os.kill(int(pid.read_text()), signal.SIGKILL)
 
 
@@ -250,12 +250,5 @@ async def test_a_hanging_check_is_killed_with_its_children(
     assert not (tmp_path / "a b").exists()
 
     child, shell = map(int, pids.read_text().split())
-    assert holds_in_time(lambda: not is_running(child))
-    assert holds_in_time(lambda: not is_running(shell))
-
-
-def is_running(pid: int) -> bool:
-    try:
-        return " Z " not in Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return False
+    assert holds_in_time(lambda: not is_alive(child))
+    assert holds_in_time(lambda: not is_alive(shell))
