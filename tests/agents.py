@@ -90,8 +90,7 @@ def find_serf() -> Path | str:
     try:
         return _download_serf()
     except (OSError, RuntimeError, subprocess.SubprocessError) as error:
-        reason = (getattr(error, "stderr", None) or "").strip() or error
-        return f"no serf on PATH or in $SERF_BINARY, and apt-get could not get it: {reason}"
+        return f"no serf on PATH or in $SERF_BINARY, and apt-get could not get it: {error}"
 
 
 def serf_binary() -> Path:
@@ -117,50 +116,62 @@ def _download_serf() -> Path:
         return program
 
     cache.mkdir(parents=True, exist_ok=True)
-    with (cache / "lock").open("w") as lock:
+    last_failure = cache / "last-failure"
+    with last_failure.open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not program.exists():
+        if program.exists():
+            return program
+
+        # The workers of one run share this ID, so only the first of them waits for the network.
+        this_run = os.environ.get("PYTEST_XDIST_TESTRUNUID")
+        failed_run, _, reason = last_failure.read_text().partition("\n")
+        if failed_run == this_run:
+            raise RuntimeError(reason)
+        try:
             with tempfile.TemporaryDirectory(dir=cache) as folder:
                 os.replace(_fetch_debian_package(Path(folder)), program)
+        except Exception as error:
+            last_failure.write_text(f"{this_run}\n{error}")
+            raise
     return program
 
 
 def _fetch_debian_package(folder: Path) -> Path:
     """Download Debian's package and unpack it in *folder*. Neither step needs root."""
 
-    def run(*command: str) -> None:
-        subprocess.run(
+    def run(*command: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
             command,
             cwd=folder,
-            check=True,
             timeout=240,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
         )
 
-    try:
-        run("apt-get", "-q", "download", "serf")
-    except subprocess.CalledProcessError:
+    options = ["-q", "--option=Acquire::http::Timeout=10", "--option=Acquire::Retries=1"]
+    if run("apt-get", *options, "download", "serf").returncode != 0:
         # The system's package lists are missing or old: fetch some of our own.
         for name in ("state/lists/partial", "cache/archives/partial"):
             (folder / name).mkdir(parents=True)
-        options = [
-            "-q",
+        options += [
             f"--option=Dir::State={folder}/state",
             f"--option=Dir::Cache={folder}/cache",
             "--option=Dir::State::status=/var/lib/dpkg/status",
             "--option=Acquire::Languages=none",
-            "--option=Acquire::Retries=2",
             "--option=APT::Sandbox::User=root",
         ]
-        # Ignore unreachable sources. If one of them was needed, the download below fails.
-        with contextlib.suppress(subprocess.CalledProcessError):
-            run("apt-get", *options, "update")
-        run("apt-get", *options, "download", "serf")
+        # An unreachable source matters only if the download fails, but only the update reports it.
+        update = run("apt-get", *options, "update")
+        download = run("apt-get", *options, "download", "serf")
+        if download.returncode != 0:
+            reasons = update.stderr.splitlines()[:1] + download.stderr.splitlines()
+            raise RuntimeError("; ".join(reasons))
 
     (package,) = folder.glob("serf_*.deb")
-    run("dpkg", "-x", str(package), "unpacked")
+    dpkg = run("dpkg", "-x", str(package), "unpacked")
+    if dpkg.returncode != 0:
+        raise RuntimeError(dpkg.stderr.strip())
     return folder / "unpacked" / "usr" / "bin" / "serf"
 
 

@@ -42,6 +42,27 @@ def test_the_command_finds_serf_and_the_cluster(
     assert "members = 1" in output
 
 
+OFFLINE_APT_GET = """#!/bin/sh
+case "$*" in
+    *update) echo update >>"$0.log"; echo "W: connection timed out" >&2;;
+    *) echo "E: Unable to locate package serf" >&2; exit 100;;
+esac
+"""
+
+
+def test_each_run_tries_the_download_once_and_reports_why_it_failed(tmp_path: Path) -> None:
+    (tmp_path / "apt-get").write_text(OFFLINE_APT_GET)
+    (tmp_path / "apt-get").chmod(0o755)
+    environ = os.environ | {"PATH": str(tmp_path), "XDG_CACHE_HOME": str(tmp_path)}
+    environ.pop("SERF_BINARY", None)
+    argv = [sys.executable, "-c", "from tests.agents import find_serf; print(find_serf())"]
+    for run in ("first", "first", "second"):
+        environ["PYTEST_XDIST_TESTRUNUID"] = run
+        output = subprocess.check_output(argv, cwd=ROOT, env=environ, text=True)
+        assert "connection timed out" in output, run
+    assert (tmp_path / "apt-get.log").read_text() == "update\n" * 2
+
+
 def test_another_process_does_not_choose_a_port_that_was_chosen() -> None:
     """Otherwise, another worker could take the port while its agent restarts."""
     (port,) = free_ports(1)
