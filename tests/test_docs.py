@@ -156,7 +156,6 @@ def check_output(block: Block, output: str) -> None:
 
 def environment() -> dict[str, str]:
     environ = dict(os.environ)
-    environ["PYTHONPATH"] = str(ROOT)
     environ["PATH"] = os.pathsep.join((str(Path(sys.executable).parent), environ["PATH"]))
     return environ
 

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from tests import mistakes
 from tests.fakes import Log
 from tests.mistakes import MESSAGES
 from tests.service.options_case import OptionsCase
@@ -95,11 +94,7 @@ class ProgramTests(MistakeCase):
     @pytest.mark.subprocess
     def test_nothing_happens_without_a_running_reactor(self) -> None:
         program = "import txserf; txserf.Serf().members().addCallback(print)"
-        process = subprocess.run(
-            [sys.executable, "-c", program],
-            capture_output=True,
-            env=os.environ | {"PYTHONPATH": str(mistakes.PAGE.parents[1])},
-        )
+        process = subprocess.run([sys.executable, "-c", program], capture_output=True)
         self.assertEqual(process.returncode, 0)
         self.assertEqual(process.stdout, b"")
         self.assertEqual(process.stderr, b"")

@@ -30,7 +30,7 @@ def run_as_documented(sample: str, folder: Path) -> str:
     result = subprocess.run(
         shlex.split(command[1]),
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": str(ROOT), "PATH": search_path},
+        env={**os.environ, "PATH": search_path},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

@@ -8,6 +8,7 @@ import signal
 import tempfile
 import time
 from fnmatch import fnmatchcase
+from pathlib import Path
 
 # Any other variable could change some program's output, or name the user's own cluster.
 _KEPT_VARIABLES = (
@@ -29,6 +30,7 @@ def ignore_user_settings() -> None:
             del os.environ[name]
     os.environ.update(TMPDIR=tempfile.tempdir, COLUMNS="80", LANG="C.UTF-8", TZ="UTC")
     os.environ["no_proxy"] = "localhost,127.0.0.1," + os.environ.get("no_proxy", "")
+    os.environ["PYTHONPATH"] = python_path(Path(__file__).parents[1])
     # pytest puts this name into tmp_path, and the name of a domain's user contains a backslash.
     os.environ["USER"] = str(os.getuid())
     time.tzset()
@@ -40,6 +42,13 @@ def ignore_user_settings() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: None)
+
+
+def python_path(first: Path) -> str:
+    """Return ``$PYTHONPATH`` with a folder in front. The rest may contain the dependencies."""
+    folders = [str(first), *os.environ.get("PYTHONPATH", "").split(os.pathsep)]
+    # The paths must be absolute, because many programs run in a temporary folder.
+    return os.pathsep.join(os.path.abspath(folder) for folder in folders if folder)
 
 
 def _plain_temporary_folder() -> str:

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.agents import HANG_TIMEOUT, Agent, holds_in_time
+from tests.user_settings import python_path
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples" / "applications"
@@ -38,7 +39,7 @@ class Program:
         environment = {
             **os.environ,
             "PATH": os.pathsep.join(search_path),
-            "PYTHONPATH": os.pathsep.join([str(ROOT), str(folder)]),
+            "PYTHONPATH": python_path(folder),
             "SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents),
         }
         self.process = subprocess.Popen(

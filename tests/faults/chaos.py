@@ -37,8 +37,6 @@ from tests.in_reactor import in_folder, reactor
 from txserf import constant
 from txserf._core.rpc import codec
 
-ROOT = Path(__file__).parents[2]
-
 EVENTS_PER_SECOND = 20
 
 #: The share of gossip packets that is always lost.
@@ -118,11 +116,10 @@ class ServiceProcess(ProcessProtocol):
         self.exited: Deferred[None] = Deferred()
         options = [f"--agent={hosts}", "--state=state", "--app=handlers:router"]
         command = in_folder(folder, [sys.executable, "-m", "txserf", "run", *options])
-        environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         with (folder / "log").open("ab") as log:
             descriptors = {0: "w", 1: log.fileno(), 2: log.fileno()}
             self.process = reactor.spawnProcess(
-                self, command[0], command, environment, childFDs=descriptors
+                self, command[0], command, os.environ, childFDs=descriptors
             )
 
     def processEnded(self, reason: Failure = connectionDone) -> None:

@@ -17,6 +17,7 @@ from tests.agents import SerfMissing, serf_binary
 from tests.network.lab import UNSHARE, Lab, why_unavailable
 from tests.network.random_run import random_run
 from tests.network.scenarios import SCENARIOS
+from tests.user_settings import python_path
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -85,7 +86,8 @@ def main() -> int:
         return 0
 
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # Debian has nft on the PATH of root only.
-    os.environ["PYTHONPATH"] = str(Path(__file__).parents[2])  # The nodes run this checkout.
+    # The nodes run this checkout.
+    os.environ["PYTHONPATH"] = python_path(Path(__file__).parents[2])
     reason = why_unavailable()
     if reason:
         print(f"SKIPPED the network lab needs user namespaces, iproute2 and nftables: {reason}")

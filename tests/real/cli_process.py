@@ -23,9 +23,9 @@ PROGRAM = [sys.executable, "-m", "txserf"]
 TXSERF = "from txserf.__main__ import main; raise SystemExit(main())"
 
 
-def environment(extra: Mapping[str, str] = MappingProxyType({})) -> dict[str, str]:
+def environment(extra: Mapping[str, str]) -> dict[str, str]:
     """Return the environment of this process, plus *extra*."""
-    return {**os.environ, "PYTHONPATH": str(ROOT), **extra}
+    return {**os.environ, **extra}
 
 
 def txserf(
@@ -133,7 +133,6 @@ def piped(*argv: str) -> Iterator[subprocess.Popen[str]]:
     """Run a command whose output is a pipe, and kill it at the end if it still runs."""
     process = subprocess.Popen(
         [*PROGRAM, *argv],
-        env=environment(),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -31,8 +31,7 @@ class ServiceProcess(Waitable, ProcessProtocol):
         self.has_exited = False
         self._partial_line = ""
         command = in_folder(folder, [sys.executable, *arguments])
-        environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-        self.process = reactor.spawnProcess(self, command[0], command, env=environment)
+        self.process = reactor.spawnProcess(self, command[0], command, env=os.environ)
 
     def outReceived(self, data: bytes) -> None:
         text = self._partial_line + data.decode()

@@ -25,7 +25,8 @@ from tests.agents import (
     holds_in_time,
     new_encrypt_key,
 )
-from tests.real.cli_process import ROOT, TXSERF, environment, has_output, in_terminal, piped, txserf
+from tests.real.cli_process import TXSERF, environment, has_output, in_terminal, piped, txserf
+from tests.user_settings import python_path
 
 # -- the cluster
 
@@ -277,7 +278,7 @@ def test_ctrl_c_that_also_ends_the_input_sends_nothing(agent: Agent, argv: list[
         TXSERF,
     ]
     command = [sys.executable, "-c", "\n".join(program), *argv, "-a", agent.rpc]
-    assert subprocess.run(command, env=environment()).returncode == -signal.SIGINT
+    assert subprocess.run(command).returncode == -signal.SIGINT
     stats = json.loads(agent.serf("info", "-format=json"))["serf"]
     assert (stats["event_time"], stats["query_time"]) == ("1", "1")  # Lamport clocks begin at 1
 
@@ -285,7 +286,7 @@ def test_ctrl_c_that_also_ends_the_input_sends_nothing(agent: Agent, argv: list[
 def test_ctrl_c_during_imports_prints_no_traceback(tmp_path: Path) -> None:
     (tmp_path / "click.py").write_text("import os, signal; os.kill(os.getpid(), signal.SIGINT)")
     loading = txserf(
-        "members", environ={"PYTHONPATH": f"{tmp_path}:{ROOT}"}, exit_code=-signal.SIGINT
+        "members", environ={"PYTHONPATH": python_path(tmp_path)}, exit_code=-signal.SIGINT
     )
     assert loading.stderr == ""
 
@@ -329,7 +330,7 @@ def test_a_command_keeps_reading_from_its_agent_while_its_output_is_blocked(agen
 def test_a_command_that_has_left_out_lines_fails(agent: Agent) -> None:
     no_room = "import txserf._app.cli.runner as runner; runner._OUTPUT_LIMIT = -1"
     command = [sys.executable, "-c", f"{no_room}; {TXSERF}", "members", "-a", agent.rpc]
-    result = subprocess.run(command, env=environment(), capture_output=True)
+    result = subprocess.run(command, capture_output=True)
     assert (result.stdout, result.returncode) == (b"", 1)
 
 
@@ -337,7 +338,6 @@ def test_a_closed_pipe_ends_a_command_quietly(shared_cluster: list[Agent]) -> No
     command = f'"{sys.executable}" -m txserf monitor -a {shared_cluster[0].rpc} -o jsonl | head -1'
     with subprocess.Popen(
         ["sh", "-c", command],
-        env=environment(),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -378,7 +378,7 @@ def test_a_partial_write_gives_a_one_line_error(
 def test_an_error_of_the_input_is_not_blamed_on_the_output(tmp_path: Path) -> None:
     with open(tmp_path / "in", "w") as file:
         command = [sys.executable, "-m", "txserf", "event", "deploy", "-"]
-        result = subprocess.run(command, env=environment(), stdin=file, capture_output=True)
+        result = subprocess.run(command, stdin=file, capture_output=True)
     assert result.stderr == b"txserf: cannot read standard input: Bad file descriptor\n"
 
 

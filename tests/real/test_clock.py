@@ -9,7 +9,6 @@ import sys
 import pytest
 
 from tests.agents import HANG_TIMEOUT
-from tests.real.cli_process import environment
 
 # A clock that always runs backwards, so a timer that relies on it never fires.
 PROGRAM = """
@@ -29,9 +28,7 @@ def test_retries_continue_when_the_system_clock_is_set_back(
         server.settimeout(HANG_TIMEOUT)
         agent = f"127.0.0.1:{server.getsockname()[1]}"
         argv = [sys.executable, "-c", PROGRAM, *command, "--agent", agent]
-        program = subprocess.Popen(
-            argv, env=environment(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
+        program = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             for _ in range(2):  # after the first attempt there is a pause
                 server.accept()[0].close()

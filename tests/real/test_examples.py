@@ -49,11 +49,7 @@ class Program(ProcessProtocol, Waitable):
         super().__init__()
         self.output = ""
         self.exit_code: int | None = None
-        environ = {
-            **os.environ,
-            "PYTHONPATH": str(ROOT),
-            "SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents),
-        }
+        environ = {**os.environ, "SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents)}
         argv = [sys.executable, str(ROOT / "examples" / name), *arguments]
         self.process: IProcessTransport = reactor.spawnProcess(self, sys.executable, argv, environ)
 

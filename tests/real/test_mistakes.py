@@ -14,7 +14,7 @@ from twisted.internet.protocol import Factory, Protocol
 from tests.agents import Agent
 from tests.in_reactor import in_reactor, reactor
 from tests.mistakes import MESSAGES
-from tests.real.cli_process import PROGRAM, environment
+from tests.real.cli_process import PROGRAM
 from tests.real.helpers import fails
 from txserf._core.client.client import Client
 from txserf.errors import ConnectError
@@ -77,9 +77,7 @@ def test_a_stale_pid_file_stops_twistd_but_not_txserf_run(tmp_path: Path) -> Non
     """The file names a running process, as it does with process 1 in a container."""
     (tmp_path / "twistd.pid").write_text(str(os.getpid()))
     twistd = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()", "-n", "txserf"]
-    refused = subprocess.run(
-        twistd, cwd=tmp_path, env=environment(), capture_output=True, text=True
-    )
+    refused = subprocess.run(twistd, cwd=tmp_path, capture_output=True, text=True)
     first_line, _, _ = (refused.stdout + refused.stderr).partition("\n")
     message = first_line.replace(str(os.getpid()), "1")
     assert message == MESSAGES["``twistd`` found an old pid file in a container."]
@@ -88,7 +86,6 @@ def test_a_stale_pid_file_stops_twistd_but_not_txserf_run(tmp_path: Path) -> Non
     with subprocess.Popen(
         argv,
         cwd=tmp_path,
-        env=environment(),
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         text=True,

@@ -18,7 +18,7 @@ from twisted.internet.threads import deferToThread
 
 from tests.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time, is_alive
 from tests.in_reactor import in_reactor
-from tests.real.service_process import ROOT, ServiceLauncher, ServiceProcess
+from tests.real.service_process import ServiceLauncher, ServiceProcess
 from txserf import Serf
 
 ANY_PORT = "tcp:0:interface=127.0.0.1"
@@ -378,9 +378,8 @@ def daemon(agent: Agent, tmp_path: Path) -> Iterator[int]:
     )
     program = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
     options = ["--pidfile", "pid", "--logfile", "log", "--rundir", "work"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     command = [*program, *options, "txserf", "--config", "txserf.toml"]
-    subprocess.run(command, cwd=tmp_path, env=environment, check=True, stdin=subprocess.DEVNULL)
+    subprocess.run(command, cwd=tmp_path, check=True, stdin=subprocess.DEVNULL)
     pid = int((tmp_path / "pid").read_text())
     yield pid
     if (tmp_path / "pid").exists():
