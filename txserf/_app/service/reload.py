@@ -101,7 +101,7 @@ class Reloader(Service):
         self._router_service.concurrency = config.concurrency  # last, because it starts handlers
 
         for warning in config.warnings:
-            _log.warn("{warning}", warning=warning)
+            _log.warn("{reason}", reason=warning)  # Twisted reserves the field "warning".
         if config.app is not None:
             _log.info("new Python code in {app} needs a restart", app=config.app)
         _log.info("reloaded: handling {types}", types=str(routes))
