@@ -91,7 +91,8 @@ def test_later(shared_cluster):
 def test_a_dead_agent_shows_its_log_and_later_tests_get_a_new_one(tmp_path: Path) -> None:
     serf_binary()  # skips the test if there is no serf
     (tmp_path / "test_crash.py").write_text(TESTS_WITH_A_CRASH)
-    argv = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-rA", str(tmp_path)]
+    options = ["-p", "tests.conftest", "-rA", f"--rootdir={tmp_path}"]
+    argv = [sys.executable, "-m", "pytest", *options, str(tmp_path)]
     output = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True).stdout
 
     for name in ("n1", "n2"):
