@@ -43,7 +43,7 @@ class Observer:
         """Called when an event is skipped because it was already handled."""
 
     def resumed(self) -> None:
-        """Called when events may be missing, because the stream was interrupted."""
+        """Called after an outage in which events may have been missed, also at the start."""
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
         """

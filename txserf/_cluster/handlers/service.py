@@ -63,6 +63,7 @@ class RouterService(Service):
         self._stream = DurableStream(serf, self._event_received, self._interrupted, pins_agent=True)
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
         self._connection: SerfProtocol | None = None  # of the last snapshot, until a stop or error
+        self._waiting_since: float | None = None  # after a start without an agent, or an error
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
         self._stopped: Deferred[None] = succeed(None)
@@ -107,6 +108,8 @@ class RouterService(Service):
             self._serf.startService()
         self._parts.close_hooks.append(self._delay_close)
 
+        is_connected = self._serf.state is SerfState.CONNECTED
+        self._waiting_since = None if is_connected else self._serf.clock.seconds()
         enable_isolation_failover(self._serf)
         self._tracker = MemberTracker()
         self._subscribe()
@@ -128,6 +131,7 @@ class RouterService(Service):
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         if snapshot.connection is not self._connection:
             self._connection = snapshot.connection
+            self._report_wait()
             _log.info("ready: handling events")
         self._context.local_node_cache.update(snapshot.stats)
         self._deduplicator.expire(snapshot)
@@ -139,6 +143,15 @@ class RouterService(Service):
             elif event.kind == "join":
                 self._dispatch(event, is_existing=True)
         self._next_snapshot.fire(None)
+
+    def _report_wait(self) -> None:
+        """Report the outage before a new stream, which knows only the gaps after its opening."""
+        stream = self._stream.current
+        if stream is not None and stream.error is not None:
+            return  # the agent has refused it, so the outage continues
+        since, self._waiting_since = self._waiting_since, None
+        if since is not None and stream is not None and self._parts.session.has_had_outage:
+            self._event_received(Gap(since, self._serf.clock.seconds()))
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):
@@ -156,6 +169,8 @@ class RouterService(Service):
 
     def _interrupted(self, reason: SerfError) -> None:
         self._connection = None
+        if self._waiting_since is None:
+            self._waiting_since = self._serf.clock.seconds()
         self._next_snapshot.fail(reason)
         if not isinstance(reason, Closed):
             _log.error("cannot follow the events: {reason}", reason=reason_text(reason))

@@ -132,6 +132,11 @@ class Session:
         return None if connection is None else connection._opened_at
 
     @property
+    def has_had_outage(self) -> bool:
+        """Whether all hosts have failed, or a connection has ended, before the open connection."""
+        return self.factory.connections > 1 or bool(self.factory._policy.last_round)
+
+    @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
         return self.factory._other_hosts
