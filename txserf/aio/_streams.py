@@ -95,12 +95,16 @@ class Stream(_EndlessFeed[T]):
     """
     Events or log lines. Iterate over them, or add callbacks.
 
-    ``async with`` stops the stream at the end of the block. A stream without callbacks also stops
-    when it is garbage collected.
+    ``async with`` waits until it is open, and stops the stream at the end of the block. A stream
+    without callbacks also stops when it is garbage collected.
     """
 
     is_active = ForwardedAttribute[bool]()
     when_active = forward_and_wait(streams.Stream.when_active)
+
+    async def __aenter__(self) -> Self:
+        await from_twisted(self._twisted.__aenter__())
+        return self
 
 
 class EventStream(Stream[T]):

@@ -205,15 +205,27 @@ class Feed(Generic[T]):
         self._received.clear()
 
 
+def _enter(target: Any) -> Deferred[object]:
+    return Deferred.fromCoroutine(target.__aenter__())
+
+
 def _stop(target: Any) -> object:
     return target.stop()
 
 
 class Stream(Feed[T]):
-    """A `Feed` of events or log lines."""
+    """A `Feed` of events or log lines. ``with`` waits until it is open."""
 
     is_active = ForwardedAttribute[bool]()
     when_active = forward_and_wait(streams.Stream.when_active)
+
+    def __enter__(self) -> Self:
+        try:
+            self._proxy.call(_enter)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
 
 
 class EventStream(Stream[T]):

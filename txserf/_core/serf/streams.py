@@ -190,6 +190,14 @@ class Stream(EndlessFeed[T], Generic[T]):
         )
 
     async def __aenter__(self) -> Self:
+        try:
+            if not self._was_active:
+                await self.when_active()
+        except Closed:
+            pass  # as in an iteration, a stop is no error
+        except BaseException:
+            self.stop()
+            raise
         return self
 
     async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
@@ -277,8 +285,8 @@ class EventStream(Stream[T]):
     """
     The events that match a filter, in order; see `Serf.stream`.
 
-    Iterate over them with ``async for``, or add callbacks. ``async with`` stops the stream at the
-    end of the block.
+    Iterate over them with ``async for``, or add callbacks. ``async with`` waits for `when_active`,
+    and stops the stream at the end of the block.
 
     :ivar type: the filter, such as ``user:deploy``.
     """
