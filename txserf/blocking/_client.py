@@ -13,7 +13,7 @@ from typing_extensions import Self
 
 from txserf import errors
 from txserf._core.client.batch import Batch, QueuedCommand, send_batch
-from txserf._core.client.client import BaseClient
+from txserf._core.client.client import BaseClient, warn_if_unsent
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Hosts, parse_hosts
 from txserf._core.session.session import Session
@@ -94,8 +94,12 @@ class Client(BaseClient):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.disconnect()
+    def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        try:
+            if exc_type is None:
+                warn_if_unsent(self._queued)
+        finally:
+            self.disconnect()
 
     def add_callback(self, *functions: Callback[Response]) -> Self:
         """

@@ -74,16 +74,21 @@ def _check_payload_size(payload: bytes) -> None:
         )
 
 
+def warn_if_unsent(queued: list[QueuedCommand]) -> None:
+    """Warn about commands that a client is about to discard."""
+    if queued:
+        names = command_names(queued)
+        message = f"nothing was sent, because request() was not called after: {names}"
+        warnings.warn(message, RuntimeWarning, stacklevel=3)
+
+
 class BaseClient:
     """The methods that queue commands. `Client` and `txserf.blocking.Client` send them."""
 
     _queued: list[QueuedCommand]
 
     def __del__(self) -> None:
-        if getattr(self, "_queued", None):
-            names = command_names(self._queued)
-            message = f"nothing was sent, because request() was not called after: {names}"
-            warnings.warn(message, RuntimeWarning, stacklevel=2)
+        warn_if_unsent(getattr(self, "_queued", []))
 
     @_command
     def handshake(self, *, Version: int = 1) -> Self:
