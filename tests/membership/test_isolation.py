@@ -69,6 +69,27 @@ class DetectionTests(ViewCase):
         self.run_for(15.0)
         self.assertGreater(trust_of(view), Trust.ISOLATED)
 
+    def test_a_second_cut_is_detected_after_only_one_peer_has_returned(self) -> None:
+        self.serf = self.new_serf("n1")
+        view = self.ready_view()
+        for side in (["n1"], ["n1", "n2"], ["n1"]):
+            self.nodes.partition(side)
+            self.run_for(40.0)
+        self.assertTrue(view.isolated)
+        self.assertIs(trust_of(view), Trust.ISOLATED)
+
+    def test_every_replacement_of_the_only_peer_is_trusted(self) -> None:
+        self.nodes = self.cluster(2)
+        for number in range(2, 5):
+            self.serf = self.new_serf("n1")  # as after a restart of the program
+            view = self.ready_view()
+            self.nodes.fail(f"n{number}")
+            self.run_for(10.0)
+            self.nodes.add(f"n{number + 1}")
+            self.run_for(3.0)
+            self.assertIs(trust_of(view), Trust.FULL)
+            self.serf.close()
+
     def test_a_real_failure_is_reported_without_a_ping(self) -> None:
         isolated = self.record_isolation(size=8)
         self.nodes.fail("n8")

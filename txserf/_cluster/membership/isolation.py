@@ -144,6 +144,10 @@ class IsolationDetector:
         elif self.isolated and not isolated:
             _log.info("the agent is no longer isolated")
 
+        has_new_peer = self._alive_count == 1 and alive_count > 1 and failed == self._failed
+        if has_new_peer and len(self._unconfirmed) == 1:
+            self._unconfirmed.clear()  # the only peer was replaced under a new name
+
         self.isolated = isolated
         self._alive_count = alive_count
         self._failed = failed
@@ -158,6 +162,8 @@ class IsolationDetector:
         if not self._standalone:
             still_failed = self._failed - newly_failed
             self._unconfirmed &= still_failed
+        if not self.isolated and not self.has_unconfirmed_failures:
+            self._unconfirmed.clear()  # they are believed by now
 
         if self.isolated and newly_failed:
             self._unconfirmed |= newly_failed
