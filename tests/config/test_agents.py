@@ -96,8 +96,8 @@ class EndpointTests(SynchronousTestCase):
         self.assertIn("write tls:", self.error_message("ssl:db1:7373"))
 
     def test_an_empty_folder_name_does_not_trust_the_working_directory(self) -> None:
-        for text in ("tls:db1:7373:trustRoots=", "tls:db1:7373:trustRoots=:timeout=3"):
-            self.assertIn("trustRoots= is empty", self.error_message(text), text)
+        for text in ("tls:db1:7373:trustRoots=", "tls:db1:7373:trustRoots=ca:timeout=3"):
+            self.assertIn("needs the absolute path", self.error_message(text), text)
 
     def test_a_missing_certificate_is_named(self) -> None:
         message = self.error_message("tls:db1:7373:certificate=/no/such.pem")
