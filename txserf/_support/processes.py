@@ -194,7 +194,10 @@ def _process_group_prefix() -> tuple[str, ...]:
     setsid = shutil.which("setsid")
     if setsid is not None:
         return (setsid,)
-    launcher = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
+    launcher = (
+        "import os, signal, sys; signal.signal(signal.SIGPIPE, signal.SIG_DFL); "
+        "os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
+    )
     return (sys.executable, "-I", "-S", "-c", launcher)
 
 
