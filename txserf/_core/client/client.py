@@ -294,11 +294,22 @@ class Client(BaseClient):
 
         queued = self._queued
         self._queued = []
+        for each in queued:
+            if each.callbacks is not None and each.command.subscribes:
+                each.add_callbacks((self._send_stop,))
         batch = send_batch(self._session, queued, timeout, watch, self._pending_batches)
         if self._close_after:
             self._close_after = False
             batch.result.addBoth(self._disconnect_and_return)
         return batch.result
+
+    def _send_stop(self, _: Response) -> Deferred[Responses] | None:
+        """As in serf-python, the callback of a stream needs no `request` after `stop`."""
+        stops = [each for each in self._queued if each.command is commands.STOP]
+        if not stops:
+            return None
+        self._queued = [each for each in self._queued if each not in stops]
+        return send_batch(self._session, stops, None, False, self._pending_batches).result
 
     def _disconnect_and_return(self, result: object) -> Deferred[object]:
         return self._session.disconnect().addCallback(lambda _: result)
