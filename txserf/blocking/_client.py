@@ -193,6 +193,10 @@ class Client(BaseClient):
                 self._local.session.call(Session.disconnect)
         return self
 
+    def close(self) -> None:
+        """Like `disconnect`."""
+        self.disconnect()
+
     def _call(self, function: Callable[[Session], Deferred[T]], inbox: Inbox | None = None) -> T:
         """Call a function with this thread's session, and wait for the result."""
         if self._local.session is None:

@@ -366,6 +366,12 @@ class Client(BaseClient):
             self._session.disconnect()
         return self
 
+    def close(self) -> Deferred[None]:
+        """Like `disconnect`, but return a Deferred that fires when the connection is closed."""
+        self._queued = []
+        self._close_after = False
+        return self._session.disconnect()
+
     def __enter__(self) -> Client:
         return self
 
