@@ -248,7 +248,7 @@ async def test_a_programs_own_check_of_the_certificate_still_runs(impostor: Impo
 async def test_an_older_twisted_needs_no_service_identity(
     agent: Agent, listen: Listen, monkeypatch: pytest.MonkeyPatch, certificate: PrivateCertificate
 ) -> None:
-    monkeypatch.setattr("txserf._core.connection.protocol.TWISTED_YEAR", 24)
+    monkeypatch.setattr("txserf._core.connection.certificates.TWISTED_YEAR", 24)
     monkeypatch.delattr("service_identity.pyopenssl.verify_hostname")
     port = listen_with_tls(listen, Proxy(agent), certificate)
     tls = optionsForClientTLS("localhost", trustRoot=certificate)

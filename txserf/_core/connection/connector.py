@@ -21,9 +21,10 @@ from twisted.internet.protocol import ClientFactory, Factory, Protocol, connecti
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from txserf._core.connection.certificates import require_alt_name
 from txserf._core.connection.hosts import Host, make_endpoint, needs_lookup
 from txserf._core.connection.policy import FailoverPolicy
-from txserf._core.connection.protocol import SerfProtocol, require_alt_name
+from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
