@@ -36,6 +36,22 @@ async def main(reactor):
 react(main)
 """
 
+SLOW_CLEANUP = """
+import time, txserf
+from twisted.internet.task import react
+
+_agent_scripts.CLOSE_TIMEOUT = 2  # instead of the value of PRELUDE
+
+async def main(reactor):
+    events = txserf.Serf().stream()
+    await events.when_active()
+    reactor.addSystemEventTrigger("before", "shutdown", time.sleep, 2.1)
+    async for event in events:
+        pass
+
+react(main)
+"""
+
 TWO_SERFS = """
 import txserf
 from twisted.internet.task import react
@@ -123,6 +139,7 @@ OVERLAPPING = {
     "page": ([TXSERF, "run", "--http=tcp:0:interface=127.0.0.1"], signal.SIGINT),
     "twistd": ([TWISTD, "-n", "txserf", "--handler=user:deploy=true"], signal.SIGTERM),
     "react": ([SHOW_LOG + REACT], signal.SIGINT),
+    "slow-cleanup": ([SHOW_LOG + SLOW_CLEANUP], signal.SIGINT),
     "two-serfs": ([SHOW_LOG + TWO_SERFS], signal.SIGINT),
     "aio": ([SHOW_LOG + AIO], signal.SIGINT),
     "aio-break": ([SHOW_LOG + AIO_BREAK], None),

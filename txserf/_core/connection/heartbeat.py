@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.multiplexer import Multiplexer
-from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
+from txserf._core.connection.timeouts import connect_timeout_or_default, wait_for_host
 from txserf.errors import ConnectionLost, SerfError
 
 # Seconds that an agent may take for a slow command of `SerfProtocol.call`. It answers nothing else
@@ -76,7 +76,7 @@ class Heartbeat:
             timeout = self._ping_timeout()
 
             try:
-                await self._ping(timeout)
+                await wait_for_host(connection.ping(), self._clock, timeout)
             except CancelledError:  # a timeout; unless the agent is silent, ping it again
                 if await self._is_silent(earlier_progress):
                     self._abort(f"no answer to a heartbeat within {timeout} s")
@@ -87,16 +87,6 @@ class Heartbeat:
                 break
 
         return connection.is_open
-
-    async def _ping(self, timeout: float) -> None:
-        """Ping the agent. Raise `CancelledError` after *timeout*, and `SerfError` after a loss."""
-        ping = self._connection.ping()
-        timer = HostTimer()
-        timer.start(self._clock, timeout, ping.cancel)
-        try:
-            await ping
-        finally:
-            timer.cancel()
 
     def _ping_timeout(self) -> float:
         if any(call.command.slow for call in self._connection.calls.values()):

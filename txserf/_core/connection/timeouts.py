@@ -8,9 +8,10 @@ that the constants are read only when they are used.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from twisted.internet import error as network
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import Clock
 
@@ -21,6 +22,8 @@ from txserf.errors import ConnectionLost
 
 # See `HostTimer`. The handshakes of TLS 1.2 and Serf need more than six turns of a busy reactor.
 _STEPS = 10
+
+_T = TypeVar("_T")
 
 
 def check_timeouts(connect_timeout: float | None, heartbeat: float | None) -> None:
@@ -97,3 +100,13 @@ class HostTimer:
         """Stop the timer, if it is running."""
         if self._call is not None and self._call.active():
             self._call.cancel()
+
+
+async def wait_for_host(answer: Deferred[_T], clock: IReactorTime, seconds: float) -> _T:
+    """Wait for *answer*, and cancel it after *seconds* of a `HostTimer`."""
+    timer = HostTimer()
+    timer.start(clock, seconds, answer.cancel)
+    try:
+        return await answer
+    finally:
+        timer.cancel()

@@ -34,6 +34,7 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.protocol import CLOSE_TIMEOUT
+from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
 from txserf._core.rpc.filters import EventFilter, parse_filter
 from txserf._core.rpc.model import LogLine, parse_log_line
@@ -226,7 +227,7 @@ class ScriptGuard:
     async def _wait_for_scripts(self) -> None:
         clock = self._session.clock
         finding = Deferred.fromCoroutine(self._find_overlaps())
-        scripts = await finding.addTimeout(CLOSE_TIMEOUT, clock)
+        scripts = await wait_for_host(finding, clock, CLOSE_TIMEOUT)
         if not self._overlapping_streams():
             return
 
