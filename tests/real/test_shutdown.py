@@ -107,6 +107,16 @@ def test_advertised_tags_are_removed_whatever_the_program_awaits(
     assert "http=8080" not in two_agents[0].serf("members", "-detailed")
 
 
+def test_advertised_tags_are_removed_although_cleanup_blocks_the_reactor(
+    two_agents: list[Agent], tmp_path: Path
+) -> None:
+    program = "import time, txserf._core.serf.advertise as module; module.CLOSE_TIMEOUT = 3\n"
+    program += BUSY_PROGRAM.replace("view.stopService", "time.sleep, 3.1")
+    (tmp_path / "program.py").write_text(program.replace("WAIT", WAITS["nothing"]))
+    assert_exits_quietly(tmp_path / "program.py", two_agents[:1], signal.SIGTERM)
+    assert "http=8080" not in two_agents[0].serf("members", "-detailed")
+
+
 def test_an_unanswered_change_is_not_an_error(two_agents: list[Agent], tmp_path: Path) -> None:
     program = BUSY_PROGRAM.replace('await serf.advertise({"http": "8080"}).when_set()', "")
     (tmp_path / "program.py").write_text(

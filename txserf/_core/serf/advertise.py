@@ -11,6 +11,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
+from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
 from txserf._core.serf.call import Call
 from txserf._core.serf.watcher import MemberWatcher, Stats, Subscriber
@@ -195,9 +196,13 @@ class Advertiser:
         seen_tags: list[Mapping[str, str]] = []
         following = Deferred.fromCoroutine(self._follow_tags(seen_tags.append))
         try:
-            await self._session.add_timeout(following, CLOSE_TIMEOUT, "no answer")
+            await wait_for_host(following, self._session.clock, CLOSE_TIMEOUT)
+            return
+        except CancelledError:
+            reason: SerfError = self._session.timeout_error(f"no answer within {CLOSE_TIMEOUT} s")
         except SerfError as error:
-            self._settle_withdrawals(seen_tags[-1] if seen_tags else None, error)
+            reason = error
+        self._settle_withdrawals(seen_tags[-1] if seen_tags else None, reason)
 
     async def _follow_tags(self, on_tags: Callable[[Mapping[str, str]], None]) -> None:
         """Read the node's tags again and again, until no withdrawal is pending."""
