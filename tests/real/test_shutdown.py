@@ -68,6 +68,18 @@ WAITS = {
     "with-changes": "async with view.changes() as changes: [_ async for _ in changes]",
 }
 
+LAST_ANSWER = """\
+from twisted.internet import reactor
+import txserf
+
+def answer(query):
+    query.respond("goodbye")
+    reactor.stop()
+
+queries = txserf.Serf().stream("query:quit").add_callback(answer)
+queries.when_active().addCallback(lambda _: print("ready", flush=True))
+reactor.run()
+"""
 
 #: The pages whose first program uses a part of txserf that `BUSY_PROGRAM` does not use.
 PAGES = ["docs/client.rst", "docs/discovery.rst", "docs/handlers.rst"]
@@ -115,6 +127,15 @@ def test_advertised_tags_are_removed_although_cleanup_blocks_the_reactor(
     (tmp_path / "program.py").write_text(program.replace("WAIT", WAITS["nothing"]))
     assert_exits_quietly(tmp_path / "program.py", two_agents[:1], signal.SIGTERM)
     assert "http=8080" not in two_agents[0].serf("members", "-detailed")
+
+
+def test_a_handler_that_stops_the_reactor_still_answers(two_agents: list[Agent]) -> None:
+    environ = environment() | {"SERF_RPC_ADDR": two_agents[0].rpc}
+    argv = [sys.executable, "-c", LAST_ANSWER]
+    with subprocess.Popen(argv, env=environ, stdout=subprocess.PIPE, text=True) as program:
+        assert program.stdout is not None
+        assert program.stdout.readline() == "ready\n"
+        assert "goodbye" in two_agents[0].serf("query", "-timeout=2s", "quit")
 
 
 def test_an_unanswered_change_is_not_an_error(two_agents: list[Agent], tmp_path: Path) -> None:

@@ -259,20 +259,13 @@ class Multiplexer:
 
 def _write_immediately(transport: Any, data: bytes) -> None:
     """
-    Write to a transport, and bypass its buffer if it is a plain socket.
+    Write to a transport, and flush it if it is a socket. TLS keeps the data until the next turn.
 
-    Waiting for the reactor's next turn would need more system calls. Consecutive calls are 1.2
-    times as fast this way.
+    Without the flush, a request is lost if the program stops the reactor in this turn, and times
+    out unsent if the program blocks it.
     """
-    # Writing directly to the socket under TLS would bypass the encryption.
-    is_plain_socket = isinstance(transport, FileDescriptor) and not getattr(transport, "TLS", False)
-    if is_plain_socket and not transport.disconnected:  # in ``connectionLost``, it has no socket
-        # If Twisted renames its private attribute, the buffer never counts as empty.
-        has_buffered_data = transport.dataBuffer or getattr(transport, "_tempDataLen", 1)
-        if not has_buffered_data:
-            sent = transport.writeSomeData(data)
-            # A lost connection returns an exception. The transport notices the loss by itself.
-            if isinstance(sent, int):
-                data = data[sent:]
-
     transport.write(data)
+    is_socket = isinstance(transport, FileDescriptor) and transport.connected
+    # A flush would also finish closing the socket, or resume its producer. The reactor does that.
+    if is_socket and not transport.disconnecting and transport.producer is None:
+        transport.doWrite()  # after an error, the reactor tries again and reports the loss
