@@ -187,7 +187,10 @@ class SerfProtocol(Protocol):
 
         self._has_socket = True
         super().makeConnection(transport)
-        if self.close_reason is None:  # ``connectionMade`` may have closed it
+        # ``connectionMade`` may have rejected the peer. A socket still sends what is written after
+        # ``loseConnection()``, and the handshake contains the RPC key.
+        is_closing = getattr(transport, "disconnecting", 0) == 1  # any attribute of a Mock is true
+        if self.close_reason is None and not is_closing:
             Deferred.fromCoroutine(self._serve())
 
     def _take_settings(
