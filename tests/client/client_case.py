@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Agent, Endpoint
+from tests.fakes import Endpoint, FakeAgent
 from txserf._core.client.client import Client
 
 
@@ -24,7 +24,7 @@ class ClientCase(SynchronousTestCase):
             hosts = self.hosts
         return Client(hosts, reactor=self.clock, **settings)
 
-    def connect_client(self, hosts: Any = None, **settings: Any) -> tuple[Client, Agent]:
+    def connect_client(self, hosts: Any = None, **settings: Any) -> tuple[Client, FakeAgent]:
         """Connect a client to the first agent, and return both. The next Seq is 1."""
         client = self.make_client(hosts, **settings).connect()
         return client, self.hosts[0].accept_and_handshake()
@@ -33,7 +33,7 @@ class ClientCase(SynchronousTestCase):
         """Return the exception that *deferred* has failed with."""
         return self.failureResultOf(deferred, error_type).value
 
-    def disconnect(self, client: Client, *agents: Agent) -> None:
+    def disconnect(self, client: Client, *agents: FakeAgent) -> None:
         """Disconnect, and check that no timer is left."""
         client.disconnect()
         for agent in agents:

@@ -7,7 +7,7 @@ import pickle
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.client.client_case import ClientCase
-from tests.fakes import MEMBERS, Agent, Endpoint, Log, body_of, case, header, reply, user_event
+from tests.fakes import MEMBERS, Endpoint, FakeAgent, Log, body_of, case, header, reply, user_event
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Host
 from txserf.errors import (
@@ -103,7 +103,7 @@ class ReconnectTests(ClientCase):
         self.client, self.agent = self.connect_client(auto_reconnect=True)
         self.clock.advance(2)
 
-    def fail_over(self) -> Agent:
+    def fail_over(self) -> FakeAgent:
         """Lose the connection, and return the next agent."""
         self.agent.lose()
         return self.hosts[1].accept_and_handshake()

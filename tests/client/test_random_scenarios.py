@@ -20,8 +20,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.fakes import (
     DONE,
     NO_MEMBERS,
-    Agent,
     Endpoint,
+    FakeAgent,
     ReceivedRequest,
     answer,
     body_of,
@@ -95,7 +95,7 @@ class Scenario:
         self.received_changes: list[str] = []
         self.blockers: list[Deferred[None]] = []
         self.in_callback = False
-        self._closed_agents: list[Agent] = []
+        self._closed_agents: list[FakeAgent] = []
         self._names = map(str, itertools.count())
 
     def play(self, steps: list[tuple[str, int]]) -> None:
@@ -213,16 +213,16 @@ class Scenario:
 
     # Helpers
 
-    def _open_agents(self) -> list[Agent]:
+    def _open_agents(self) -> list[FakeAgent]:
         """Return the agents' ends of the connections that have not ended."""
         return [agent for agent in self.host.agents if agent not in self._closed_agents]
 
-    def _lose(self, agent: Agent) -> None:
+    def _lose(self, agent: FakeAgent) -> None:
         self._read_requests(agent)
         self._closed_agents.append(agent)
         agent.lose()
 
-    def _read_requests(self, agent: Agent) -> list[ReceivedRequest]:
+    def _read_requests(self, agent: FakeAgent) -> list[ReceivedRequest]:
         requests = agent.read_requests()
         for request in requests:
             if request.command in ID_ARGUMENTS:

@@ -14,7 +14,7 @@ from twisted.internet.protocol import Protocol, ReconnectingClientFactory
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Agent, Log, Reactor, case
+from tests.fakes import FakeAgent, Log, Reactor, case
 from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
 from txserf._core.connection import connector as failover
 
@@ -226,7 +226,7 @@ class HookTests(SynchronousTestCase):
 
 
 class AttributeTests(SynchronousTestCase):
-    def connect(self, factory_class: type[SerfClientFactory], **settings: Any) -> Agent:
+    def connect(self, factory_class: type[SerfClientFactory], **settings: Any) -> FakeAgent:
         self.reactor = Reactor()
         factory = factory_class(reactor=self.reactor, **settings)
         agent = self.reactor.connectTCP("127.0.0.1", 7400, factory).accept()
@@ -296,7 +296,7 @@ class MissingSuperTests(SynchronousTestCase):
         for connect in (
             lambda: Factory().start(),
             lambda: Reactor().connectTCP("127.0.0.1", 7400, Factory()),
-            lambda: Agent(Client()),
+            lambda: FakeAgent(Client()),
         ):
             with case(inspect.getsource(connect)):
                 error = self.assertRaises(TypeError, connect)

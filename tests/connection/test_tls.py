@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from tests.fakes import Agent, Endpoint, Log, Reactor, case
+from tests.fakes import Endpoint, FakeAgent, Log, Reactor, case
 from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
 from txserf._core.connection import hosts
 
@@ -29,7 +29,7 @@ class PlainConnectionTests(SynchronousTestCase):
     def new_factory(self, *listed: Host) -> SerfClientFactory:
         return SerfClientFactory(listed, auth_key="s3cret", reactor=self.reactor)
 
-    def assert_refused(self, factory: SerfClientFactory, agent: Agent) -> None:
+    def assert_refused(self, factory: SerfClientFactory, agent: FakeAgent) -> None:
         connected = factory.when_connected()
         self.assertEqual(agent.read_requests(), [])
         agent.finish_closing()

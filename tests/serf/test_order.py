@@ -6,7 +6,7 @@ import math
 
 from twisted.internet.defer import CancelledError
 
-from tests.fakes import Agent, case
+from tests.fakes import FakeAgent, case
 from tests.serf.serf_case import SerfCase
 from tests.serf.test_connections import KEYS
 from txserf import Serf
@@ -15,7 +15,7 @@ from txserf.errors import Closed, ConnectionLost, RpcError
 
 
 class OrderTests(SerfCase):
-    def accept_only_attempt(self) -> Agent:
+    def accept_only_attempt(self) -> FakeAgent:
         self.assertEqual(self.endpoint.waiting, 1)
         return self.endpoint.accept_and_handshake()
 

@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import Agent, Endpoint, case
+from tests.fakes import Endpoint, FakeAgent, case
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._core.serf.call import Call
@@ -22,7 +22,7 @@ ARGUMENTS = {"name": "n[12]", "node": "n1", "addresses": ["n2"], "level": "INFO"
 MORE_ARGUMENTS = {"auth_key": "wrong", "seq": 1, "id": 1}
 
 
-def serve(agent: Agent, fault: str) -> bool:
+def serve(agent: FakeAgent, fault: str) -> bool:
     """Answer the requests of a connection, and return whether it stays open."""
     if fault == "closes first":
         return False
