@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from itertools import permutations
+from unittest import mock
 
 from twisted.application.service import MultiService
 from twisted.internet.defer import CancelledError, Deferred
@@ -27,6 +28,7 @@ from txserf import (
 )
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.service import call_on_failure, replace_routes
+from txserf.handlers import Observer
 
 
 class LifecycleTests(RouterCase):
@@ -238,7 +240,7 @@ class LifecycleTests(RouterCase):
         self.send("a")
         self.assertEqual(self.received_names(), ["a"])
         self.assertIsNone(service.why_not_ready)
-        self.assert_logged("interrupted for up to 0.480 s; events may be missing")
+        self.assert_logged("not open for up to 0.480 s; events may be missing")
 
     def test_when_active_fires_after_subscribing(self) -> None:
         self.router.user_event()(self.received.append)
@@ -380,6 +382,57 @@ class TimerTests(SerfCase):
         stopped = service.stopService()
         pending.callback(None)
         self.successResultOf(stopped)  # tearDown() checks that no timer is left
+
+
+class ResumedTests(RouterCase):
+    """The observer learns once about every outage, at its end."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.router.user_event("deploy")(self.received.append)
+        self.observer = mock.Mock(Observer)
+        self.service = self.router.bind(self.serf, observer=self.observer)
+        self.addCleanup(self.service.stopService)
+
+    def assert_resumed(self, times: int) -> None:
+        self.advance(10.0)
+        self.assertEqual(self.observer.resumed.call_count, times)
+        self.assert_logged("events may be missing", times)
+
+    def test_a_start_before_the_agent_is_an_outage(self) -> None:
+        self.cluster.fail("n1")
+        self.service.startService()
+        self.assert_resumed(0)
+
+        self.cluster.recover("n1")
+        self.assert_resumed(1)
+
+    def test_a_start_on_a_connection_that_is_already_dead_is_an_outage(self) -> None:
+        self.advance(2.0)
+        self.cluster.agents["n1"].pause()
+        self.service.startService()
+        self.advance(2.0)
+        self.cluster.agents["n1"].drop_connections()
+        self.cluster.agents["n1"].resume()
+        self.assert_resumed(1)
+
+    def test_an_outage_before_the_start_is_not_reported(self) -> None:
+        self.advance(2.0)
+        self.cluster.agents["n1"].drop_connections()
+        self.advance(2.0)
+        self.service.startService()
+        self.assert_resumed(0)
+
+    def test_after_a_refused_key_the_outage_lasts_until_events_arrive_again(self) -> None:
+        self.service.startService()
+        self.assert_resumed(0)
+
+        self.serf.factory.auth_key = "wrong"
+        self.cluster.agents["n1"].drop_connections()
+        self.assert_resumed(0)
+
+        self.serf.factory.auth_key = None
+        self.assert_resumed(1)
 
 
 class FailureTests(SerfCase):

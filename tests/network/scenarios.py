@@ -137,7 +137,7 @@ def partial_restart(lab: Lab) -> None:
     n1.start_agent(join=[n2])
     wait_until(lambda: "n2" in n1.alive())
     n1.service.send_signal(signal.SIGCONT)
-    wait_until(lambda: "the stream was interrupted" in n1.log("txserf.log"))  # it has reconnected
+    wait_until(lambda: "the stream was not open" in n1.log("txserf.log"))  # it has reconnected
 
     time.sleep(OVER_A_MINUTE)  # txserf must not forget the events in this time.
     lab.heal()

@@ -43,7 +43,7 @@ class Observer:
         """Called when an event is skipped because it was already handled."""
 
     def resumed(self) -> None:
-        """Called after an outage in which events may have been missed, also at the start."""
+        """Called when events arrive again after an outage, or after a start without an agent."""
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
         """

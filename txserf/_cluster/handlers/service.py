@@ -63,7 +63,8 @@ class RouterService(Service):
         self._stream = DurableStream(serf, self._event_received, self._interrupted, pins_agent=True)
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
         self._connection: SerfProtocol | None = None  # of the last snapshot, until a stop or error
-        self._waiting_since: float | None = None  # after a start without an agent, or an error
+        # A stream reports only the gaps after its opening. This is when the wait for that began.
+        self._waiting_since: float | None = None
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
         self._stopped: Deferred[None] = succeed(None)
@@ -108,8 +109,7 @@ class RouterService(Service):
             self._serf.startService()
         self._parts.close_hooks.append(self._delay_close)
 
-        is_connected = self._serf.state is SerfState.CONNECTED
-        self._waiting_since = None if is_connected else self._serf.clock.seconds()
+        self._waiting_since = self._serf.clock.seconds()
         enable_isolation_failover(self._serf)
         self._tracker = MemberTracker()
         self._subscribe()
@@ -131,7 +131,7 @@ class RouterService(Service):
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         if snapshot.connection is not self._connection:
             self._connection = snapshot.connection
-            self._report_wait()
+            self._end_wait()
             _log.info("ready: handling events")
         self._context.local_node_cache.update(snapshot.stats)
         self._deduplicator.expire(snapshot)
@@ -144,24 +144,33 @@ class RouterService(Service):
                 self._dispatch(event, is_existing=True)
         self._next_snapshot.fire(None)
 
-    def _report_wait(self) -> None:
-        """Report the outage before a new stream, which knows only the gaps after its opening."""
+    def _end_wait(self) -> None:
+        """Report a gap if a new stream has had to wait for the end of an outage."""
         stream = self._stream.current
         if stream is not None and stream.error is not None:
-            return  # the agent has refused it, so the outage continues
+            return  # the agent has refused the stream, so the wait continues
+
         since, self._waiting_since = self._waiting_since, None
-        if since is not None and stream is not None and self._parts.session.has_had_outage:
-            self._event_received(Gap(since, self._serf.clock.seconds()))
+        if since is None or stream is None:
+            return
+        if self._parts.session.has_recovered_since(since):
+            self._report_gap(since)
 
     def _event_received(self, event: Event | Gap) -> None:
-        if isinstance(event, Gap):
-            notify(self.observer.resumed)
-            _log.warn(
-                "the stream was interrupted for up to {seconds:.3f} s; events may be missing",
-                seconds=event.resumed_at - event.lost_at,
-            )
-        else:
+        if not isinstance(event, Gap):
             self._dispatch(event)
+        elif self._serf.state is SerfState.CONNECTED:
+            self._waiting_since = None
+            self._report_gap(event.lost_at)
+        else:  # the stream ends during an outage, as after a refused RPC key
+            self._waiting_since = event.lost_at
+
+    def _report_gap(self, lost_at: float) -> None:
+        notify(self.observer.resumed)
+        _log.warn(
+            "the stream was not open for up to {seconds:.3f} s; events may be missing",
+            seconds=self._serf.clock.seconds() - lost_at,
+        )
 
     def _dispatch(self, event: Event, *, is_existing: bool = False) -> None:
         if self.running:

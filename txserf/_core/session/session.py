@@ -132,14 +132,16 @@ class Session:
         return None if connection is None else connection._opened_at
 
     @property
-    def has_had_outage(self) -> bool:
-        """Whether all hosts have failed, or a connection has ended, before the open connection."""
-        return self.factory.connections > 1 or bool(self.factory._policy.last_round)
-
-    @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
         return self.factory._other_hosts
+
+    def has_recovered_since(self, time: float) -> bool:
+        """Return whether the connection was opened after *time*, and has ended an outage."""
+        if self.connected_at is None or self.connected_at <= time:
+            return False
+        all_hosts_had_failed = bool(self.factory._policy.last_round)
+        return all_hosts_had_failed or self.factory.connections > 1
 
     def set_key_advice(self, advice: str) -> None:
         """Set what the error says to do if an agent requires an RPC key, and there is none."""
