@@ -147,7 +147,11 @@ class BaseClient:
 
     @_command
     def stop(self, *, Stop: int) -> Self:
-        """Queue ``stop``: end the stream or monitor with the Seq *Stop*."""
+        """
+        Queue ``stop``: end the stream or monitor with the Seq *Stop*.
+
+        In a callback of a stream or monitor, it needs no ``request()``, as in serf-python.
+        """
 
     @_command
     def leave(self) -> Self:
@@ -294,22 +298,25 @@ class Client(BaseClient):
 
         queued = self._queued
         self._queued = []
-        for each in queued:
-            if each.callbacks is not None and each.command.subscribes:
-                each.add_callbacks((self._send_stop,))
+        streams = [each for each in queued if each.callbacks and each.command.subscribes]
+        for stream in streams:
+            stream.add_callbacks((lambda _: self._send_stops(None),))
         batch = send_batch(self._session, queued, timeout, watch, self._pending_batches)
+        if streams:  # `StopReceiveData` skips the callback above
+            batch.result.addCallback(self._send_stops)
         if self._close_after:
             self._close_after = False
             batch.result.addBoth(self._disconnect_and_return)
         return batch.result
 
-    def _send_stop(self, _: Response) -> Deferred[Responses] | None:
-        """As in serf-python, the callback of a stream needs no `request` after `stop`."""
+    def _send_stops(self, result: object) -> object:
+        """Send every ``stop`` that a stream's callback has queued, and then pass *result* on."""
         stops = [each for each in self._queued if each.command is commands.STOP]
         if not stops:
-            return None
+            return result
         self._queued = [each for each in self._queued if each not in stops]
-        return send_batch(self._session, stops, None, False, self._pending_batches).result
+        batch = send_batch(self._session, stops, None, False, self._pending_batches)
+        return batch.result.addCallback(lambda _: result)
 
     def _disconnect_and_return(self, result: object) -> Deferred[object]:
         return self._session.disconnect().addCallback(lambda _: result)
