@@ -73,6 +73,19 @@ def test_the_connection_of_a_thread_ends_with_it(
     assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
 
 
+def test_close_ends_the_connection(
+    client: serf.Client, blocking_cluster: serf.EmbeddedCluster
+) -> None:
+    client.connect().close()
+    assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
+
+
+def test_a_with_block_warns_about_unsent_commands(client: serf.Client) -> None:
+    with pytest.warns(RuntimeWarning, match="nothing was sent.*: event") as caught, client:
+        client.event(Name="deploy")
+    assert caught.pop(RuntimeWarning).filename == __file__
+
+
 def test_lazy_arguments_are_read_in_the_calling_thread(client: serf.Client) -> None:
     names = (threading.current_thread().name for _ in range(1))
     (response,) = client.tags(DeleteTags=names).request()

@@ -194,7 +194,7 @@ class Client(BaseClient):
         return self
 
     def close(self) -> None:
-        """Like `disconnect`."""
+        """Close the connection of this thread, like `disconnect`."""
         self.disconnect()
 
     def _call(self, function: Callable[[Session], Deferred[T]], inbox: Inbox | None = None) -> T:

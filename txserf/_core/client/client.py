@@ -362,19 +362,23 @@ class Client(BaseClient):
 
     def disconnect(self, wait: bool = False) -> Client:
         """
-        Close the connection. Pending requests fail with `Disconnected`.
+        Close the connection like `close`, but return this client instead of a Deferred.
 
         :param wait: whether to close it only after the next ``request()``. Its Deferred then fires
             when the connection is closed.
         """
-        self._close_after = wait
-        if not wait:
-            self._queued = []
-            self._session.disconnect()
+        if wait:
+            self._close_after = True
+        else:
+            self.close()
         return self
 
     def close(self) -> Deferred[None]:
-        """Like `disconnect`, but return a Deferred that fires when the connection is closed."""
+        """
+        Close the connection. Queued commands are discarded, and pending ones fail with `Closed`.
+
+        :returns: a Deferred of None, which fires when all sockets are closed.
+        """
         self._queued = []
         self._close_after = False
         return self._session.disconnect()
