@@ -103,6 +103,12 @@ async def a_stream_delivers_events_and_gaps(serf: Serf, cluster: EmbeddedCluster
 
 
 @scenario
+async def a_with_block_begins_when_its_stream_is_open(serf: Serf, cluster: EmbeddedCluster) -> None:
+    async with serf.stream() as stream:
+        assert stream.is_active
+
+
+@scenario
 async def a_cancelled_reader_loses_no_event(serf: Serf, cluster: EmbeddedCluster) -> None:
     stream = serf.stream("user")
     await stream.when_active()

@@ -63,6 +63,16 @@ def test_iteration_continues_after_a_timeout(blocking_serf: Serf) -> None:
     assert next(stream).as_dict()["name"] == "deploy"
 
 
+def test_a_with_block_does_not_begin_before_its_stream_is_open(
+    blocking_cluster: EmbeddedCluster,
+) -> None:
+    blocking_cluster.fail("n1")
+    with Serf(blocking_cluster.endpoints(), timeout=0.01) as serf:
+        stream = serf.stream()
+        with pytest.raises(txserf.RequestTimeout, match="not open"), stream:
+            pass
+
+
 def test_closing_ends_the_iteration_of_another_thread(blocking_serf: Serf) -> None:
     with ThreadPoolExecutor() as pool:
         stream = blocking_serf.stream("user")

@@ -95,7 +95,7 @@ class Stream(_EndlessFeed[T]):
     """
     Events or log lines. Iterate over them, or add callbacks.
 
-    ``async with`` waits until it is open, and stops the stream at the end of the block. A stream
+    ``async with`` waits until the stream is open, and stops it at the end of the block. A stream
     without callbacks also stops when it is garbage collected.
     """
 

@@ -214,7 +214,7 @@ def _stop(target: Any) -> object:
 
 
 class Stream(Feed[T]):
-    """A `Feed` of events or log lines. ``with`` waits until it is open."""
+    """A `Feed` of events or log lines. ``with`` waits until the stream is open."""
 
     is_active = ForwardedAttribute[bool]()
     when_active = forward_and_wait(streams.Stream.when_active)

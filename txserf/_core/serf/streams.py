@@ -194,7 +194,7 @@ class Stream(EndlessFeed[T], Generic[T]):
             if not self._was_active:
                 await self.when_active()
         except Closed:
-            pass  # as in an iteration, a stop is no error
+            pass  # as in an iteration, a stop is not an error
         except BaseException:
             self.stop()
             raise
