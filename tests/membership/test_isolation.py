@@ -90,6 +90,27 @@ class DetectionTests(ViewCase):
             self.assertIs(trust_of(view), Trust.FULL)
             self.serf.close()
 
+    def test_two_peers_that_replace_each_other_in_turn_are_trusted(self) -> None:
+        self.nodes.fail("n3")
+        self.run_for(10.0)
+        self.serf = self.new_serf("n1")
+        view = self.ready_view()
+        for old, new in [("n2", "n3"), ("n3", "n2")]:
+            self.nodes.fail(old)
+            self.run_for(10.0)
+            self.nodes.recover(new)
+            self.run_for(3.0)
+            self.assertIs(trust_of(view), Trust.FULL, new)
+
+    def test_a_peer_that_returns_from_a_cut_does_not_replace_the_other_one(self) -> None:
+        self.serf = self.new_serf("n1")
+        view = self.ready_view()
+        for side in (["n1", "n2"], ["n1"], ["n1", "n3"]):
+            self.nodes.partition(side)
+            self.run_for(20.0)
+        self.assertEqual([member.name for member in view.select()], ["n1", "n3"])
+        self.assertIs(trust_of(view), Trust.ISOLATED)
+
     def test_a_real_failure_is_reported_without_a_ping(self) -> None:
         isolated = self.record_isolation(size=8)
         self.nodes.fail("n8")

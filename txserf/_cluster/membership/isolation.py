@@ -83,6 +83,7 @@ class IsolationDetector:
         self._parts = parts_of(serf)
         self._alive_count = 0  # includes the agent's own node
         self._failed: set[str] = set()
+        self._predecessors: set[str] = set()  # had already failed when the agent was last alone
         self._unconfirmed: set[str] = set()  # reported as failed during an isolation
         self._unconfirmed_until = 0.0
         self._connection: SerfProtocol | None = None
@@ -144,18 +145,31 @@ class IsolationDetector:
         elif self.isolated and not isolated:
             _log.info("the agent is no longer isolated")
 
-        has_new_peer = self._alive_count == 1 and alive_count > 1 and failed == self._failed
-        if has_new_peer and len(self._unconfirmed) == 1:
-            self._unconfirmed.clear()  # the only peer was replaced under a new name
+        if self._alive_count <= 1 and alive_count > 1:
+            self._peer_joined(failed)
 
         self.isolated = isolated
         self._alive_count = alive_count
         self._failed = failed
+        self._predecessors &= failed
         self._update_unconfirmed(newly_failed)
         self._update_periods()
         await self._fail_over(connection)
         if not connection.is_open:
             raise ConnectionLost(f"left {connection.host}", host=connection.host)
+
+    def _peer_joined(self, failed: set[str]) -> None:
+        """
+        Believe the failure of the agent's only peer, if that peer has now been replaced.
+
+        Suppose that web-1 dies, web-2 takes its place, and dies too. With two failed peers, the
+        agent counts as isolated. If web-3 joins now, or web-1 comes back, that replaces web-2. But
+        if web-1 and web-2 had been alive together, the return of one would be the end of a cut.
+        """
+        returned = self._failed - failed
+        if len(self._unconfirmed) == 1 and returned <= self._predecessors:
+            self._unconfirmed.clear()
+        self._predecessors = set(failed)
 
     def _update_unconfirmed(self, newly_failed: set[str]) -> None:
         # An agent that was restarted during the cut knows nothing about the earlier failures.
