@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import PRELUDE, Agent
+from tests.agents import HANG_TIMEOUT, PRELUDE, Agent
 from tests.test_docs import blocks, environment, with_addresses
+from txserf import blocking
 
 #: Runs a program, and sends this signal to itself as soon as the program has written a line.
 SIGNAL_AFTER_FIRST_LINE = """\
@@ -129,13 +130,16 @@ def test_advertised_tags_are_removed_although_cleanup_blocks_the_reactor(
     assert "http=8080" not in two_agents[0].serf("members", "-detailed")
 
 
+@pytest.mark.usefixtures("long_timeouts")
 def test_a_handler_that_stops_the_reactor_still_answers(two_agents: list[Agent]) -> None:
     environ = environment() | {"SERF_RPC_ADDR": two_agents[0].rpc}
-    argv = [sys.executable, "-c", LAST_ANSWER]
+    argv = [sys.executable, "-c", PRELUDE + LAST_ANSWER]
     with subprocess.Popen(argv, env=environ, stdout=subprocess.PIPE, text=True) as program:
         assert program.stdout is not None
         assert program.stdout.readline() == "ready\n"
-        assert "goodbye" in two_agents[0].serf("query", "-timeout=2s", "quit")
+        with blocking.Serf(two_agents[0].rpc) as serf:
+            result = serf.query("quit", expect=1, timeout=HANG_TIMEOUT)
+    assert result.responses == {"n1": b"goodbye"}
 
 
 def test_an_unanswered_change_is_not_an_error(two_agents: list[Agent], tmp_path: Path) -> None:
