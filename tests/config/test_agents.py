@@ -95,7 +95,7 @@ class EndpointTests(SynchronousTestCase):
     def test_ssl_is_refused_because_it_checks_no_certificate(self) -> None:
         self.assertIn("write tls:", self.error_message("ssl:db1:7373"))
 
-    def test_an_empty_folder_name_does_not_trust_the_working_directory(self) -> None:
+    def test_an_empty_or_relative_folder_does_not_trust_the_working_directory(self) -> None:
         for text in ("tls:db1:7373:trustRoots=", "tls:db1:7373:trustRoots=ca:timeout=3"):
             self.assertIn("needs the absolute path", self.error_message(text), text)
 

@@ -120,8 +120,9 @@ def _is_endpoint(entry: str) -> bool:
 def _parse_endpoint(text: str) -> IStreamClientEndpoint:
     if text.casefold().startswith("ssl:"):  # by default, it accepts every certificate
         raise ConfigError("--agent: instead of ssl:, write tls:HOST:PORT:trustRoots=FOLDER")
-    for folder in re.findall(r":trustRoots=((?:\\.|[^:])*)", text):
-        if not os.path.isabs(re.sub(r"\\(.)", r"\1", folder)):  # the working directory would count
+    for escaped in re.findall(r":trustRoots=((?:\\.|[^:])*)", text):
+        folder = re.sub(r"\\(.)", r"\1", escaped)  # Twisted's syntax needs C\: for a drive
+        if not os.path.isabs(folder):  # anybody may have put certificates in the working directory
             raise ConfigError("--agent: trustRoots= needs the absolute path of a folder")
     try:
         endpoint: IStreamClientEndpoint = clientFromString(reactor_or_global(), text)

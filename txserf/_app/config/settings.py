@@ -135,8 +135,8 @@ SETTINGS = (
         "agent",
         _HOSTS,
         "Connect to the first of these agents that answers: HOST:PORT, "
-        "serf://HOST:PORT?AuthKey=KEY or tls:HOST:PORT:trustRoots=FOLDER, separated by commas. "
-        "The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",
+        "serf://HOST:PORT?AuthKey=KEY or tls:HOST:PORT:trustRoots=FOLDER (an absolute path), "
+        "separated by commas. The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",
         short="a",
     ),
     Setting(
