@@ -68,7 +68,7 @@ class Advertisement:
 
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
         If another program advertises the same tag, that program sets it again within two seconds.
-        The withdrawal continues if you stop waiting, and `Serf.close` gives it up to a second.
+        The withdrawal continues if you stop waiting, and `Serf.close` gives the agent a second.
 
         :returns: a Deferred of None, which fires when the agent has deleted the tags. If it fails
             with `RequestTimeout` or `Disconnected`, the node may still have them. Call this method
@@ -172,7 +172,7 @@ class Advertiser:
 
     def close(self) -> Deferred[None]:
         """
-        Withdraw all advertisements. Wait at most a second, because the agent may be down.
+        Withdraw all advertisements. Give the agent only a second, because it may be down.
 
         A call never finishes before an earlier one. Otherwise, a program that closes its `Serf`
         during the shutdown would only sometimes end before the reactor.
@@ -189,6 +189,8 @@ class Advertiser:
 
         An agent deletes tags immediately, but answers only when it has gossiped the change. From
         1,000 members, that takes more than a second.
+
+        The program's own cleanup may block the reactor. That uses up only a step of a `HostTimer`.
         """
         if not self._withdrawals:
             return

@@ -181,7 +181,8 @@ class Serf(Service):
         Close the connection. Pending calls fail with `Closed`, and streams end.
 
         Routers that are being stopped finish their handlers before that.
-        Advertised tags are deleted first. This and pending withdrawals take up to a second.
+        Advertised tags are deleted first. The agent has a second for this and for pending
+        withdrawals. Most of the time in which your program blocks the reactor does not count.
         Streams wait 50 ms after your last event or query, and up to ten seconds for the agent's own
         scripts, :ref:`so that the agent does not crash <agent-handlers>`.
 
