@@ -24,9 +24,10 @@ class SerfCase(SynchronousTestCase):
     """
 
     heartbeat: float | None = None
+    clock_class: type[Clock] = Clock
 
     def setUp(self) -> None:
-        self.clock = Clock()
+        self.clock = self.clock_class()
         self.endpoint = Endpoint(clock=self.clock)
         self.serf = Serf([self.endpoint], reactor=self.clock, heartbeat=self.heartbeat)
         self.serf.factory.jitter = 0  # reconnect without a delay

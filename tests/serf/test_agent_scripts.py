@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
 from tests.fakes import Log, case
@@ -290,3 +291,24 @@ class WaitTests(SerfCase):
         self.advance(0.2)
         self.assertEqual(self.agent.read_commands(), ["stop", "stop"])
         self.agent.lose()
+
+
+class ShutdownTests(SerfCase):
+    clock_class = MemoryReactorClock
+    clock: MemoryReactorClock
+
+    def test_a_stream_that_the_shutdown_has_stopped_ends_with_the_connection(self) -> None:
+        events = self.collect(self.serf.stream("user"))
+        self.accept_stream()
+        self.serf.event("deploy")
+        self.agent.reply(self.expect_request("event").seq)
+
+        for function, arguments, options in self.clock.triggers["before"]["shutdown"]:
+            function(*arguments, **options)
+        self.clock.advance(0.05)
+        self.agent.reply(self.expect_request("stop").seq)
+        self.assertNoResult(events)
+
+        self.serf.close()
+        self.agent.finish_closing()
+        self.assertEqual(self.successResultOf(events), [])
