@@ -133,6 +133,34 @@ class DetectionTests(ViewCase):
             self.run_for(4.0)
         self.assertEqual(self.query.call_count, 2)
 
+    def test_a_ping_is_not_trusted_after_a_reconnect(self) -> None:
+        self.record_isolation(size=8)
+        (view,) = self.views
+        stats = {"agent": {"name": "n1"}, "serf": {"health_score": "7"}}
+        self.patch(self.serf, "stats", lambda: succeed(stats))
+        self.nodes.fail("n8")
+        self.run_for(10.0)
+        self.assertFalse(view.isolated)
+
+        self.nodes.partition(["n1"])
+        self.nodes.agents["n1"].drop_connections()
+        self.run_for(10.0)
+        self.assertTrue(view.isolated)
+
+    def test_an_agent_that_goes_down_during_a_ping_is_not_reported_as_isolated(self) -> None:
+        def go_down(*arguments: object, **options: object) -> object:
+            self.nodes.fail("n1")
+            self.query.side_effect = None
+            return mock.DEFAULT  # the ping is still sent
+
+        log = Log(self)
+        self.record_isolation(size=8)
+        self.query.side_effect = go_down
+        self.nodes.partition(["n1", "n2"])
+        self.run_for(60.0)
+        self.query.assert_called()
+        self.assertNotIn("reaches no other member", "".join(log.texts))
+
 
 class FailoverTests(ViewCase):
     def test_the_gap_after_a_failover_includes_the_isolation(self) -> None:

@@ -10,8 +10,9 @@ from unittest import mock
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakes import case
+from tests.fakes import MEMBER, MEMBERS, Log, case
 from tests.serf.large_agent import LargeAgentCase
+from tests.serf.serf_case import SerfCase
 from txserf import ClusterView, Host, Router, Serf
 from txserf._core.rpc.decoders import is_oversized
 from txserf._core.serf import watcher
@@ -116,6 +117,21 @@ class SharedPollTests(SynchronousTestCase):
                 query = self.serf.query("load")
                 self.cluster.settle(self.clock)
                 self.assertEqual(self.successResultOf(query).responses, {"n1": b"answer"})
+
+
+class LostConnectionTests(SerfCase):
+    def test_an_interrupted_poll_is_repeated_without_a_delay_or_a_warning(self) -> None:
+        log = Log(self)
+        view = ClusterView(self.serf)
+        view.startService()
+        self.agent.reply(self.expect_request("members").seq, MEMBERS)
+        self.reconnect()
+        self.agent.reply(self.expect_request("stats").seq, {})
+
+        self.clock.advance(0)
+        self.assertNotIn("cannot read the members", log.everything)
+        self.send_members(MEMBER)
+        self.assertFalse(view.stale)
 
 
 class LargeClusterTests(LargeAgentCase):
