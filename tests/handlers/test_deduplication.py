@@ -105,6 +105,18 @@ class DuplicateTests(RouterCase):
         self.deploy_on_new_cluster(state, nodes=2, after=65)
         self.assertEqual(len(self.received), 2)
 
+    def test_events_that_were_saved_while_the_service_was_stopped_also_expire(self) -> None:
+        state = new_folder(self) / "state"
+        self.router.user_event()(self.received.append)
+        service = self.bind(state=state)
+        service.stopService()
+        self.deploy_on_new_cluster(state, nodes=2, after=0)
+
+        service.startService()
+        self.advance(65)
+        self.send("deploy")
+        self.assertEqual([event.ltime for event in self.received], [1, 1])
+
     def test_a_partly_restarted_cluster_cannot_repeat_an_event(self) -> None:
         state = new_folder(self) / "state"
         self.router.user_event()(self.received.append)

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from tests.fakes import case
 from tests.handlers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
-from txserf._cluster.handlers.handler import FunctionHandler
+from txserf._cluster.handlers.handler import FunctionHandler, ScriptHandler
 from txserf._cluster.handlers.task import describe
 from txserf.handlers import Observer, Outcome
 
@@ -94,6 +94,24 @@ class OutcomeTests(RouterCase):
             ],
         )
         self.flushLoggedErrors(ZeroDivisionError)
+
+    def test_the_observer_of_a_running_service_can_be_replaced(self) -> None:
+        self.router.user_event()(self.received.append)
+        old, new = RecordingObserver(), RecordingObserver()
+        service = self.bind(observer=old)
+        service.observer = new
+
+        self.send("a")
+        self.assertEqual(old.calls, [])
+        self.assertIn(("arrived", "user"), new.calls)
+
+    def test_the_output_of_a_script_is_logged(self) -> None:
+        self.patch(ScriptHandler, "handle", lambda *_: b"deployed\n")
+        self.router.add_script("user=./deploy.sh")
+        self.bind()
+
+        self.send("a")
+        self.assert_logged("user 'a' (LTime 1): ./deploy.sh: printed: deployed")
 
     def test_an_event_has_the_worst_outcome_of_its_handlers(self) -> None:
         @self.router.user_event("slow")
