@@ -194,6 +194,8 @@ def _process_group_prefix() -> tuple[str, ...]:
     setsid = shutil.which("setsid")
     if setsid is not None:
         return (setsid,)
+    # Python ignores SIGPIPE, and the script would inherit that. A loop that writes into a pipe
+    # would then continue after its reader, such as head, has exited.
     launcher = (
         "import os, signal, sys; signal.signal(signal.SIGPIPE, signal.SIG_DFL); "
         "os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
