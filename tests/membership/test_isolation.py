@@ -103,13 +103,35 @@ class DetectionTests(ViewCase):
             self.assertIs(trust_of(view), Trust.FULL, new)
 
     def test_a_peer_that_returns_from_a_cut_does_not_replace_the_other_one(self) -> None:
+        self.nodes.fail("n3")  # an earlier failure makes no difference
+        self.run_for(10.0)
         self.serf = self.new_serf("n1")
         view = self.ready_view()
+        self.nodes.recover("n3")
+        self.run_for(10.0)
+
         for side in (["n1", "n2"], ["n1"], ["n1", "n3"]):
             self.nodes.partition(side)
             self.run_for(20.0)
         self.assertEqual([member.name for member in view.select()], ["n1", "n3"])
         self.assertIs(trust_of(view), Trust.ISOLATED)
+
+    def test_a_new_node_does_not_replace_several_peers_but_can_be_replaced_later(self) -> None:
+        self.serf = self.new_serf("n1")
+        view = self.ready_view()
+        self.nodes.fail("n2")
+        self.nodes.fail("n3")
+        self.run_for(10.0)
+        self.nodes.add("n4")
+        self.run_for(3.0)
+        self.assertIs(trust_of(view), Trust.ISOLATED)
+
+        self.run_for(60.0)
+        self.nodes.fail("n4")
+        self.run_for(10.0)
+        self.nodes.add("n5")
+        self.run_for(3.0)
+        self.assertIs(trust_of(view), Trust.FULL)
 
     def test_a_real_failure_is_reported_without_a_ping(self) -> None:
         isolated = self.record_isolation(size=8)
