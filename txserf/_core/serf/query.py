@@ -332,7 +332,7 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
     # Ending
 
     def _finish(self, outcome: QueryResult | BaseException, discard: bool = False) -> None:
-        if self.called:  # another call that failed in the same loss may have cancelled this one
+        if self.called:  # a slow callback may raise `StopReceiveData` after the end
             return
         self._pending.abandon()
         if isinstance(outcome, QueryResult):
