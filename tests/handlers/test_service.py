@@ -423,6 +423,21 @@ class ResumedTests(RouterCase):
         self.service.startService()
         self.assert_resumed(0)
 
+    def test_a_start_with_a_wrong_key_is_an_outage(self) -> None:
+        self.serf.factory.auth_key = "wrong"
+        self.service.startService()
+        self.assert_resumed(0)
+
+        self.serf.factory.auth_key = None
+        self.assert_resumed(1)
+
+    def test_a_restart_of_the_serf_is_an_outage(self) -> None:
+        self.service.startService()
+        self.advance(2.0)
+        self.serf.close()
+        self.serf.startService()
+        self.assert_resumed(1)
+
     def test_after_a_refused_key_the_outage_lasts_until_events_arrive_again(self) -> None:
         self.service.startService()
         self.assert_resumed(0)

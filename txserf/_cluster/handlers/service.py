@@ -60,11 +60,11 @@ class RouterService(Service):
         self._check_routes(routes)
         self._drain_timeout = drain
         self._resync = resync
-        self._stream = DurableStream(serf, self._event_received, self._interrupted, pins_agent=True)
+        self._stream = DurableStream(
+            serf, self._event_received, self._interrupted, pins_agent=True, reports_late_start=True
+        )
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
         self._connection: SerfProtocol | None = None  # of the last snapshot, until a stop or error
-        # A stream reports only the gaps after its opening. This is when the wait for that began.
-        self._waiting_since: float | None = None
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
         self._stopped: Deferred[None] = succeed(None)
@@ -109,7 +109,6 @@ class RouterService(Service):
             self._serf.startService()
         self._parts.close_hooks.append(self._delay_close)
 
-        self._waiting_since = self._serf.clock.seconds()
         enable_isolation_failover(self._serf)
         self._tracker = MemberTracker()
         self._subscribe()
@@ -131,7 +130,6 @@ class RouterService(Service):
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         if snapshot.connection is not self._connection:
             self._connection = snapshot.connection
-            self._end_wait()
             _log.info("ready: handling events")
         self._context.local_node_cache.update(snapshot.stats)
         self._deduplicator.expire(snapshot)
@@ -144,33 +142,15 @@ class RouterService(Service):
                 self._dispatch(event, is_existing=True)
         self._next_snapshot.fire(None)
 
-    def _end_wait(self) -> None:
-        """Report a gap if a new stream has had to wait for the end of an outage."""
-        stream = self._stream.current
-        if stream is not None and stream.error is not None:
-            return  # the agent has refused the stream, so the wait continues
-
-        since, self._waiting_since = self._waiting_since, None
-        if since is None or stream is None:
-            return
-        if self._parts.session.has_recovered_since(since):
-            self._report_gap(since)
-
     def _event_received(self, event: Event | Gap) -> None:
-        if not isinstance(event, Gap):
+        if isinstance(event, Gap):
+            notify(self.observer.resumed)
+            _log.warn(
+                "the stream was not open for up to {seconds:.3f} s; events may be missing",
+                seconds=event.resumed_at - event.lost_at,
+            )
+        else:
             self._dispatch(event)
-        elif self._serf.state is SerfState.CONNECTED:
-            self._waiting_since = None
-            self._report_gap(event.lost_at)
-        else:  # the stream ends during an outage, as after a refused RPC key
-            self._waiting_since = event.lost_at
-
-    def _report_gap(self, lost_at: float) -> None:
-        notify(self.observer.resumed)
-        _log.warn(
-            "the stream was not open for up to {seconds:.3f} s; events may be missing",
-            seconds=self._serf.clock.seconds() - lost_at,
-        )
 
     def _dispatch(self, event: Event, *, is_existing: bool = False) -> None:
         if self.running:
@@ -178,8 +158,6 @@ class RouterService(Service):
 
     def _interrupted(self, reason: SerfError) -> None:
         self._connection = None
-        if self._waiting_since is None:
-            self._waiting_since = self._serf.clock.seconds()
         self._next_snapshot.fail(reason)
         if not isinstance(reason, Closed):
             _log.error("cannot follow the events: {reason}", reason=reason_text(reason))

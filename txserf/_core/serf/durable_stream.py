@@ -27,11 +27,13 @@ class DurableStream:
     """
     User events and queries, with a filter that can change.
 
-    Unlike an `EventStream`, it continues when a closed or failed `Serf` connects again.
+    Unlike an `EventStream`, it continues when a closed or failed `Serf` connects again. The new
+    stream then delivers one `Gap` for the whole outage, before its first event.
 
     :param on_event: called with every event and every gap.
     :param on_refused: called if the agent refuses the stream.
     :param pins_agent: whether the `Serf` stays with an isolated agent, for its later events.
+    :param reports_late_start: whether an outage before the first stream opens is a gap, too.
     :ivar current: the stream with the current filter, or None if there is none.
     """
 
@@ -42,12 +44,16 @@ class DurableStream:
         on_refused: Callable[[SerfError], object] = lambda reason: None,
         *,
         pins_agent: bool,
+        reports_late_start: bool = False,
     ) -> None:
         self.current: EventStream | None = None
         self._serf = serf
         self._on_event = on_event
         self._on_refused = on_refused
         self._pins_agent = pins_agent
+        self._reports_late_start = reports_late_start
+        self._is_starting = False  # whether the next gap is only the wait for the first stream
+        self._lost_at: float | None = None  # the start of the gap that a new stream has to report
         self._filter = ""
         # The open streams, the oldest first, each with the events that another one has delivered.
         self._streams: dict[EventStream, Counter[Hashable]] = {}
@@ -62,7 +68,9 @@ class DurableStream:
     @property
     def lost_at(self) -> float | None:
         """The start of the gap that is under way, or None."""
-        return None if self.current is None else self.current._lost_at
+        if self.current is None or self.current.error is not None:
+            return self._lost_at
+        return self.current._lost_at
 
     def follow(self, event_filter: str) -> None:
         """Receive these events from now on. An empty filter selects none."""
@@ -70,15 +78,22 @@ class DurableStream:
             self.stop()
         elif event_filter != self._filter:
             if not self._filter:
-                self._stop_listening = self._serf.on_state_change(self._state_changed)
+                self._start()
             self._filter = event_filter
             if self._serf.state is not SerfState.CLOSED:
                 self._open()
+
+    def _start(self) -> None:
+        self._stop_listening = self._serf.on_state_change(self._state_changed)
+        if self._reports_late_start:
+            self._is_starting = True
+            self._lost_at = self._serf.clock.seconds()
 
     def stop(self) -> None:
         """Receive no more events."""
         self._filter = ""
         self.current = None
+        self._lost_at = None
         self._stop_listening()
         self._stop_old_streams()
 
@@ -88,6 +103,7 @@ class DurableStream:
 
     def _open(self) -> None:
         stream = self.current = self._serf.stream(self._filter, gaps=True)
+        stream._lost_at, self._lost_at = self._lost_at, None
         if not self._pins_agent:
             parts_of(self._serf).pinned_by.discard(stream)
 
@@ -118,6 +134,8 @@ class DurableStream:
         del self._streams[stream]
         if not self._streams:
             self._replacing.cancel()
+            if stream.error is not None and self._lost_at is None:
+                self._lost_at = self._serf.clock.seconds()
         if isinstance(stream.error, RpcError):
             self._on_refused(stream.error)
 
@@ -126,7 +144,7 @@ class DurableStream:
         if isinstance(event, Gap):
             self._streams[stream].clear()  # a restarted agent uses the same LTimes again
             if stream is next(iter(self._streams)):
-                self._on_event(event)
+                self._gap_received(event)
             return
 
         # Queries from two nodes can have the same key, so count the events instead of using a set.
@@ -138,3 +156,12 @@ class DurableStream:
             if other is not stream:
                 delivered[key] += 1
         self._on_event(event)
+
+    def _gap_received(self, gap: Gap) -> None:
+        """Pass on a gap if it ends an outage."""
+        was_starting, self._is_starting = self._is_starting, False
+        if self._serf.state is not SerfState.CONNECTED:
+            # A stream also delivers its gap when it fails, as after a refused RPC key.
+            self._lost_at = gap.lost_at
+        elif not was_starting or parts_of(self._serf).session.has_recovered_since(gap.lost_at):
+            self._on_event(gap)
