@@ -300,22 +300,29 @@ class Client(BaseClient):
         self._queued = []
         streams = [each for each in queued if each.callbacks and each.command.subscribes]
         for stream in streams:
-            stream.add_callbacks((lambda _: self._send_stops(None),))
+            stream.add_callbacks((lambda _: self._send_stops(None, ended=[]),))
         batch = send_batch(self._session, queued, timeout, watch, self._pending_batches)
         if streams:  # `StopReceiveData` skips the callback above
-            batch.result.addCallback(self._send_stops)
+            batch.result.addCallback(self._send_stops, ended=streams)
         if self._close_after:
             self._close_after = False
             batch.result.addBoth(self._disconnect_and_return)
         return batch.result
 
-    def _send_stops(self, result: object) -> object:
-        """Send every ``stop`` that a stream's callback has queued, and then pass *result* on."""
+    def _send_stops(self, result: object, ended: list[QueuedCommand]) -> object:
+        """
+        Send every ``stop`` that a stream's callback has queued, and then pass *result* on.
+
+        :param ended: streams that are already stopped. A ``stop`` for one of them is discarded.
+        """
         stops = [each for each in self._queued if each.command is commands.STOP]
         if not stops:
             return result
         self._queued = [each for each in self._queued if each not in stops]
-        batch = send_batch(self._session, stops, None, False, self._pending_batches)
+
+        ended_seqs = {stream.seq for stream in ended}
+        needed = [stop for stop in stops if stop.values["Stop"] not in ended_seqs]
+        batch = send_batch(self._session, needed, None, False, self._pending_batches)
         return batch.result.addCallback(lambda _: result)
 
     def _disconnect_and_return(self, result: object) -> Deferred[object]:
