@@ -125,7 +125,8 @@ def test_advertised_tags_are_removed_although_cleanup_blocks_the_reactor(
 ) -> None:
     program = "import time, txserf._core.serf.advertise as module; module.CLOSE_TIMEOUT = 3\n"
     program += BUSY_PROGRAM.replace("view.stopService", "time.sleep, 3.1")
-    (tmp_path / "program.py").write_text(program.replace("WAIT", WAITS["nothing"]))
+    wait = "txserf.constant.SERF_TIMEOUT = 3; await Deferred()"
+    (tmp_path / "program.py").write_text(program.replace("WAIT", wait))
     assert_exits_quietly(tmp_path / "program.py", two_agents[:1], signal.SIGTERM)
     assert "http=8080" not in two_agents[0].serf("members", "-detailed")
 

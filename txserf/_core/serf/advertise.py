@@ -194,6 +194,8 @@ class Advertiser:
         """
         if not self._withdrawals:
             return
+        for call in self._withdrawals:
+            self._session.deadlines.discard(call)  # its own timeout would count the blocked time
 
         seen_tags: list[Mapping[str, str]] = []
         following = Deferred.fromCoroutine(self._follow_tags(seen_tags.append))
