@@ -164,7 +164,7 @@ class IsolationDetector:
 
         Suppose that web-1 dies, web-2 takes its place, and dies too. With two failed peers, the
         agent counts as isolated. If web-3 joins now, or web-1 comes back, that replaces web-2. But
-        if web-1 and web-2 had been alive together, the return of one would be the end of a cut.
+        if web-1 had failed only after web-2 joined, its return could be the end of a cut.
         """
         returned = self._failed - failed
         if len(self._unconfirmed) == 1 and returned <= self._predecessors:
