@@ -19,7 +19,7 @@ import click
 import pytest
 
 import txserf
-from tests.agents import PRELUDE, Agent, cluster, free_ports, holds_in_time
+from tests.agents import HANG_TIMEOUT, PRELUDE, Agent, cluster, free_ports, holds_in_time
 from tests.apps.program import Program, run_program
 from txserf import constant, embedded
 from txserf._app.cli.main import PROGRAM
@@ -363,6 +363,18 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
         agents[0].kill()
         assert holds_in_time(lambda: receive("v2")), client.output + printer.output
         assert client.terminate() == 0
+
+
+@pytest.mark.parametrize("page", ["README.rst", "docs/protocol.rst"])
+def test_a_documented_protocol_exits_without_the_rpc_key(
+    page: str, tmp_path: Path, auth_agent: Agent
+) -> None:
+    programs = [block.code for block in blocks() if block.location.startswith(f"{page}:")]
+    (code,) = [program for program in programs if "SerfProtocol" in program]
+    code = PRELUDE + code.replace("127.0.0.1:7373,127.0.0.1:7374", auth_agent.rpc)
+    with run_program(sys.executable, "-c", code, folder=tmp_path, agents=[]) as printer:
+        assert printer.process.wait(HANG_TIMEOUT) == 1
+        assert "requires an RPC key" in printer.output
 
 
 @pytest.mark.subprocess
