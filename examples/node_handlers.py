@@ -15,6 +15,7 @@ import sys
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore
 from twisted.internet.task import react
+from twisted.logger import globalLogBeginner, textFileLogObserver
 
 import txserf
 
@@ -38,6 +39,9 @@ def changed(event: txserf.MemberEvent) -> None:
 
 
 async def main(reactor: IReactorCore, script: str) -> None:
+    # A running router reports its problems, such as a refused RPC key, in the log.
+    globalLogBeginner.beginLoggingTo([textFileLogObserver(sys.stderr)], redirectStandardIO=False)
+
     handlers = txserf.Router()
     handlers.add_script(f"user:deploy={script}")
     handlers.include(router)

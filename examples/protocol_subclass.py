@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IConnector, IReactorTime
 from twisted.internet.task import react
 from twisted.python.failure import Failure
@@ -50,8 +49,9 @@ def show(text: str) -> None:
 async def main(reactor: IReactorTime) -> None:
     factory = EventPrinterFactory(reactor=reactor)
     factory.start()
-    await factory.when_connected()  # this fails if the agents refuse the RPC key
-    await Deferred()  # run until Ctrl-C
+    while True:
+        protocol = await factory.when_connected()  # fails if all agents refuse the RPC key
+        await protocol.when_closed()
 
 
 if __name__ == "__main__":

@@ -118,6 +118,22 @@ async def test_the_protocol_subclass_prints_events_after_a_failover(
 
 
 @in_reactor
+async def test_the_protocol_subclass_exits_after_a_change_of_the_rpc_key(
+    auth_agent: Agent, programs: list[Program], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SERF_RPC_AUTH", str(auth_agent.rpc_auth))
+    printer = Program("protocol_subclass.py", agents=[auth_agent])
+    programs.append(printer)
+    await printer.wait_for_output("subscribed")
+
+    auth_agent.rpc_auth = "new"
+    auth_agent.restart()
+    await printer.wait_for_exit()
+    assert printer.exit_code == 1
+    assert "refused the RPC key" in printer.output
+
+
+@in_reactor
 async def test_the_client_lists_the_members_and_receives_its_own_event(
     two_agents: list[Agent],
 ) -> None:
@@ -171,6 +187,20 @@ async def test_the_node_handlers_deploy_answer_and_drain(
     assert (node.exit_code, (tmp_path / "versions").read_text()) == (0, "v1\nv2\n"), node.output
     assert "deploy 2 is done" in node.output
     assert "Traceback" not in node.output
+
+
+@in_reactor
+async def test_the_node_handlers_report_that_their_agent_now_requires_an_rpc_key(
+    agent: Agent, programs: list[Program]
+) -> None:
+    node = Program("node_handlers.py", "true", agents=[agent])
+    programs.append(node)
+    await node.wait_for_output("waiting for events")
+
+    agent.rpc_auth = "new"
+    agent.restart()
+    await node.wait_for_output("requires an RPC key")
+    await node.interrupt()
 
 
 @in_reactor
