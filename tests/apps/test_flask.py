@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import Agent
-from tests.apps.program import EXAMPLES, Program, requires
+from tests.agents import Agent, holds_in_time
+from tests.apps.program import EXAMPLES, Program, requires, run_program
 from tests.apps.web_server import check_in_gunicorn
 
 pytestmark = requires("flask", "gunicorn", "gevent")
@@ -25,3 +25,20 @@ def test_workers_follow_the_cluster_across_a_restart(
     with (tmp_path / "app.py").open("a") as app:
         app.write("view.select()  # the workers inherit a running view\n")
     check_in_gunicorn("-k", worker, "app:app", folder=tmp_path, agent=agent, received=received)
+
+
+def test_a_worker_subscribes_again_after_its_agent_has_refused_it(
+    tmp_path: Path, auth_agent: Agent
+) -> None:
+    def deploy() -> bool:
+        auth_agent.serf("event", "-coalesce=false", "deploy", "v2")
+        return "deploying b'v2'" in server.output
+
+    shutil.copytree(EXAMPLES / "flask", tmp_path, dirs_exist_ok=True)
+    argv = ["gunicorn", "--bind=127.0.0.1:0", "app:app"]
+    with run_program(*argv, folder=tmp_path, agents=[auth_agent]) as server:
+        server.wait_for_output("requires an RPC key")
+        auth_agent.rpc_auth = None
+        auth_agent.restart()
+        assert holds_in_time(deploy), server.output
+        assert server.terminate() == 0
