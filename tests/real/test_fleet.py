@@ -15,7 +15,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT, Agent, cluster, free_ports, holds_in_time, new_encrypt_key
+from tests.agents import (
+    HANG_TIMEOUT,
+    PRELUDE,
+    Agent,
+    cluster,
+    free_ports,
+    holds_in_time,
+    new_encrypt_key,
+)
 from tests.real.cli_process import ROOT, environment
 
 PAGES = "".join((ROOT / "docs" / page).read_text() for page in ("production.rst", "recipes.rst"))
@@ -147,6 +155,28 @@ def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machi
     other.agent.stop()
     watcher.wait_for_log("skipped\n" * 31)  # a page takes 30 rounds
     assert re.findall("on (.*) is down", watcher.log.read_text()) == ["n3"]
+
+
+@pytest.mark.subprocess
+def test_the_alert_exits_after_a_change_of_the_rpc_key_and_its_restart_pages(
+    fleet: list[Machine],
+) -> None:
+    watcher, other, _ = fleet
+    program = documented_file("/etc/txserf/alert.py").replace("reactor, 1)", "reactor, 0.02)")
+    watcher.write("alert.py", PRELUDE + watcher.adapt(program))
+    command = watcher.adapt(unit_command("database-alert"))
+    alert = watcher.start(command)
+    watcher.wait_for_log("n3 is down")
+
+    watcher.write("rpc.key", "new\n")
+    watcher.agent.rpc_auth = "new"
+    watcher.agent.restart(join=[other.agent])
+    assert alert.wait(HANG_TIMEOUT) == 1
+    assert "refused the RPC key" in watcher.log.read_text()
+
+    watcher.log.unlink()
+    watcher.start(command)
+    watcher.wait_for_log("n3 is down")
 
 
 def start_backend(machine: Machine) -> subprocess.Popen[bytes]:
