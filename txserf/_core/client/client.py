@@ -230,7 +230,7 @@ class Client(BaseClient):
         responses = await client.members(Status="alive").event(Name="deploy").request()
 
     The commands and their arguments have Serf's own names. Nothing is sent before `request` or
-    `watch`.
+    `watch`, except for a ``stop`` in the callback of a stream.
 
     :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
         ``127.0.0.1:7373``.
@@ -300,30 +300,33 @@ class Client(BaseClient):
         self._queued = []
         streams = [each for each in queued if each.callbacks and each.command.subscribes]
         for stream in streams:
-            stream.add_callbacks((lambda _: self._send_stops(None, ended=[]),))
+            stream.add_callbacks((lambda _: self._send_stops(),))
         batch = send_batch(self._session, queued, timeout, watch, self._pending_batches)
-        if streams:  # `StopReceiveData` skips the callback above
-            batch.result.addCallback(self._send_stops, ended=streams)
+        if streams:  # an exception, such as `StopReceiveData`, skips the callback above
+            batch.result.addBoth(self._discard_stops, streams)
+            batch.result.addCallback(self._send_stops)  # those for other streams
         if self._close_after:
             self._close_after = False
             batch.result.addBoth(self._disconnect_and_return)
         return batch.result
 
-    def _send_stops(self, result: object, ended: list[QueuedCommand]) -> object:
-        """
-        Send every ``stop`` that a stream's callback has queued, and then pass *result* on.
+    def _queued_stops(self) -> list[QueuedCommand]:
+        return [each for each in self._queued if each.command is commands.STOP]
 
-        :param ended: streams that are already stopped. A ``stop`` for one of them is discarded.
-        """
-        stops = [each for each in self._queued if each.command is commands.STOP]
+    def _send_stops(self, result: object = None) -> object:
+        """Send every queued ``stop``, and then pass *result* on. Other commands stay queued."""
+        stops = self._queued_stops()
         if not stops:
             return result
         self._queued = [each for each in self._queued if each not in stops]
-
-        ended_seqs = {stream.seq for stream in ended}
-        needed = [stop for stop in stops if stop.values["Stop"] not in ended_seqs]
-        batch = send_batch(self._session, needed, None, False, self._pending_batches)
+        batch = send_batch(self._session, stops, None, False, self._pending_batches)
         return batch.result.addCallback(lambda _: result)
+
+    def _discard_stops(self, result: object, ended_streams: list[QueuedCommand]) -> object:
+        for stop in self._queued_stops():
+            if any(stream.seq == stop.values["Stop"] for stream in ended_streams):
+                self._queued.remove(stop)
+        return result
 
     def _disconnect_and_return(self, result: object) -> Deferred[object]:
         return self._session.disconnect().addCallback(lambda _: result)
