@@ -191,8 +191,7 @@ class Stream(EndlessFeed[T], Generic[T]):
 
     async def __aenter__(self) -> Self:
         try:
-            if not self._was_active:
-                await self.when_active()
+            await self._wait_for_first_opening()
         except Closed:
             pass  # as in an iteration, a stop is not an error
         except BaseException:
@@ -209,14 +208,19 @@ class Stream(EndlessFeed[T], Generic[T]):
         return self._is_active and not self._ended
 
     async def _wait_for_item(self) -> None:
-        check_not_timed_out(self)
         try:
-            if not self._was_active:
-                await self.when_active()
+            await self._wait_for_first_opening()
             await super()._wait_for_item()
         except Closed:
             raise StopAsyncIteration from None
-        except RequestTimeout as error:  # the loop is over, so nobody would read this stream
+
+    async def _wait_for_first_opening(self) -> None:
+        check_not_timed_out(self)
+        if self._was_active:
+            return
+        try:
+            await self.when_active()
+        except RequestTimeout as error:  # the loop or block is over, so nobody would read
             self._subscription.stop()
             self._finish(error)
             raise
