@@ -64,7 +64,7 @@ def _make_record(event: logger.LogEvent) -> logging.LogRecord | None:
 
     record = destination.makeRecord(name, level, "", 0, logger.formatEvent(event), (), None)
     record.created = event["log_time"]  # the event may have waited for a slow handler
-    record.msecs = record.created % 1 * 1000 // 1
+    record.msecs = int(record.created % 1 * 1000)
     failure = event.get("log_failure")
     if failure:
         record.exc_info = (failure.type, failure.value, failure.value.__traceback__)

@@ -46,7 +46,7 @@ FAILOVERS = MetricSpec(
 GAPS = MetricSpec(
     "txserf_gaps_total",
     "counter",
-    "Interruptions of the event stream, during which events may have been missed.",
+    "Outages of the event stream, also at the start, in which events may have been missed.",
 )
 EVENTS = MetricSpec(
     "txserf_events_total",

@@ -83,7 +83,7 @@ class IsolationDetector:
         self._parts = parts_of(serf)
         self._alive_count = 0  # includes the agent's own node
         self._failed: set[str] = set()
-        self._predecessors: set[str] = set()  # had already failed when the agent was last alone
+        self._predecessors: set[str] = set()  # had failed before the current peers were seen
         self._unconfirmed: set[str] = set()  # reported as failed during an isolation
         self._unconfirmed_until = 0.0
         self._connection: SerfProtocol | None = None
@@ -160,14 +160,15 @@ class IsolationDetector:
 
     def _peer_joined(self, failed: set[str]) -> None:
         """
-        Believe the failure of the agent's only peer, if that peer has now been replaced.
+        Believe the failure of the agent's last peer, if that peer has now been replaced.
 
         Suppose that web-1 dies, web-2 takes its place, and dies too. With two failed peers, the
         agent counts as isolated. If web-3 joins now, or web-1 comes back, that replaces web-2. But
         if web-1 had failed only after web-2 joined, its return could be the end of a cut.
         """
         returned = self._failed - failed
-        if len(self._unconfirmed) == 1 and returned <= self._predecessors:
+        cut_may_have_ended = bool(returned - self._predecessors)
+        if len(self._unconfirmed) == 1 and not cut_may_have_ended:
             self._unconfirmed.clear()
         self._predecessors = set(failed)
 

@@ -189,7 +189,7 @@ class SerfProtocol(Protocol):
         super().makeConnection(transport)
         # ``connectionMade`` may have rejected the peer. A socket still sends what is written after
         # ``loseConnection()``, and the handshake contains the RPC key.
-        is_closing = getattr(transport, "disconnecting", 0) == 1  # any attribute of a Mock is true
+        is_closing = getattr(transport, "disconnecting", 0) == 1  # a user's Mock is true, but not 1
         if self.close_reason is None and not is_closing:
             Deferred.fromCoroutine(self._serve())
 

@@ -86,6 +86,7 @@ class DurableStream:
     def _start(self) -> None:
         self._stop_listening = self._serf.on_state_change(self._state_changed)
         if self._reports_late_start:
+            # Assume an outage. `_gap_received` drops this gap if an agent answers immediately.
             self._is_starting = True
             self._lost_at = self._serf.clock.seconds()
 
@@ -103,7 +104,8 @@ class DurableStream:
 
     def _open(self) -> None:
         stream = self.current = self._serf.stream(self._filter, gaps=True)
-        stream._lost_at, self._lost_at = self._lost_at, None
+        stream._lost_at = self._lost_at
+        self._lost_at = None
         if not self._pins_agent:
             parts_of(self._serf).pinned_by.discard(stream)
 

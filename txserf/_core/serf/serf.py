@@ -182,8 +182,7 @@ class Serf(Service):
 
         Routers that are being stopped finish their handlers before that.
         Advertised tags are deleted first. The agent has a second for this and for pending
-        withdrawals. Most of the time in which your program blocks the reactor does not count. On
-        asyncio, a block longer than *connect_timeout* can still leave the tags, with a warning.
+        withdrawals. If your program blocks the reactor, the agent gets more time.
         Streams wait 50 ms after your last event or query, and up to ten seconds for the agent's own
         scripts, :ref:`so that the agent does not crash <agent-handlers>`.
 
