@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from queue import Queue
 from typing import Any
+from unittest import mock
 
 import pytest
 from twisted.internet.endpoints import TCP4ClientEndpoint
@@ -20,6 +21,7 @@ import txserf
 from tests.agents import HANG_TIMEOUT, holds_in_time
 from txserf import blocking, constant
 from txserf.blocking import ClusterView, EmbeddedCluster, Serf
+from txserf.handlers import Observer
 
 pytestmark = pytest.mark.usefixtures("long_timeouts")
 
@@ -208,6 +210,33 @@ def test_a_handler_gets_the_connection_of_its_event(
     with other, blocking_serf.handling(router), other.handling(router):
         result = blocking_serf.query("name", expect=1, timeout=HANG_TIMEOUT)
     assert result.responses == {"n1": b"n1"}
+
+
+def test_a_router_that_starts_before_its_agent_reports_the_outage(
+    blocking_cluster: EmbeddedCluster,
+) -> None:
+    router = txserf.Router()
+    router.user_event()(lambda event: None)
+    observer = mock.Mock(Observer)
+    blocking_cluster.fail("n1")
+    serf = Serf(blocking_cluster.endpoints())
+
+    def handle() -> None:
+        with serf.handling(router, observer=observer):
+            serf.close()
+
+    with ThreadPoolExecutor() as pool:
+        handling = pool.submit(handle)
+        assert holds_in_time(lambda: "refused" in str(serf.why_disconnected))
+        blocking_cluster.recover("n1")
+        handling.result()
+    observer.resumed.assert_called_once()
+
+
+def test_a_router_does_not_reopen_a_closed_serf(blocking_serf: Serf) -> None:
+    blocking_serf.close()
+    with pytest.raises(txserf.Closed), blocking_serf.handling(txserf.Router()):
+        pass
 
 
 def test_handlers_run_concurrently_and_call_the_client(blocking_cluster: EmbeddedCluster) -> None:

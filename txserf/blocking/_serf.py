@@ -31,6 +31,7 @@ from txserf.blocking._streams import (
 )
 from txserf.blocking._thread import reactor_thread
 from txserf.blocking._workers import WorkerPool
+from txserf.errors import Closed
 
 
 class Advertisement:
@@ -300,6 +301,8 @@ class Serf:
         routes = routes_of(router).with_wrapper(partial(wrap_in_worker, workers), self)
 
         def bind(target: serf.Serf) -> RouterService:
+            if target.state is SerfState.CLOSED:
+                raise Closed("this Serf is closed")
             service = router.bind(target, **options)
             router_service.replace_routes(service, routes)
             self._close_at_exit(target)
@@ -312,7 +315,6 @@ class Serf:
             return service.stopService()
 
         service = self._proxy.call(bind)
-        self.when_connected()
         try:
             service._proxy.call(router_service.RouterService.startService)
             service.when_active()
