@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from twisted.internet.interfaces import IReactorTime
@@ -121,8 +122,8 @@ class BlockedReactorTests(FactoryCase):
 
     def setUp(self) -> None:
         super().setUp()
-        reactor = proxyForInterface(IReactorTime)(self.clock)
-        self.factory = SerfClientFactory(self.hosts, reactor=reactor)
+        self.blocked_reactor = proxyForInterface(IReactorTime)(self.clock)
+        self.factory = SerfClientFactory(self.hosts, reactor=self.blocked_reactor)
         self.factory.start()
 
     def test_a_program_that_blocks_its_reactor_does_not_skip_a_healthy_host(self) -> None:
@@ -144,6 +145,13 @@ class BlockedReactorTests(FactoryCase):
         self.clock.pump([60, 60])
         agent.reply(agent.expect_request("stop").seq)
         self.assertFalse(agent.closed_by_client)
+
+    def test_a_change_of_tags_still_gets_its_dedicated_connection(self) -> None:
+        serf = Serf([self.b], heartbeat=math.inf, reactor=self.blocked_reactor)
+        serf.set_tags({"role": "web"}, timeout=math.inf)
+        self.b.accept_and_handshake()
+        self.clock.advance(60)
+        self.b.accept_and_handshake().expect_request("tags")
 
     def test_a_silent_host_is_skipped_after_the_block(self) -> None:
         self.clock.pump([60] + [0.125] * 9)

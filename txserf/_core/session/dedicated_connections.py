@@ -13,7 +13,7 @@ from txserf._core.connection.connector import attempt_limit, connect_to
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host
 from txserf._core.connection.protocol import SerfProtocol
-from txserf._core.connection.timeouts import connect_timeout_or_default
+from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf.errors import SerfError
 
 
@@ -43,11 +43,21 @@ class DedicatedConnections:
         self._protocols.add(protocol)
         protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
 
-        timeout = connect_timeout_or_default(factory.connect_timeout)
-        attempt = connect_to(host, factory._reactor, lambda _: protocol)
+        return Deferred.fromCoroutine(_wait_until_open(protocol, self._connect(protocol, host)))
+
+    def _connect(self, protocol: SerfProtocol, host: Host) -> Deferred[IProtocol]:
+        """Connect the protocol. A blocked reactor does not use up the time; see `HostTimer`."""
+        timeout = connect_timeout_or_default(self._factory.connect_timeout)
         limit, timeout_error = attempt_limit(host, timeout)
-        attempt.addTimeout(limit, factory._get_clock(), lambda *_: Failure(timeout_error))
-        return Deferred.fromCoroutine(_wait_until_open(protocol, attempt))
+        attempt = connect_to(host, self._factory._reactor, lambda _: protocol)
+        timer = HostTimer()
+        timer.start(self._factory._get_clock(), limit, attempt.cancel)
+
+        def finish(result: IProtocol | Failure) -> IProtocol | Failure:
+            timer.cancel()
+            return Failure(timeout_error) if timer.has_expired else result
+
+        return attempt.addBoth(finish)
 
     def abort(self, reason: SerfError) -> None:
         """End all connections after the loss of the shared one, which alone has a heartbeat."""
