@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from itertools import permutations
 from unittest import mock
 
@@ -448,6 +449,21 @@ class ResumedTests(RouterCase):
 
         self.serf.factory.auth_key = None
         self.assert_resumed(1)
+
+    def test_the_warning_includes_the_time_before_the_key_was_refused(self) -> None:
+        self.service.startService()
+        self.advance(2.0)
+        self.cluster.fail("n1")
+        self.advance(100.0)
+        self.serf.factory.auth_key = "wrong"
+        self.cluster.recover("n1")
+        self.advance(10.0)
+
+        self.serf.factory.auth_key = None
+        self.advance(60.0)  # the longest backoff
+        (warning,) = self.logged("events may be missing")
+        (seconds,) = re.findall(r"up to (\S+) s", warning)
+        self.assertGreater(float(seconds), 100.0)
 
 
 class FailureTests(SerfCase):
