@@ -316,7 +316,8 @@ class Client(BaseClient):
     def _send_stops(self, result: object = None) -> object:
         """Send every queued ``stop``, and then pass *result* on. Other commands stay queued."""
         stops = self._queued_stops()
-        if not stops:
+        is_closed = self._session.open_connection is None and not self.factory.continueTrying
+        if not stops or is_closed:  # a request would connect again
             return result
         self._queued = [each for each in self._queued if each not in stops]
         batch = send_batch(self._session, stops, None, False, self._pending_batches)
