@@ -424,6 +424,13 @@ class ResumedTests(RouterCase):
         self.service.startService()
         self.assert_resumed(0)
 
+    def test_a_start_on_a_serf_that_was_used_before_is_not_an_outage(self) -> None:
+        self.advance(2.0)
+        self.serf.close()
+        self.advance(2.0)
+        self.service.startService()
+        self.assert_resumed(0)
+
     def test_a_start_with_a_wrong_key_is_an_outage(self) -> None:
         self.serf.factory.auth_key = "wrong"
         self.service.startService()

@@ -109,6 +109,11 @@ class FailoverPolicy:
         """`last_round`, or the failures so far if the first round has not ended."""
         return self.last_round or tuple(self._round)
 
+    @property
+    def had_outage(self) -> bool:
+        """Whether a connection was lost, or a round has found no host, since the last `reset`."""
+        return self._loss is not None or bool(self.last_round)
+
     def connection_lost(self, reason: SerfError, uptime: float) -> None:
         """Record the end of a connection that was open for *uptime* seconds."""
         self._begin_outage(reason)

@@ -140,8 +140,7 @@ class Session:
         """Return whether the connection was opened after *time*, and has ended an outage."""
         if self.connected_at is None or self.connected_at <= time:
             return False
-        all_hosts_had_failed = bool(self.factory._policy.last_round)
-        return all_hosts_had_failed or self.factory.connections > 1
+        return self.factory._policy.had_outage
 
     def set_key_advice(self, advice: str) -> None:
         """Set what the error says to do if an agent requires an RPC key, and there is none."""
