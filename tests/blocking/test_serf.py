@@ -222,8 +222,8 @@ def test_a_router_that_starts_before_its_agent_reports_the_outage(
     serf = Serf(blocking_cluster.endpoints())
 
     def handle() -> None:
-        with serf.handling(router, observer=observer):
-            serf.close()
+        with serf, serf.handling(router, observer=observer):
+            pass
 
     with ThreadPoolExecutor() as pool:
         handling = pool.submit(handle)

@@ -262,7 +262,7 @@ class DedicatedConnectionTests(SerfCase):
         error = self.failureResultOf(call, ConnectError).value
         self.assertRegex(str(error), "^cannot open another connection to .*: connection refused$")
 
-    def test_an_attempt_without_an_answer_fails_the_call(self) -> None:
+    def test_a_connect_timeout_fails_the_call(self) -> None:
         call = self.serf.set_tags({"a": "b"}, timeout=60)
         self.clock.advance(10)
         self.agent.reply(self.expect_request("stop").seq)

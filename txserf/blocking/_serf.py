@@ -296,12 +296,13 @@ class Serf:
 
         :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
         :raises InvalidRequest: for an invalid option, and if a handler is a coroutine function.
+        :raises Closed: after `close`.
         """
         workers = WorkerPool()
         routes = routes_of(router).with_wrapper(partial(wrap_in_worker, workers), self)
 
         def bind(target: serf.Serf) -> RouterService:
-            if target.state is SerfState.CLOSED:
+            if target.state is SerfState.CLOSED:  # starting the service would reopen the Serf
                 raise Closed("this Serf is closed")
             service = router.bind(target, **options)
             router_service.replace_routes(service, routes)

@@ -316,9 +316,10 @@ class Client(BaseClient):
     def _send_stops(self, result: object = None) -> object:
         """Send every queued ``stop``, and then pass *result* on. Other commands stay queued."""
         stops = self._queued_stops()
-        is_closed = self._session.open_connection is None and not self.factory.continueTrying
-        if not stops or is_closed:  # a request would connect again
+        if not stops:
             return result
+        if self._session.open_connection is None and not self.factory.continueTrying:
+            return result  # after `close`, sending a stop would open a new connection
         self._queued = [each for each in self._queued if each not in stops]
         batch = send_batch(self._session, stops, None, False, self._pending_batches)
         return batch.result.addCallback(lambda _: result)

@@ -111,7 +111,7 @@ class FailoverPolicy:
 
     @property
     def had_outage(self) -> bool:
-        """Whether a connection was lost, or a round has found no host, since the last `reset`."""
+        """Whether a connection was lost, or all hosts have failed, since the last `reset`."""
         return self._loss is not None or bool(self.last_round)
 
     def connection_lost(self, reason: SerfError, uptime: float) -> None:

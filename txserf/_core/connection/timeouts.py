@@ -97,15 +97,14 @@ class HostTimer:
             on_timeout()
 
     @property
-    def has_expired(self) -> bool:
-        """Whether the time has run out."""
-        return self._call is not None and not self._call.active()
+    def is_running(self) -> bool:
+        """Whether the timer was started, and has neither run out nor been cancelled."""
+        return self._call is not None and self._call.active()
 
     def cancel(self) -> None:
         """Stop the timer, if it is running."""
         if self._call is not None and self._call.active():
             self._call.cancel()
-            self._call = None
 
 
 async def wait_for_host(answer: Deferred[_T], clock: IReactorTime, seconds: float) -> _T:

@@ -46,7 +46,7 @@ class DedicatedConnections:
         return Deferred.fromCoroutine(_wait_until_open(protocol, self._connect(protocol, host)))
 
     def _connect(self, protocol: SerfProtocol, host: Host) -> Deferred[IProtocol]:
-        """Connect the protocol. A blocked reactor does not use up the time; see `HostTimer`."""
+        """Connect the protocol. The timeout is a `HostTimer`, because the reactor may block."""
         timeout = connect_timeout_or_default(self._factory.connect_timeout)
         limit, timeout_error = attempt_limit(host, timeout)
         attempt = connect_to(host, self._factory._reactor, lambda _: protocol)
@@ -54,8 +54,10 @@ class DedicatedConnections:
         timer.start(self._factory._get_clock(), limit, attempt.cancel)
 
         def finish(result: IProtocol | Failure) -> IProtocol | Failure:
+            if not timer.is_running:
+                return Failure(timeout_error)
             timer.cancel()
-            return Failure(timeout_error) if timer.has_expired else result
+            return result
 
         return attempt.addBoth(finish)
 
