@@ -7,6 +7,7 @@ import threading
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from contextvars import ContextVar
 from queue import Queue
 from typing import Any
@@ -222,7 +223,8 @@ def test_a_router_that_starts_before_its_agent_reports_the_outage(
     serf = Serf(blocking_cluster.endpoints())
 
     def handle() -> None:
-        with serf, serf.handling(router, observer=observer):
+        # `with serf` would connect first, so the agent could be back before the router starts.
+        with closing(serf), serf.handling(router, observer=observer):
             pass
 
     with ThreadPoolExecutor() as pool:
