@@ -91,6 +91,11 @@ class Relay:
         self._readers = {direction: injector.recorder.reader(direction) for direction in Direction}
 
     @property
+    def has_started(self) -> bool:
+        """Whether the agent has accepted the connection."""
+        return bool(self._pipes)
+
+    @property
     def slow(self) -> bool:
         return any(pipe.slow for pipe in self._pipes.values())
 

@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP4ServerEndpoint
 from twisted.internet.interfaces import IStreamServerEndpoint
 from twisted.internet.protocol import Factory
+from twisted.internet.task import deferLater
 
 from tests.agents import Agent
 from tests.faults.faults import Direction
@@ -104,6 +105,14 @@ class Proxy(FaultProxy):
         for relay in list(self.injector.relays):
             relay.end(reset=False)
 
+    async def close(self) -> None:
+        """Reset all connections, and wait for their end. A clean end of TLS would need the peer."""
+        while self.injector.relays:
+            for relay in list(self.injector.relays):
+                if relay.has_started:  # otherwise, its attempt to connect would stay in the reactor
+                    relay.end(reset=True)
+            await deferLater(reactor, 0)
+
 
 class Listeners:
     """Starts servers, and closes them."""
@@ -127,4 +136,4 @@ class Listeners:
             await port.stopListening()
         for factory in self._factories:
             if isinstance(factory, Proxy):
-                factory.cut()
+                await factory.close()
