@@ -19,6 +19,7 @@ from twisted.internet.interfaces import (
     IReactorTime,
 )
 from twisted.internet.task import Clock
+from twisted.python.threadable import isInIOThread
 
 #: A reactor or clock that a user passes in. Type checkers need a plugin to know what implements an
 #: interface, and they see the global reactor of older Twisted releases as a module.
@@ -88,6 +89,14 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
         return asyncio.get_running_loop()
     except RuntimeError:
         return None
+
+
+def runs_in_another_thread(reactor: object) -> bool:
+    """Return whether *reactor* is running, but not in the caller's thread."""
+    loop = getattr(reactor, "_asyncioEventloop", None)
+    if isinstance(loop, asyncio.AbstractEventLoop):
+        return loop.is_running() and loop is not _running_loop()
+    return isinstance(reactor, ReactorBase) and reactor.running and not isInIOThread()
 
 
 def time_source(reactor: object | None) -> IReactorTime:

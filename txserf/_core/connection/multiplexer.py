@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import copy
+import threading
+import warnings
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from twisted.internet.abstract import FileDescriptor
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.rpc import codec, commands
+from txserf._support.reactors import runs_in_another_thread
 from txserf.errors import AuthenticationError, ProtocolError, SerfError
 
 # A large reply that grows by this many bytes shows that the agent is still sending.
 _PROGRESS_BYTES = 65536
+
+_WRONG_THREAD = (
+    "txserf was called from a worker thread, which is not safe; "
+    "use reactor.callFromThread(), loop.call_soon_threadsafe() or txserf.blocking"
+)
 
 
 class Multiplexer:
@@ -42,6 +50,7 @@ class Multiplexer:
 
         self._transport = transport
         self._clock = clock
+        self._thread = threading.get_ident()  # an event loop can move to another one later
         self._next_seq = next_seq
         self._is_closed = False
         self._framer = codec.Framer(codec.HANDSHAKE_SIZE_LIMIT)
@@ -104,16 +113,23 @@ class Multiplexer:
 
     def send(self, exchanges: Sequence[Exchange]) -> None:
         """Send requests in one write. A request that already has a Seq keeps it."""
+        parts: list[bytes] = []
         for exchange in exchanges:
             if exchange.seq is None:
                 exchange.seq = self._next_seq()
             exchange.connection = self
             self.calls[exchange.seq] = exchange
-            self._unsent += (
-                exchange.command.prefix,
-                codec.pack(exchange.seq),
-                exchange.packed_body,
-            )
+            parts += (exchange.command.prefix, codec.pack(exchange.seq), exchange.packed_body)
+
+        if threading.get_ident() != self._thread and runs_in_another_thread(self._clock):
+            # If two threads flush the socket, the agent receives requests twice.
+            IReactorFromThreads(self._clock).callFromThread(self._write, parts)
+            warnings.warn(_WRONG_THREAD, RuntimeWarning, stacklevel=1)
+        else:
+            self._write(parts)
+
+    def _write(self, parts: list[bytes]) -> None:
+        self._unsent += parts
         if not self._dispatching:
             self.flush()
 
