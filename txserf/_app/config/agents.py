@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -40,7 +40,9 @@ _BUILT_IN_ENDPOINTS = ("tcp", "ssl", "unix")
 
 
 @hides_arguments
-def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
+def read_agents(
+    agent: str | None, key_file: str | None, environ: Mapping[str, str] | None = None
+) -> tuple[Host, ...]:
     """
     Return the agents that the options name, with their RPC keys.
 
@@ -50,7 +52,7 @@ def read_agents(agent: str | None, key_file: str | None) -> tuple[Host, ...]:
 
     :raises ConfigError: for an invalid host or key file. The text never contains a key.
     """
-    environ = dict(os.environ)
+    environ = dict(os.environ if environ is None else environ)
     if key_file is not None:
         environ["SERF_RPC_AUTH"] = read_key(Path(key_file))
 

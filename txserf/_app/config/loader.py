@@ -83,6 +83,7 @@ class ConfigLoader:
             raise ConfigError("the working directory was deleted; change to another one") from None
         self._rundir = os.path.abspath(rundir)
         self._umask = umask
+        self._environ = _serf_variables()  # kept, so that no reload leads to another agent
         self._command_line: dict[str, Any] = {}
         for setting in SETTINGS:
             value = arguments.get(setting.field)
@@ -97,7 +98,8 @@ class ConfigLoader:
         """Return the configuration with which the service starts."""
         config = self._read_options()
         _validate(config)
-        config = attrs.evolve(config, hosts=_read_hosts(config), http_token=_read_token(config))
+        hosts = _read_hosts(config, self._environ)
+        config = attrs.evolve(config, hosts=hosts, http_token=_read_token(config))
         if config.app is not None:
             app_router = handlers.import_router(config.app, self._directory)
             # The module may have changed the constants that are the defaults of two options.
@@ -108,6 +110,9 @@ class ConfigLoader:
                 handler_timeout=latest.handler_timeout,
                 drain_timeout=latest.drain_timeout,
             )
+            if _serf_variables() != self._environ:  # the module has loaded a .env file
+                self._environ |= _serf_variables()
+                config = attrs.evolve(config, hosts=_read_hosts(config, self._environ))
         return attrs.evolve(config, router=self._make_router(config))
 
     @hides_arguments
@@ -118,7 +123,7 @@ class ConfigLoader:
         _validate(config)
 
         warnings: list[str] = []
-        hosts = _reload_hosts(running, warnings)
+        hosts = _reload_hosts(running, self._environ, warnings)
         http_token = _reload_token(config, running, warnings)
         return attrs.evolve(
             config,
@@ -208,10 +213,15 @@ def _check_output_file(option: str, path: str) -> None:
         raise ConfigError(f"{option} {path}: no permission to create files in {directory}")
 
 
-def _read_hosts(config: Config) -> tuple[Host, ...]:
+def _serf_variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith("SERF_")}
+
+
+@hides_arguments
+def _read_hosts(config: Config, environ: Mapping[str, str]) -> tuple[Host, ...]:
     if config.embedded is not None:
         return ()
-    return read_agents(config.agent, config.auth_key_file)
+    return read_agents(config.agent, config.auth_key_file, environ)
 
 
 def _read_token(config: Config) -> bytes | None:
@@ -241,10 +251,13 @@ def _check_reloadable(config: Config, running: Config) -> None:
         raise ConfigError(f"restart the service to change these options: {', '.join(names)}")
 
 
-def _reload_hosts(running: Config, warnings: list[str]) -> tuple[Host, ...]:
+@hides_arguments
+def _reload_hosts(
+    running: Config, environ: Mapping[str, str], warnings: list[str]
+) -> tuple[Host, ...]:
     """Return the same agents, perhaps with new RPC keys or certificates."""
     try:
-        return _read_hosts(running)
+        return _read_hosts(running, environ)
     except AccessDenied as error:  # root has read the file before twistd changed the user
         warnings.append(f"{error}; the old RPC keys stay in use until a restart")
         return running.hosts
