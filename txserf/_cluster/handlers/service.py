@@ -65,6 +65,7 @@ class RouterService(Service):
         )
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
         self._connection: SerfProtocol | None = None  # of the last snapshot, until a stop or error
+        self._was_alone = False  # whether the agent knew only itself in the last snapshot
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
         self._stopped: Deferred[None] = succeed(None)
@@ -131,6 +132,9 @@ class RouterService(Service):
         if snapshot.connection is not self._connection:
             self._connection = snapshot.connection
             _log.info("ready: handling events")
+        elif self._was_alone and len(snapshot.members) > 1:
+            self._agent_joined()
+        self._was_alone = len(snapshot.members) == 1
         self._context.local_node_cache.update(snapshot.stats)
         self._deduplicator.expire(snapshot)
 
@@ -141,6 +145,12 @@ class RouterService(Service):
             elif event.kind == "join":
                 self._dispatch(event, is_existing=True)
         self._next_snapshot.fire(None)
+
+    def _agent_joined(self) -> None:
+        """Report that events arrive from now on. A joining agent skips the earlier ones."""
+        if self._dispatcher.routes.stream_filter:
+            notify(self.observer.resumed)
+            _log.info("the agent has joined a cluster; earlier events may be missing")
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):
