@@ -311,14 +311,17 @@ class Serf:
             attach(router, self)
             return RouterService(service)
 
+        def start(service: router_service.RouterService) -> Deferred[None]:
+            service.startService()
+            return service.when_active()  # in the same turn, or it could miss a refused RPC key
+
         def stop(service: router_service.RouterService) -> Deferred[None]:
             workers.close()
             return service.stopService()
 
         service = self._proxy.call(bind)
         try:
-            service._proxy.call(router_service.RouterService.startService)
-            service.when_active()
+            service._proxy.call(start)
             yield service
         finally:
             if not service._proxy.is_inherited:
