@@ -66,6 +66,15 @@ async def an_endpoint_on_the_same_loop_is_accepted(serf: Serf, cluster: Embedded
 
 
 @scenario
+async def the_twisted_api_warns_in_a_worker_thread(serf: Serf, cluster: EmbeddedCluster) -> None:
+    twisted_serf = await from_twisted(txserf.Serf(serf.hosts).when_connected())
+    with pytest.warns(RuntimeWarning, match="worker thread"):
+        sent = await asyncio.to_thread(twisted_serf.event, "deploy")
+    await from_twisted(sent)
+    await from_twisted(twisted_serf.close())
+
+
+@scenario
 async def no_signal_handler_is_installed(serf: Serf, cluster: EmbeddedCluster) -> None:
     await serf.ping()
     assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL

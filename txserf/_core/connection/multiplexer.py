@@ -22,11 +22,6 @@ from txserf.errors import AuthenticationError, ProtocolError, SerfError
 # A large reply that grows by this many bytes shows that the agent is still sending.
 _PROGRESS_BYTES = 65536
 
-_WRONG_THREAD = (
-    "txserf was called from a worker thread, which is not safe; "
-    "use reactor.callFromThread(), loop.call_soon_threadsafe() or txserf.blocking"
-)
-
 
 class Multiplexer:
     """
@@ -50,7 +45,7 @@ class Multiplexer:
 
         self._transport = transport
         self._clock = clock
-        self._thread = threading.get_ident()  # an event loop can move to another one later
+        self._connecting_thread = threading.get_ident()
         self._next_seq = next_seq
         self._is_closed = False
         self._framer = codec.Framer(codec.HANDSHAKE_SIZE_LIMIT)
@@ -60,7 +55,7 @@ class Multiplexer:
         self._reply_count = 0
         self._last_received_at: float  # set by the first answer
         self._dispatching = False  # whether answers are being passed to their exchanges
-        self._unsent: list[bytes] = []  # the requests that callbacks make in the meantime
+        self._unsent: deque[bytes] = deque()  # requests of callbacks and of worker threads
         self._answered: Deferred[None] | None = None
 
     @property
@@ -113,32 +108,38 @@ class Multiplexer:
 
     def send(self, exchanges: Sequence[Exchange]) -> None:
         """Send requests in one write. A request that already has a Seq keeps it."""
-        parts: list[bytes] = []
         for exchange in exchanges:
             if exchange.seq is None:
                 exchange.seq = self._next_seq()
             exchange.connection = self
             self.calls[exchange.seq] = exchange
-            parts += (exchange.command.prefix, codec.pack(exchange.seq), exchange.packed_body)
+            header = exchange.command.prefix + codec.pack(exchange.seq)
+            self._unsent.append(header + exchange.packed_body)
 
-        if threading.get_ident() != self._thread and runs_in_another_thread(self._clock):
-            # If two threads flush the socket, the agent receives requests twice.
-            IReactorFromThreads(self._clock).callFromThread(self._write, parts)
-            warnings.warn(_WRONG_THREAD, RuntimeWarning, stacklevel=1)
-        else:
-            self._write(parts)
-
-    def _write(self, parts: list[bytes]) -> None:
-        self._unsent += parts
         if not self._dispatching:
             self.flush()
+        if self._in_worker_thread():
+            _warn_about_thread(exchanges)
 
     def flush(self) -> None:
-        """Write the waiting requests."""
-        data = b"".join(self._unsent)
-        self._unsent = []
-        if data:
-            _write_immediately(self._transport, data)
+        """Write the waiting requests, in the reactor's thread."""
+        if self._in_worker_thread():
+            # If two threads flush the socket, the agent receives requests twice.
+            IReactorFromThreads(self._clock).callFromThread(self._write)
+        else:
+            self._write()
+
+    def _write(self) -> None:
+        requests = []
+        while self._unsent:  # one at a time, because a worker thread may be adding more
+            requests.append(self._unsent.popleft())
+        if requests:
+            _write_immediately(self._transport, b"".join(requests))
+
+    def _in_worker_thread(self) -> bool:
+        if threading.get_ident() == self._connecting_thread:
+            return False
+        return runs_in_another_thread(self._clock)  # an event loop may have moved to this thread
 
     def ping(self) -> Deferred[Reply]:
         """Send a request without any effect: stop a stream that does not exist."""
@@ -271,6 +272,15 @@ class Multiplexer:
             stream.records_received(*records)
         else:
             stream.records_received(*map(codec.read_map, records))
+
+
+def _warn_about_thread(exchanges: Sequence[Exchange]) -> None:
+    for exchange in exchanges:
+        message = (
+            f"{exchange.command.name}: called from a worker thread; "
+            "use reactor.callFromThread(), loop.call_soon_threadsafe() or txserf.blocking"
+        )
+        warnings.warn(message, RuntimeWarning, stacklevel=1)
 
 
 def _write_immediately(transport: Any, data: bytes) -> None:
