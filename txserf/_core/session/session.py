@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import copy
 import math
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn, TypeVar
 
@@ -25,12 +24,12 @@ from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
+from txserf._core.session.bursts import BurstDetector
 from txserf._core.session.command_queues import CommandQueues
 from txserf._core.session.deadlines import Deadlines
 from txserf._core.session.dedicated_connections import DedicatedConnections
 from txserf._core.session.state import SerfState
 from txserf._support.checks import check_seconds
-from txserf._support.log import Logger
 from txserf._support.reactors import IReactor, ReactorLike
 from txserf._support.waiters import shield
 from txserf.errors import (
@@ -41,13 +40,6 @@ from txserf.errors import (
     RequestTimeout,
     SerfError,
 )
-
-_log = Logger(namespace="txserf.connection")
-
-# An agent discards an event that arrives after one that is 512 LTimes newer, and gossip sends the
-# newest first. Of 700 events in a loop, other nodes received 512; at 50 a second, all.
-_BURST_SIZE = 512
-_BURST_SECONDS = 10.0
 
 _BAD_FILTER = (
     "the agent closed the connection; a filter is not a valid regular expression (Go's RE2)"
@@ -97,8 +89,7 @@ class Session:
         )
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
-        self._event_times: deque[float] = deque(maxlen=_BURST_SIZE)
-        self._has_warned_of_burst = False
+        self._burst_detector = BurstDetector()
         self._previous_key: str | None = None  # the RPC key before the latest waiting ``auth``
 
     @property
@@ -243,8 +234,8 @@ class Session:
             if exchange.seq is None:
                 exchange.seq = self.next_seq()
             self.record_if_event(exchange)
-            if exchange.command is commands.EVENT and not self._has_warned_of_burst:
-                self._warn_if_burst()
+            if exchange.command is commands.EVENT:
+                self._burst_detector.event_sent(self.last_event_at)
             if exchange.needs_dedicated_connection:
                 dedicated.append(exchange)
             else:
@@ -258,17 +249,6 @@ class Session:
         """Set `last_event_at` to now, if this is a user event or a query."""
         if exchange.command is commands.EVENT or exchange.command is commands.QUERY:
             self.last_event_at = self.clock.seconds()
-
-    def _warn_if_burst(self) -> None:
-        times = self._event_times
-        if len(times) == _BURST_SIZE and self.last_event_at - times[0] < _BURST_SECONDS:
-            self._has_warned_of_burst = True
-            _log.warn(
-                "more than {count} events within {seconds:g} s; other nodes may miss many of them",
-                count=_BURST_SIZE,
-                seconds=_BURST_SECONDS,
-            )
-        times.append(self.last_event_at)
 
     def _fail_unanswered(self, exchanges: Sequence[Exchange], reason: SerfError) -> None:
         """Fail exchanges whose dedicated connection has failed, although the agent is alive."""
