@@ -17,6 +17,7 @@ from zope.interface import implementer
 
 from tests.fakes import case, new_folder
 from tests.handlers.router_case import RouterCase
+from txserf import constant
 from txserf._app.service.context import ServiceContext
 from txserf._app.service.options import Options
 from txserf._app.service.reload import Reloader
@@ -184,6 +185,43 @@ class ReloadTests(ReloadCase):
         self.assertIn("restart the service to change these options: agent, app", error)
         self.assertEqual(self.service.concurrency, 1)
         self.assertNotIn("s3cret", self.log.everything)
+
+
+class EnvironmentTests(ReloadCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(os, "environ", {"SERF_RPC_ADDR": "127.0.0.1", "SERF_RPC_AUTH": "old"})
+
+    def start_app(self, code: str) -> None:
+        """Start a service whose module runs *code* at import."""
+        Path("txserf_test_ops.py").write_text(f"import os\n{APP}\n{code}")
+        self.reloader = self.start_reloader('app = "txserf_test_ops:router"')
+        del sys.modules["txserf_test_ops"]
+
+    def assert_agent_before_and_after_reload(self, label: str, key: str) -> None:
+        (before,) = self.options.context.config.hosts
+        self.reloader.reload()
+        (after,) = self.serf.hosts
+        self.assertEqual((before.label, before.auth_key), (label, key))
+        self.assertEqual((after.label, after.auth_key), (label, key))
+
+    def test_variables_that_the_app_sets_at_import_count_from_the_start(self) -> None:
+        self.start_app("os.environ.update(SERF_RPC_ADDR='127.0.0.1:2', SERF_RPC_AUTH='new')")
+        self.assert_agent_before_and_after_reload("127.0.0.1:2", "new")
+
+    def test_a_default_port_that_the_app_sets_at_import_counts_from_the_start(self) -> None:
+        self.addCleanup(setattr, constant, "DEFAULT_PORT", constant.DEFAULT_PORT)
+        self.start_app("txserf.constant.DEFAULT_PORT = 2")
+        self.assert_agent_before_and_after_reload("127.0.0.1:2", "old")
+
+    def test_an_rpc_key_that_the_app_removes_stays_in_use(self) -> None:
+        self.start_app("del os.environ['SERF_RPC_AUTH']")
+        self.assert_agent_before_and_after_reload("127.0.0.1:7373", "old")
+
+    def test_a_later_change_of_the_address_is_ignored(self) -> None:
+        self.start_app("")
+        os.environ["SERF_RPC_ADDR"] = "127.0.0.1:2"
+        self.assert_agent_before_and_after_reload("127.0.0.1:7373", "old")
 
 
 class SecretTests(ReloadCase):

@@ -50,6 +50,7 @@ def read_agents(
     ``unix:/run/serf.sock``. ``NAME:NUMBER`` and ``NAME://...`` are always hosts. A comma inside an
     endpoint string is written as ``\\,``.
 
+    :param environ: contains ``$SERF_RPC_ADDR`` and ``$SERF_RPC_AUTH``; None for ``os.environ``.
     :raises ConfigError: for an invalid host or key file. The text never contains a key.
     """
     environ = dict(os.environ if environ is None else environ)

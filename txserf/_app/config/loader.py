@@ -9,6 +9,7 @@ from typing import Any, Literal
 
 import attrs
 
+from txserf import constant
 from txserf._app.config import handlers, settings, templates
 from txserf._app.config.agents import read_agents, read_key
 from txserf._app.config.settings import SETTINGS, AccessDenied, ConfigError
@@ -83,7 +84,7 @@ class ConfigLoader:
             raise ConfigError("the working directory was deleted; change to another one") from None
         self._rundir = os.path.abspath(rundir)
         self._umask = umask
-        self._environ = _serf_variables()  # kept, so that no reload leads to another agent
+        self._environ = _rpc_variables()  # kept, so that no reload leads to another agent
         self._command_line: dict[str, Any] = {}
         for setting in SETTINGS:
             value = arguments.get(setting.field)
@@ -101,19 +102,30 @@ class ConfigLoader:
         hosts = _read_hosts(config, self._environ)
         config = attrs.evolve(config, hosts=hosts, http_token=_read_token(config))
         if config.app is not None:
-            app_router = handlers.import_router(config.app, self._directory)
-            # The module may have changed the constants that are the defaults of two options.
-            latest = self._read_options()
-            config = attrs.evolve(
-                config,
-                app_router=app_router,
-                handler_timeout=latest.handler_timeout,
-                drain_timeout=latest.drain_timeout,
-            )
-            if _serf_variables() != self._environ:  # the module has loaded a .env file
-                self._environ |= _serf_variables()
-                config = attrs.evolve(config, hosts=_read_hosts(config, self._environ))
+            config = self._import_app(config, config.app)
         return attrs.evolve(config, router=self._make_router(config))
+
+    def _import_app(self, config: Config, app: str) -> Config:
+        """Add the router of ``--app``, and the defaults that its module sets at import."""
+        host_defaults = self._host_defaults()
+        app_router = handlers.import_router(app, self._directory)
+
+        # The module may load a .env file. If it removes the RPC key to hide it, we keep the key.
+        self._environ |= _rpc_variables()
+        if self._host_defaults() != host_defaults:
+            config = attrs.evolve(config, hosts=_read_hosts(config, self._environ))
+
+        latest = self._read_options()  # the defaults of two options are in `constant`
+        return attrs.evolve(
+            config,
+            app_router=app_router,
+            handler_timeout=latest.handler_timeout,
+            drain_timeout=latest.drain_timeout,
+        )
+
+    def _host_defaults(self) -> object:
+        """Return everything besides the options on which the hosts depend."""
+        return dict(self._environ), constant.DEFAULT_HOST, constant.DEFAULT_PORT
 
     @hides_arguments
     def reload(self, running: Config) -> Config:
@@ -213,11 +225,10 @@ def _check_output_file(option: str, path: str) -> None:
         raise ConfigError(f"{option} {path}: no permission to create files in {directory}")
 
 
-def _serf_variables() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if name.startswith("SERF_")}
+def _rpc_variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith("SERF_RPC_")}
 
 
-@hides_arguments
 def _read_hosts(config: Config, environ: Mapping[str, str]) -> tuple[Host, ...]:
     if config.embedded is not None:
         return ()
@@ -251,7 +262,6 @@ def _check_reloadable(config: Config, running: Config) -> None:
         raise ConfigError(f"restart the service to change these options: {', '.join(names)}")
 
 
-@hides_arguments
 def _reload_hosts(
     running: Config, environ: Mapping[str, str], warnings: list[str]
 ) -> tuple[Host, ...]:
