@@ -385,6 +385,40 @@ class TimerTests(SerfCase):
         self.successResultOf(stopped)  # tearDown() checks that no timer is left
 
 
+class JoinTests(RouterCase):
+    """An agent that knows only itself misses the events of its cluster."""
+
+    def start_alone(self) -> None:
+        self.lone = Serf(self.cluster.add("lone", join=False).endpoint(), reactor=self.clock)
+        self.addCleanup(self.lone.close)
+        self.observer = mock.Mock(Observer)
+        self.bind(self.lone, observer=self.observer)
+        self.advance(3.0)
+
+    def join(self) -> None:
+        self.lone.join([self.cluster.agents["n1"].bind])
+        self.advance(3.0)
+
+    def test_resumed_is_called_when_the_agent_joins_but_not_for_later_members(self) -> None:
+        self.router.user_event()(self.received.append)
+        self.start_alone()
+        self.observer.resumed.assert_not_called()
+
+        self.join()
+        self.observer.resumed.assert_called_once()
+
+        self.cluster.add("n3")
+        self.advance(3.0)
+        self.observer.resumed.assert_called_once()
+
+    def test_a_router_with_only_member_handlers_has_missed_nothing(self) -> None:
+        self.router.member_event("join")(self.received.append)
+        self.start_alone()
+        self.join()
+        self.assertEqual(len(self.received), 1)
+        self.observer.resumed.assert_not_called()
+
+
 class ResumedTests(RouterCase):
     """The observer learns once about every outage, at its end."""
 

@@ -46,7 +46,7 @@ FAILOVERS = MetricSpec(
 GAPS = MetricSpec(
     "txserf_gaps_total",
     "counter",
-    "Outages of the event stream, also at the start, in which events may have been missed.",
+    "Times that events may have been missed: outages, late starts, and joins of a lone agent.",
 )
 EVENTS = MetricSpec(
     "txserf_events_total",

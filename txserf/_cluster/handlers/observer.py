@@ -43,7 +43,12 @@ class Observer:
         """Called when an event is skipped because it was already handled."""
 
     def resumed(self) -> None:
-        """Called when events arrive again after an outage, or after a start without an agent."""
+        """
+        Called when events arrive again, and earlier ones may be missing.
+
+        This happens after an outage, after a start without an agent, and when an agent that knew
+        only itself joins a cluster. So one restart of an agent can cause two calls.
+        """
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
         """
