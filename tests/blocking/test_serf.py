@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import traceback
 from collections.abc import Iterator
@@ -21,6 +22,7 @@ from typing_extensions import assert_type
 import txserf
 from tests.agents import HANG_TIMEOUT, holds_in_time
 from txserf import blocking, constant
+from txserf._core.serf import watcher
 from txserf.blocking import ClusterView, EmbeddedCluster, Serf
 from txserf.handlers import Observer
 
@@ -233,6 +235,21 @@ def test_a_router_that_starts_before_its_agent_reports_the_outage(
         blocking_cluster.recover("n1")
         handling.result()
     observer.resumed.assert_called_once()
+
+
+@pytest.mark.serf_cluster(auth_key="right")
+def test_a_router_reports_the_first_refusal_of_its_rpc_key(
+    blocking_cluster: EmbeddedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Without a retry, a missed refusal ends in a timeout.
+    monkeypatch.setattr(watcher, "_MIN_BACKOFF", math.inf)
+    monkeypatch.setattr(watcher, "_MAX_BACKOFF", math.inf)
+    router = txserf.Router()
+    router.user_event()(lambda event: None)
+    for _ in range(10):  # the refusal races with this thread
+        serf = Serf(blocking_cluster.endpoints(), auth_key="wrong")
+        with pytest.raises(txserf.AuthenticationError), closing(serf), serf.handling(router):
+            pass
 
 
 def test_a_router_does_not_reopen_a_closed_serf(blocking_serf: Serf) -> None:
