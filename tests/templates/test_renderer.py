@@ -81,7 +81,8 @@ class RenderTests(TemplateCase):
         self.source.write_text("{% include '../../etc/passwd' %}")
         self.start_template()
         self.assertEqual(self.file.read_text(), "a part")
-        self.assertEqual(self.count_logged("t.j2, line 1: "), 1)
+        message = "t.j2, line 1: cannot load '../../etc/passwd'; put it in the folder of t.j2"
+        self.assertEqual(self.count_logged(message), 1)
 
     def test_a_mistake_in_an_included_template_is_reported_there(self) -> None:
         for name, mistake in (

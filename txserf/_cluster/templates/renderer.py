@@ -71,7 +71,7 @@ class TemplateRenderer:
             return codec.as_bytes(self._template.render(variables))
         except Exception as error:  # A template can raise anything.
             location = self._location_of(error)
-            raise RenderError(f"cannot render {location}: {reason_text(error)}") from None
+            raise RenderError(f"cannot render {location}: {self._reason_for(error)}") from None
 
     def _safe_members(self) -> dict[str, Member]:
         """Return the safe members by name. Log the others, but only once."""
@@ -94,6 +94,16 @@ class TemplateRenderer:
             if "__spec__" not in frame.f_globals:  # unlike Python code, a template has no module
                 return f"{frame.f_code.co_filename}, line {line}"
         return str(self.source)
+
+    def _reason_for(self, error: Exception) -> str:
+        from jinja2 import TemplateNotFound
+
+        if isinstance(error, TemplateNotFound):  # its text may be only the name
+            return (
+                f"cannot load {error.name!r}; put it in the folder of {self.source.name}, "
+                "and use a relative path without '..'"
+            )
+        return reason_text(error)
 
 
 def _environment() -> dict[str, str]:
