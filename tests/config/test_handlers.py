@@ -105,6 +105,11 @@ class ApplicationTests(AppCase):
                 self.assertIn(
                     ": there is no module txserf_nowhere", self.error_message(app=f"{name}:router")
                 )
-        for name in (".ops", "a b", "..", "a/b"):
+
+    def test_a_file_instead_of_a_module_gets_advice(self) -> None:
+        self.write_module("txserf_test_app", APP.format(name="first"))
+        for name in ("./ops.py", "../ops", "/srv/ops.py", "txserf_test_app.py", ".ops", "a b"):
             with case(name):
-                self.assertIn(f"--app {name}:router: ", self.error_message(app=f"{name}:router"))
+                message = self.error_message(app=f"{name}:router")
+                self.assertIn(f"--app {name}:router: ", message)
+                self.assertIn("write ops:router for ops.py", message)

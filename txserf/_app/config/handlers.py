@@ -13,6 +13,8 @@ from txserf._cluster.handlers.router import Router, routes_of
 from txserf._cluster.handlers.scripts import check_executable
 from txserf.errors import InvalidRequest
 
+_MODULE_ADVICE = "write ops:router for ops.py in the current directory or on $PYTHONPATH"
+
 
 def make_router(app_router: Router, specs: Iterable[str], *, rundir: str, rpc_auth: bool) -> Router:
     """
@@ -50,6 +52,8 @@ def import_router(app: str, directory: str) -> Router:
     name, _, attribute = app.partition(":")
     if not name or not attribute:
         raise ConfigError(f"--app must be MODULE:NAME such as mypackage.ops:router, not {app!r}")
+    if name.startswith(".") or "/" in name:
+        raise ConfigError(f"--app {app}: {name} is not a module name; {_MODULE_ADVICE}")
 
     sys.path.insert(0, directory)
     try:
@@ -86,7 +90,8 @@ def _import_module(app: str, name: str) -> ModuleType:
     except BaseException as error:  # a module can even call sys.exit()
         # Distinguish the module and its packages from a missing module that they import.
         if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
-            raise ConfigError(f"--app {app}: there is no module {error.name}") from None
+            message = f"--app {app}: there is no module {error.name}; {_MODULE_ADVICE}"
+            raise ConfigError(message) from None
         raise ConfigError(f"--app {app}: cannot import {name}: {_describe_error(error)}") from None
 
 
