@@ -300,6 +300,12 @@ class ContextTests(ClientCase):
 
 
 class ConnectedTests(ClientCase):
+    def test_when_connected_says_what_to_do_if_nothing_connects(self) -> None:
+        waiting = self.make_client().when_connected()
+        self.clock.advance(10.0)
+        error = self.error_of(waiting, RequestTimeout)
+        self.assertEqual(str(error), "not connected within 10.0 s; call connect() first")
+
     def test_when_connected_fails_after_a_failed_attempt(self) -> None:
         client = self.make_client().connect()
         for host in self.hosts:

@@ -359,7 +359,7 @@ class Client(BaseClient):
 
     def when_connected(self, timeout: float | None = None) -> Deferred[Client]:
         """
-        Wait for the connection. This does not start it.
+        Wait for the connection, which `connect` or `request` has to start.
 
         A missing RPC key shows only at the first command, because agents accept the handshake
         without a key.

@@ -164,6 +164,8 @@ class Session:
             return RequestTimeout(f"{message} (connected to {connection.host})")
         if self.why_disconnected:
             return RequestTimeout(f"{message} ({self.why_disconnected})")
+        if self.factory.connector is None:  # only a `Client` can wait without having started
+            return RequestTimeout(f"{message}; call connect() first")
         return RequestTimeout(message)
 
     def add_timeout(self, deferred: Deferred[_T], timeout: float | None, what: str) -> Deferred[_T]:
