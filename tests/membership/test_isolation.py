@@ -257,16 +257,17 @@ class FailoverTests(ViewCase):
 
     def test_a_standalone_agent_is_kept_if_it_joins_during_the_search(self) -> None:
         self.nodes.add("n4", join=False)
+        peer = self.nodes.add("n5", join=False)  # One peer is enough.
         self.nodes.agents["n2"].pause()  # The search waits two seconds for this agent.
         self.serf = self.new_serf("n4", "n2", "n3")
         view = self.new_view()
         view.startService()
         self.run_for(0.5)
 
-        self.serf.join([self.nodes.agents["n1"].bind])
+        self.serf.join([peer.bind])
         self.run_for(10.0)
         self.assertEqual(self.serf.factory.connections, 1)
-        self.assertEqual(list(view.members), ["n1", "n2", "n3", "n4"])
+        self.assertEqual(list(view.members), ["n4", "n5"])
 
     def test_stopping_the_view_cancels_a_failover(self) -> None:
         self.nodes.add("n4", join=False)
