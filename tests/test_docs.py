@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import doctest
+import json
 import os
 import re
 import shlex
@@ -375,6 +376,41 @@ def test_a_documented_protocol_exits_without_the_rpc_key(
     with run_program(sys.executable, "-c", code, folder=tmp_path, agents=[]) as printer:
         assert printer.process.wait(HANG_TIMEOUT) == 1
         assert "requires an RPC key" in printer.output
+
+
+_RUN_BUILD = """
+import logging
+from twisted.internet import reactor
+import txserf
+
+router = txserf.Router()
+
+def run_build(payload):
+    logging.getLogger("library").error("a line with {braces}")
+    reactor.callFromThread(router.serf.event, "progress", "50")
+    return payload
+"""
+
+
+def test_the_documented_handlers_use_a_thread_and_write_a_json_log(
+    tmp_path: Path, agent: Agent
+) -> None:
+    page = [block for block in blocks() if block.location.startswith("docs/handlers.rst:")]
+    handlers = [block.code for block in page if block.marker.endswith("as a service")]
+    (tmp_path / "ops.py").write_text(PRELUDE + _RUN_BUILD + "".join(handlers))
+
+    command = [sys.executable, "-m", "txserf", "run", "--app=ops:router", "--log-format=json"]
+    with run_program(*command, folder=tmp_path, agents=[agent]) as service:
+        service.wait_for_output("ready: ")
+        ask = f"python3 -m txserf query build --payload v2 -a {agent.rpc} --timeout {HANG_TIMEOUT}"
+        assert "v2" in run_command(ask.split(), tmp_path, environment())
+        service.wait_for_output("received 'progress'", "received 'built'")
+        assert service.terminate() == 0
+
+    records = [json.loads(line) for line in service.output.splitlines()]
+    errors = [record["text"] for record in records if record["level"] == "error"]
+    assert errors == ["a line with {braces}"]
+    assert "worker thread" not in service.output
 
 
 @pytest.mark.subprocess
