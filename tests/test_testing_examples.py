@@ -40,8 +40,9 @@ def run_as_documented(sample: str, folder: Path) -> str:
     return result.stdout
 
 
-def test_the_sample_for_trial_passes(tmp_path: Path) -> None:
-    assert "PASSED (successes=1)" in run_as_documented("test_deploy_listener.py", tmp_path)
+@pytest.mark.parametrize("sample", ["test_deploy_listener.py", "test_several_nodes.py"])
+def test_a_sample_for_trial_passes(sample: str, tmp_path: Path) -> None:
+    assert "PASSED (successes=1)" in run_as_documented(sample, tmp_path)
 
 
 @pytest.mark.parametrize("sample", ["test_mean_load.py", "test_deploy_handler.py"])
