@@ -395,8 +395,8 @@ class JoinTests(RouterCase):
         self.bind(self.lone, observer=self.observer)
         self.advance(3.0)
 
-    def join(self) -> None:
-        self.lone.join([self.cluster.agents["n1"].bind])
+    def join(self, peer: str) -> None:
+        self.lone.join([self.cluster.add(peer, join=False).bind])
         self.advance(3.0)
 
     def test_resumed_is_called_when_the_agent_joins_but_not_for_later_members(self) -> None:
@@ -404,17 +404,16 @@ class JoinTests(RouterCase):
         self.start_alone()
         self.observer.resumed.assert_not_called()
 
-        self.join()
+        self.join("first")
         self.observer.resumed.assert_called_once()
 
-        self.cluster.add("n3")
-        self.advance(3.0)
+        self.join("second")
         self.observer.resumed.assert_called_once()
 
     def test_a_router_with_only_member_handlers_has_missed_nothing(self) -> None:
         self.router.member_event("join")(self.received.append)
         self.start_alone()
-        self.join()
+        self.join("first")
         self.assertEqual(len(self.received), 1)
         self.observer.resumed.assert_not_called()
 
