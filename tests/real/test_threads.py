@@ -68,3 +68,12 @@ async def test_a_later_call_does_not_overtake_that_of_a_worker_thread(agent: Age
         await serf.event("second")
         await first
         assert (await anext(stream)).as_dict()["name"] == "first"
+
+
+@in_reactor
+async def test_a_command_with_a_dedicated_connection_also_causes_the_warning(agent: Agent) -> None:
+    async with Serf(agent.rpc) as serf:
+        await serf.when_connected()
+        with pytest.warns(RuntimeWarning, match="tags: called from"), ThreadPoolExecutor() as pool:
+            changed = pool.submit(serf.set_tags, {"drain": "yes"}).result()
+        await changed

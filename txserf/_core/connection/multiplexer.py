@@ -118,8 +118,7 @@ class Multiplexer:
 
         if not self._dispatching:
             self.flush()
-        if self._in_worker_thread():
-            _warn_about_thread(exchanges)
+        self.warn_if_worker_thread(exchanges)
 
     def flush(self) -> None:
         """Write the waiting requests, in the reactor's thread."""
@@ -135,6 +134,17 @@ class Multiplexer:
             requests.append(self._unsent.popleft())
         if requests:
             _write_immediately(self._transport, b"".join(requests))
+
+    def warn_if_worker_thread(self, exchanges: Sequence[Exchange]) -> None:
+        """Warn if these requests were not made in the reactor's thread."""
+        if not self._in_worker_thread():
+            return
+        for exchange in exchanges:
+            message = (
+                f"{exchange.command.name}: called from a worker thread; "
+                "use reactor.callFromThread(), loop.call_soon_threadsafe() or txserf.blocking"
+            )
+            warnings.warn(message, RuntimeWarning, stacklevel=1)
 
     def _in_worker_thread(self) -> bool:
         if threading.get_ident() == self._connecting_thread:
@@ -272,15 +282,6 @@ class Multiplexer:
             stream.records_received(*records)
         else:
             stream.records_received(*map(codec.read_map, records))
-
-
-def _warn_about_thread(exchanges: Sequence[Exchange]) -> None:
-    for exchange in exchanges:
-        message = (
-            f"{exchange.command.name}: called from a worker thread; "
-            "use reactor.callFromThread(), loop.call_soon_threadsafe() or txserf.blocking"
-        )
-        warnings.warn(message, RuntimeWarning, stacklevel=1)
 
 
 def _write_immediately(transport: Any, data: bytes) -> None:

@@ -244,6 +244,7 @@ class Session:
                 batch.append(exchange)
         if dedicated:
             self.command_queues.submit(dedicated)
+            connection._multiplexer.warn_if_worker_thread(dedicated)
         if batch:
             connection._multiplexer.send(batch)
 
