@@ -218,6 +218,10 @@ class EnvironmentTests(ReloadCase):
         self.start_app("del os.environ['SERF_RPC_AUTH']")
         self.assert_agent_before_and_after_reload("127.0.0.1:7373", "old")
 
+    def test_an_empty_variable_of_the_app_changes_nothing(self) -> None:
+        self.start_app("os.environ['SERF_RPC_AUTH'] = ''")
+        self.assert_agent_before_and_after_reload("127.0.0.1:7373", "old")
+
     def test_a_later_change_of_the_address_is_ignored(self) -> None:
         self.start_app("")
         os.environ["SERF_RPC_ADDR"] = "127.0.0.1:2"

@@ -110,7 +110,7 @@ class ConfigLoader:
         host_defaults = self._host_defaults()
         app_router = handlers.import_router(app, self._directory)
 
-        # The module may load a .env file. If it removes the RPC key to hide it, we keep the key.
+        # The module may load a .env file. A variable that it removes keeps its earlier value.
         self._environ |= _rpc_variables()
         if self._host_defaults() != host_defaults:
             config = attrs.evolve(config, hosts=_read_hosts(config, self._environ))
@@ -226,7 +226,8 @@ def _check_output_file(option: str, path: str) -> None:
 
 
 def _rpc_variables() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if name.startswith("SERF_RPC_")}
+    names = ("SERF_RPC_ADDR", "SERF_RPC_AUTH")
+    return {name: os.environ[name] for name in names if os.environ.get(name)}
 
 
 def _read_hosts(config: Config, environ: Mapping[str, str]) -> tuple[Host, ...]:
