@@ -98,7 +98,7 @@ class TemplateRenderer:
     def _reason_for(self, error: Exception) -> str:
         from jinja2 import TemplateNotFound
 
-        if isinstance(error, TemplateNotFound):  # its text may be only the name
+        if type(error) is TemplateNotFound:  # unlike its subclass for lists, it may give no reason
             return (
                 f"cannot load {error.name!r}; put it in the folder of {self.source.name}, "
                 "and use a relative path without '..'"
