@@ -76,7 +76,7 @@ class CallbackGroup:
         return done
 
     async def close(
-        self, close_object: Callable[[], Deferred[None] | None], reactor: object, wait: bool
+        self, close_object: Callable[[], Deferred[None]], reactor: object, wait: bool
     ) -> None:
         """
         Let the callbacks finish while they can still make calls, and then close their object.
@@ -94,8 +94,7 @@ class CallbackGroup:
             for group in self._with_descendants():
                 group.closed.fire(None)
 
-        if closing is not None:
-            await closing
+        await closing
         if drained:
             await self._drain(reactor)  # closing calls the functions of `on_state_change`
 

@@ -137,6 +137,6 @@ def wrap_callback(function: Callable[..., object]) -> Callable[..., object]:
     return start
 
 
-async def close_after(callbacks: CallbackGroup, close: Callable[[], Deferred[None] | None]) -> None:
+async def close_after(callbacks: CallbackGroup, close: Callable[[], Deferred[None]]) -> None:
     """Close an object after its running callbacks."""
     await from_twisted(callbacks.close(close, reactor=None, wait=not in_callback.get()))
