@@ -28,14 +28,14 @@ class First(TestCase):
     def test_restart(self):
         name = type(self).__name__
         events = serf.stream("user:deploy", gaps=True)
-        self.check(events, f"{name}-before")
+        self.check(events, "v1")  # the same in both workers, because deploys are coalesced
         print(f"{name} waits", flush=True)
         next(event for event in events if isinstance(event, Gap))
-        self.check(events, f"{name}-after")
+        self.check(events, "v2")
 
     def check(self, events, version):
         self.assertEqual(list(cluster.members), ["n1"])
-        self.client.post(f"/deploy/{version}")
+        self.assertEqual(self.client.post(f"/deploy/{version}").status_code, 202)
         next(event for event in events if event.payload == version.encode())
 
 class Second(First):

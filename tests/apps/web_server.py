@@ -9,6 +9,7 @@ from urllib.request import urlopen
 
 from tests.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time
 from tests.apps.program import Program, run_program
+from txserf import UserEvent, blocking
 
 
 def check_in_gunicorn(
@@ -39,7 +40,11 @@ def check_in_gunicorn(
     argv.append("--graceful-timeout=1000")  # or gunicorn would hide that a worker hangs
     with run_program(*argv, folder=folder, agents=[agent]) as server:
         server.wait_for_output("Booting worker")
-        check_members_and_deploy("v1")
+        with blocking.Serf(agent.rpc) as serf, serf.stream("user:deploy") as events:
+            check_members_and_deploy("v1")
+            event = next(events)
+        assert isinstance(event, UserEvent)
+        assert event.coalesce, "gossip could deliver a deploy after its rollback"
         agent.restart()
         check_members_and_deploy("v2")
         assert server.terminate() == 0

@@ -16,7 +16,7 @@ def members():
 
 @app.post("/deploy/<version>")
 def deploy(version):
-    serf.event("deploy", version)
+    serf.event("deploy", version, coalesce=True)  # only the latest version counts
     return "", 202
 
 

@@ -13,5 +13,5 @@ def members(request):
 
 @require_POST
 def deploy(request, version):
-    serf.event("deploy", version)
+    serf.event("deploy", version, coalesce=True)  # only the latest version counts
     return HttpResponse(status=202)
