@@ -290,7 +290,7 @@ class Serf:
         """
         Run the handlers of a router in worker threads, during a ``with`` block.
 
-        The block begins when they receive every event, and its end waits for them.
+        The block begins when they receive the agent's events, and its end waits for them.
         ``router.serf`` also blocks. A function that exceeds its timeout continues, because
         Python cannot stop a thread, but its result is ignored.
 

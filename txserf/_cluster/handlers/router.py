@@ -250,8 +250,8 @@ class Router(Generic[T]):
         :param report_status: answer a query with ``txserf-error: REASON`` if a handler fails, and
             with ``ok`` if a script succeeds without output. See :ref:`report-status`.
         :param concurrency: how many events may be handled at the same time. With 1, they are
-            handled in order. Queries do not wait for events. For each handler of queries, this is
-            the number of queries at the same time.
+            handled as they arrive. Queries do not wait for events. For each handler of queries,
+            this is the number of queries at the same time.
         :param handler_timeout: seconds for each handler. After that it is cancelled, and a script
             is killed. The default is `constant.HANDLER_TIMEOUT`.
         :param drain_timeout: seconds in which ``stopService()`` may finish the events that have

@@ -315,7 +315,7 @@ class RouterService(Service):
 
     def when_active(self, timeout: float | None = None) -> Deferred[None]:
         """
-        Wait until the service receives every event that is sent, and every change of a member.
+        Wait until the service receives the agent's events, and every change of a member.
 
         :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
             limit.

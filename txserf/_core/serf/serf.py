@@ -474,6 +474,8 @@ class Serf(Service):
         """
         Send a user event to all nodes.
 
+        Gossip can reorder events, and lose many of a burst. See :ref:`order-and-bursts`.
+
         :param name: the name of the event.
         :param payload: the payload; str is sent as UTF-8. Name and payload together can have 512
             bytes by default.
@@ -562,7 +564,7 @@ class Serf(Service):
         """
         Run the handlers of a `Router` during an ``async with`` block.
 
-        The block begins when they receive every event, and its end waits for them.
+        The block begins when they receive the agent's events, and its end waits for them.
 
         :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
         :returns: the service of the router.

@@ -287,7 +287,7 @@ class Stream(EndlessFeed[T], Generic[T]):
 
 class EventStream(Stream[T]):
     """
-    The events that match a filter, in order; see `Serf.stream`.
+    The events that match a filter, in the order of their arrival; see `Serf.stream`.
 
     Iterate over them with ``async for``, or add callbacks. ``async with`` waits for `when_active`,
     and stops the stream at the end of the block.
