@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import runpy
 import signal
 import sys
 from collections.abc import Iterator
@@ -299,6 +300,39 @@ async def test_the_config_push_brings_a_file_to_all_nodes(
     assert "the agent says: user event exceeds" in output
     for program in programs:
         await program.interrupt()
+
+
+@in_reactor
+async def test_the_config_push_works_after_ltimes_have_started_again(
+    agent: Agent, programs: list[Program], tmp_path: Path
+) -> None:
+    source, target = tmp_path / "app.conf", tmp_path / "copy.conf"
+    follower = Program("config_push.py", "follow", str(target), agents=[agent])
+    programs.append(follower)
+    await follower.wait_for_output("following")
+    agent.serf("event", "other")  # so that the new file gets a lower LTime than the old one
+    source.write_text("old")
+    await run_example("config_push.py", "push", str(source), agents=[agent])
+
+    def follower_answers() -> bool:
+        return "Response from" in agent.serf("query", "-timeout=1s", "config")
+
+    agent.restart()
+    assert await deferToThread(holds_in_time, follower_answers), follower.output
+    source.write_text("new")
+    await run_example("config_push.py", "push", str(source), agents=[agent])
+    assert target.read_text() == "new"
+    await follower.interrupt()
+
+
+@in_reactor
+async def test_the_config_push_ignores_an_event_that_was_overtaken(agent: Agent) -> None:
+    is_outdated = runpy.run_path(str(ROOT / "examples" / "config_push.py"))["is_outdated"]
+    async with txserf.Serf(agent.rpc) as serf, serf.stream("user") as events:
+        await serf.event("config", "old")
+        await serf.event("config", "new")
+        old, new = await anext(events), await anext(events)
+        assert await is_outdated(serf, old, new.as_dict()["ltime"])
 
 
 @in_reactor
