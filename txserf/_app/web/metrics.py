@@ -46,7 +46,8 @@ FAILOVERS = MetricSpec(
 GAPS = MetricSpec(
     "txserf_gaps_total",
     "counter",
-    "Times that events may have been missed: outages, late starts, and joins of a lone agent.",
+    "Times that events may have been missed: in an outage of the stream, also at the start, "
+    "or before the agent joined a cluster.",
 )
 EVENTS = MetricSpec(
     "txserf_events_total",

@@ -46,8 +46,9 @@ class Observer:
         """
         Called when events arrive again, and earlier ones may be missing.
 
-        This happens after an outage, after a start without an agent, and when an agent that knew
-        only itself joins a cluster. So one restart of an agent can cause two calls.
+        This happens after an outage, and after a start without an agent. With handlers for user
+        events, it also happens when an agent that knew only itself joins a cluster. So one restart
+        of an agent can cause two calls.
         """
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
