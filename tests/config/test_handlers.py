@@ -108,7 +108,8 @@ class ApplicationTests(AppCase):
 
     def test_a_file_instead_of_a_module_gets_advice(self) -> None:
         self.write_module("txserf_test_app", APP.format(name="first"))
-        for name in ("./ops.py", "../ops", "/srv/ops.py", "txserf_test_app.py", ".ops", "a b"):
+        files = ("./ops.py", "../ops", "/srv/ops.py", "txserf_test_app.py")
+        for name in (*files, ".ops", "a b", "..", "a/b"):
             with case(name):
                 message = self.error_message(app=f"{name}:router")
                 self.assertIn(f"--app {name}:router: ", message)

@@ -255,19 +255,26 @@ class FailoverTests(ViewCase):
         self.run_for(10.0)
         self.assertEqual(list(view.members), ["n1", "n2", "n3"])
 
-    def test_a_standalone_agent_is_kept_if_it_joins_during_the_search(self) -> None:
+    def join_during_the_search(self, peer: str) -> list[str]:
+        """Let a standalone agent join, check that it is kept, and return the members."""
         self.nodes.add("n4", join=False)
-        peer = self.nodes.add("n5", join=False)  # One peer is enough.
         self.nodes.agents["n2"].pause()  # The search waits two seconds for this agent.
         self.serf = self.new_serf("n4", "n2", "n3")
         view = self.new_view()
         view.startService()
         self.run_for(0.5)
 
-        self.serf.join([peer.bind])
+        self.serf.join([self.nodes.agents[peer].bind])
         self.run_for(10.0)
         self.assertEqual(self.serf.factory.connections, 1)
-        self.assertEqual(list(view.members), ["n4", "n5"])
+        return list(view.members)
+
+    def test_a_standalone_agent_is_kept_if_it_joins_during_the_search(self) -> None:
+        self.assertEqual(self.join_during_the_search("n1"), ["n1", "n2", "n3", "n4"])
+
+    def test_one_peer_is_enough_to_keep_an_agent_that_has_joined(self) -> None:
+        self.nodes.add("n5", join=False)
+        self.assertEqual(self.join_during_the_search("n5"), ["n4", "n5"])
 
     def test_stopping_the_view_cancels_a_failover(self) -> None:
         self.nodes.add("n4", join=False)
