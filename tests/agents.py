@@ -44,7 +44,8 @@ _sys.modules["OpenSSL"] = None
 
 # Only a hang reaches these timeouts.
 from txserf import constant as _constant
-from txserf._core.serf import advertise as _advertise, agent_scripts as _agent_scripts
+from txserf._core.serf import advertise as _advertise
+from txserf._core.session import agent_scripts as _agent_scripts
 _constant.DEFAULT_TIMEOUT = {HANG_TIMEOUT}
 _constant.SERF_TIMEOUT = {HANG_TIMEOUT}
 _constant.CONNECT_TIMEOUT = {HANG_TIMEOUT}

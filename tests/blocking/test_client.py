@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import threading
+import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -71,6 +73,27 @@ def test_the_connection_of_a_thread_ends_with_it(
         pool.submit(client.connect).result()
         assert blocking_cluster.agents["n1"].connections == 1
     assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_a_client_that_had_a_stream_is_freed(
+    blocking_cluster: serf.EmbeddedCluster, is_closed: bool
+) -> None:
+    def stop(_: Response) -> None:
+        raise serf.StopReceiveData
+
+    def is_freed() -> bool:
+        gc.collect()
+        return session() is None
+
+    client = serf.Client(blocking_cluster.endpoints())
+    client.stream().stats().add_callback(stop).watch()
+    assert client._local.session is not None
+    session = client._local.session.call(weakref.ref)
+    if is_closed:
+        client.close()
+    del client
+    assert holds_in_time(is_freed)
 
 
 def test_close_ends_the_connection(

@@ -15,8 +15,10 @@ from txserf._core.client.client import Client
 class ClientCase(SynchronousTestCase):
     """A test with clients of two hosts in memory."""
 
+    clock_class: type[Clock] = Clock
+
     def setUp(self) -> None:
-        self.clock = Clock()
+        self.clock = self.clock_class()
         self.hosts = [Endpoint(clock=self.clock), Endpoint(clock=self.clock)]
 
     def make_client(self, hosts: Any = None, **settings: Any) -> Client:

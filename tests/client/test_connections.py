@@ -125,10 +125,10 @@ class ReconnectTests(ClientCase):
     def test_a_stream_is_reopened_with_the_same_seq(self) -> None:
         seen: list[Response] = []
         waiting = self.client.stream(Type="user").add_callback(seen.append).watch()
-        request = self.agent.expect_request("stream")
+        request = self.agent.expect_stream()
         self.agent.send(header(request.seq), reply(request.seq, user_event("a")))
         agent = self.fail_over()
-        again = agent.expect_request("stream")
+        again = agent.expect_stream()
         self.assertEqual(again, request)
 
         log = Log(self)
@@ -146,7 +146,7 @@ class ReconnectTests(ClientCase):
         self.agent.reply(1)
         stopping = self.client.stop(Stop=1).request()
         agent = self.fail_over()
-        self.assertEqual(agent.read_commands(), ["stream", "stop"])
+        self.assertEqual(agent.read_commands(), ["stats", "stream", "stop"])
 
         agent.send(header(1), header(2))
         self.successResultOf(stopping)

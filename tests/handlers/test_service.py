@@ -535,7 +535,7 @@ class FailureTests(SerfCase):
         self.assertIn("cannot follow the events: ", "\n".join(self.log.texts))
 
     def test_a_rejected_stream_is_reported(self) -> None:
-        self.agent.reply(self.agent.read_requests()[0].seq, error="Invalid event filter")
+        self.agent.reply(self.agent.read_requests()[1].seq, error="Invalid event filter")
         self.assertEqual(self.reasons, [RpcError])
 
     def test_closing_the_serf_is_not_reported(self) -> None:

@@ -110,6 +110,59 @@ def main():
 main()
 """
 
+CLIENT = """
+import txserf
+from twisted.internet.task import react
+
+react(lambda reactor: txserf.Client().stream().watch())
+"""
+
+CLIENT_STOP = """
+import sys, txserf
+from twisted.internet.task import react
+
+async def main(reactor):
+    async with txserf.Client() as client:
+        watch = client.stream().watch()
+        await client.stats().request()
+        sys.stdin.read()
+        await client.stop(Stop=2).request()
+        (stream,) = await watch
+        assert stream.seq == 2
+
+react(main)
+"""
+
+BLOCKING_CLIENT = """
+import txserf.blocking
+
+with txserf.blocking.Client() as client:
+    client.stream().watch()
+"""
+
+# Neither the thread nor the program closes the client.
+BLOCKING_CLIENT_IN_THREAD = """
+import sys, threading, txserf.blocking
+
+def stop_later(response):
+    sys.stdin.read()
+    raise txserf.StopReceiveData
+
+def main():
+    client.stream().stats().add_callback(stop_later).watch()
+
+client = txserf.blocking.Client()
+threading.Thread(target=main).start()
+"""
+
+BLOCKING_CLIENT_IN_DAEMON = """
+import sys, threading, txserf.blocking
+
+client = txserf.blocking.Client()
+threading.Thread(target=lambda: client.stream().watch(), daemon=True).start()
+sys.stdin.read()
+"""
+
 MEMBERSHIP = """
 import sys, txserf, txserf.blocking
 
@@ -145,6 +198,11 @@ OVERLAPPING = {
     "aio-break": ([SHOW_LOG + AIO_BREAK], None),
     "blocking": ([BLOCKING], signal.SIGINT),
     "blocking-without-close": ([BLOCKING_WITHOUT_CLOSE], None),
+    "client": ([SHOW_LOG + CLIENT], signal.SIGINT),
+    "client-stop": ([SHOW_LOG + CLIENT_STOP], None),
+    "blocking-client": ([BLOCKING_CLIENT], signal.SIGINT),
+    "blocking-client-in-thread": ([BLOCKING_CLIENT_IN_THREAD], None),
+    "blocking-client-in-daemon": ([BLOCKING_CLIENT_IN_DAEMON], None),
 }
 
 #: Programs that follow the members, and therefore need no stream.
@@ -242,7 +300,7 @@ def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, n
     assert "Unhandled" not in node.output
 
 
-@pytest.mark.parametrize("name", ["events", "page", "aio", "blocking"])
+@pytest.mark.parametrize("name", ["events", "page", "aio", "blocking", "blocking-client"])
 def test_a_second_ctrl_c_ends_the_wait(node: Node, name: str) -> None:
     program = node.end_during_script(name)
     program.send_signal(signal.SIGINT)

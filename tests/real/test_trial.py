@@ -1,15 +1,16 @@
-"""The Protocol and its factory on real agents. trial also checks that the reactor is left clean."""
+"""The Protocol and `Client` on real agents. trial also checks that the reactor is left clean."""
 
 from __future__ import annotations
 
 from contextlib import ExitStack
 from typing import Any
 
-from twisted.internet.defer import DeferredQueue
+from twisted.internet.defer import CancelledError, Deferred, DeferredQueue
+from twisted.python.failure import Failure
 from twisted.trial.unittest import TestCase
 
 from tests.agents import cluster, new_encrypt_key
-from txserf import SerfClientFactory, SerfProtocol
+from txserf import Client, Closed, SerfClientFactory, SerfProtocol
 
 
 class Subscriber(SerfProtocol):
@@ -60,3 +61,12 @@ class RealAgentTests(TestCase):
         self.assertEqual(second.host, self.agents[1].rpc)
         await second.call("event", {"Name": "deploy", "Payload": b"v2"})
         self.assertEqual((await factory.events.get())["Payload"], b"v2")
+
+    async def test_disconnect_is_enough_to_clean_up_after_the_streams_of_a_client(self) -> None:
+        client = Client(self.hosts, auth_key="s3cret")
+        self.addCleanup(client.disconnect)
+        opened: Deferred[Any] = Deferred()
+        stream = client.stream().stats().add_callback(opened.callback).watch()
+        await opened
+        stream.addErrback(Failure.trap, CancelledError).cancel()
+        client.stream().watch().addErrback(Failure.trap, Closed)

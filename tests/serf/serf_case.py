@@ -55,9 +55,9 @@ class SerfCase(SynchronousTestCase):
 
     def accept_stream(self, *scripts: str) -> int:
         """Answer the requests that open a stream, and return its Seq."""
-        stream = self.expect_request("stream")
+        stream = self.agent.expect_stream(*scripts)
         self.agent.reply(stream.seq)
-        self.agent.reply(self.agent.answer_stats(*scripts).seq)
+        self.agent.reply(self.expect_request("stop").seq)
         return stream.seq
 
     def send_members(self, *members: dict[str, object]) -> None:

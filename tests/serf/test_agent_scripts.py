@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
-from tests.fakes import Log, case
+from tests.fakes import Log, StoppableClock, case, user_event
 from tests.serf.serf_case import SerfCase
 from txserf import Closed, EventStream
 
@@ -41,7 +40,7 @@ class WarningTests(SerfCase):
 
     def test_a_stream_that_is_stopped_early_only_waits_for_the_list_of_scripts(self) -> None:
         stream = self.serf.stream("user")
-        seq = self.expect_request("stream").seq
+        seq = self.agent.read_requests()[-1].seq
         stopped = stream.stop()
         self.agent.reply(self.expect_request("stats").seq, {})
         self.assertEqual(self.expect_request("stop").body, {"Stop": seq})
@@ -266,7 +265,7 @@ class WaitTests(SerfCase):
 
     def test_a_stream_waits_even_if_its_agent_has_not_answered_yet(self) -> None:
         self.reconnect()
-        self.expect_request("stream")
+        self.agent.read_requests()
         self.stop(DEPLOY)
         self.assert_waits(seconds=9.9)
         self.assert_stops()
@@ -294,8 +293,8 @@ class WaitTests(SerfCase):
 
 
 class ShutdownTests(SerfCase):
-    clock_class = MemoryReactorClock
-    clock: MemoryReactorClock
+    clock_class = StoppableClock
+    clock: StoppableClock
 
     def test_a_stream_that_the_shutdown_has_stopped_ends_with_the_connection(self) -> None:
         events = self.collect(self.serf.stream("user"))
@@ -303,8 +302,7 @@ class ShutdownTests(SerfCase):
         self.serf.event("deploy")
         self.agent.reply(self.expect_request("event").seq)
 
-        for function, arguments, options in self.clock.triggers["before"]["shutdown"]:
-            function(*arguments, **options)
+        self.clock.begin_shutdown()
         self.clock.advance(0.05)
         self.agent.reply(self.expect_request("stop").seq)
         self.assertNoResult(events)
@@ -312,3 +310,30 @@ class ShutdownTests(SerfCase):
         self.serf.close()
         self.agent.finish_closing()
         self.assertEqual(self.successResultOf(events), [])
+
+    def test_events_still_arrive_while_the_shutdown_waits_for_a_script(self) -> None:
+        stream = self.serf.stream("user")
+        seq = self.accept_stream("user:deploy")
+        shutdown = self.clock.begin_shutdown()
+        self.agent.reply(seq, user_event())
+        self.successResultOf(self.read_next(stream))
+        self.assertNoResult(shutdown)
+
+    def test_a_goodbye_at_shutdown_gets_its_answer_even_after_a_reconnect(self) -> None:
+        def say_goodbye() -> None:
+            self.serf.event("leaving")
+            self.serf.query("flush").addErrback(Failure.trap, Closed)
+
+        stream = self.serf.stream("user:released")
+        self.accept_stream()
+        self.clock.addSystemEventTrigger("before", "shutdown", say_goodbye)
+        self.reconnect()
+        seq = self.accept_stream()
+
+        self.clock.begin_shutdown()
+        for request in self.agent.read_requests():
+            self.agent.reply(request.seq)
+        self.clock.advance(0.5)
+        self.assertEqual(self.agent.read_commands(), [])
+        self.agent.reply(seq, user_event("released"))
+        self.successResultOf(self.read_next(stream))

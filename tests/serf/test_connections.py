@@ -118,11 +118,11 @@ class LossTests(SerfCase):
 
     def test_an_invalid_stream_record_fails_no_call(self) -> None:
         self.serf.stream()
+        seq = self.agent.expect_stream().seq
         members = self.serf.members()
-        seq = self.agent.read_requests()[0].seq
         self.agent.send(header(seq), header(seq), b"\xc1")
         self.reconnect()
-        self.assertEqual(self.agent.read_commands(), ["stream", "members"])
+        self.assertEqual(self.agent.read_commands(), ["stats", "stream", "members"])
         self.assertNoResult(members)
         members.addErrback(lambda _: None)
 

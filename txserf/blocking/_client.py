@@ -16,6 +16,7 @@ from txserf._core.client.batch import Batch, QueuedCommand, send_batch
 from txserf._core.client.client import BaseClient, warn_if_unsent
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Hosts, parse_hosts
+from txserf._core.rpc import commands
 from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback
 from txserf._support.checks import check_seconds
@@ -88,8 +89,8 @@ class Client(BaseClient):
         return self._local.commands
 
     @_queued.setter
-    def _queued(self, commands: list[QueuedCommand]) -> None:
-        self._local.commands = commands
+    def _queued(self, queued: list[QueuedCommand]) -> None:
+        self._local.commands = queued
 
     def __enter__(self) -> Self:
         return self
@@ -131,6 +132,8 @@ class Client(BaseClient):
 
         def send(session: Session) -> Deferred[Responses]:
             batch = send_batch(session, queued, timeout, watch, set())
+            if any(sent.command is commands.STREAM for sent in queued):
+                reactor_thread().at_exit[session] = session.script_guard.stop_unsafe_streams
             if any(sent.command.streams for sent in queued):
                 batch.result.addErrback(_succeed_if_closed, batch)
             return batch.result
@@ -182,6 +185,8 @@ class Client(BaseClient):
         """
         Close the connection of this thread, and end its streams. Other threads are not affected.
 
+        This waits for up to ten seconds while it :ref:`could crash the agent <agent-handlers>`.
+
         :param wait: whether to close it only after the next `request` of this thread.
         """
         self._local.close_after = wait
@@ -190,7 +195,7 @@ class Client(BaseClient):
             for dispatcher in self._local.dispatchers:
                 dispatcher.stopped = True
             if self._local.session is not None:
-                self._local.session.call(Session.disconnect)
+                self._local.session.call(_close)
         return self
 
     def close(self) -> None:
@@ -201,12 +206,21 @@ class Client(BaseClient):
         """Call a function with this thread's session, and wait for the result."""
         if self._local.session is None:
             create = self._create_session  # the proxy must not keep this client alive
-            self._local.session = Proxy(lambda reactor: create(reactor=reactor), Session.disconnect)
+            self._local.session = Proxy(lambda reactor: create(reactor=reactor), _close)
 
         def call(session: Session) -> Deferred[T]:
             return function(session).addErrback(_as_connect_error, session)
 
         return self._local.session.call(call, inbox)
+
+
+def _close(session: Session) -> Deferred[None]:
+    """Close a session. Until that is done, the exit of the process waits for its streams."""
+
+    def remove_exit_hook(_: None) -> None:
+        reactor_thread().at_exit.pop(session, None)
+
+    return session.close().addCallback(remove_exit_hook)
 
 
 def _succeed_if_closed(failure: Failure, batch: Batch) -> object:

@@ -14,7 +14,7 @@ from txserf._app.formatting import inventories, records
 from txserf._app.formatting.console import Cell, Console
 from txserf._app.formatting.members import MEMBER_HEADER, member_row
 from txserf._core.rpc.model import Member
-from txserf._core.serf.agent_scripts import OVERLAP_WARNING
+from txserf._core.session.agent_scripts import OVERLAP_WARNING
 from txserf._support.reactors import time_of_day
 from txserf._support.text import printable
 

@@ -246,7 +246,7 @@ class IsolationDetector:
         if not better_hosts:
             return
 
-        await self._parts.script_guard.when_safe()
+        await self._parts.session.script_guard.when_safe()
         if self._standalone and connection.is_open:
             members = await self._serf.members()
             if len(_names_with(MemberStatus.ALIVE, members)) > 1:

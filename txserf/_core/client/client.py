@@ -308,7 +308,7 @@ class Client(BaseClient):
             batch.result.addCallback(self._send_stops)  # those for other streams
         if self._close_after:
             self._close_after = False
-            batch.result.addBoth(self._disconnect_and_return)
+            batch.result.addBoth(self._close_and_return)
         return batch.result
 
     def _queued_stops(self) -> list[QueuedCommand]:
@@ -331,8 +331,8 @@ class Client(BaseClient):
                 self._queued.remove(stop)
         return result
 
-    def _disconnect_and_return(self, result: object) -> Deferred[object]:
-        return self._session.disconnect().addCallback(lambda _: result)
+    def _close_and_return(self, result: object) -> Deferred[object]:
+        return self._session.close().addCallback(lambda _: result)
 
     def watch(self, timeout: float | None = None) -> Deferred[Responses]:
         """
@@ -375,26 +375,36 @@ class Client(BaseClient):
 
     def disconnect(self, wait: bool = False) -> Client:
         """
-        Close the connection like `close`, but return this client instead of a Deferred.
+        Close the connection immediately, and return this client. Prefer `close`.
 
-        :param wait: whether to close it only after the next ``request()``. Its Deferred then fires
-            when the connection is closed.
+        Without *wait*, nothing can be awaited, so this does not
+        :ref:`protect the agent <agent-handlers>`.
+
+        :param wait: whether to call `close` after the next ``request()`` instead. Its Deferred then
+            fires when the connection is closed.
         """
         if wait:
             self._close_after = True
         else:
-            self.close()
+            self._discard_queue()
+            self._session.disconnect()
         return self
 
     def close(self) -> Deferred[None]:
         """
         Close the connection. Queued commands are discarded, and pending ones fail with `Closed`.
 
+        The socket stays open for up to ten seconds while its end :ref:`could crash the agent
+        <agent-handlers>`. Wait for the result before you use this client again.
+
         :returns: a Deferred of None, which fires when all sockets are closed.
         """
+        self._discard_queue()
+        return self._session.close()
+
+    def _discard_queue(self) -> None:
         self._queued = []
         self._close_after = False
-        return self._session.disconnect()
 
     def __enter__(self) -> Client:
         return self
@@ -412,5 +422,5 @@ class Client(BaseClient):
                 results = [batch.result for batch in self._pending_batches]
                 await shield(DeferredList(results))
         finally:
-            closed = self._session.disconnect()
+            closed = self._session.close()
         await close_at_exit(lambda: closed, exc_type)

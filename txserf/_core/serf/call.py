@@ -45,7 +45,7 @@ class Call(Exchange):
         except ProtocolError as decode_error:
             outcome = ProtocolError(f"{self.command.name}: {decode_error}")
 
-        self._session.record_if_event(self)
+        self._session.script_guard.record_if_event(self)
         self._session.mark_done(self)
         if isinstance(outcome, SerfError):
             self.result.errback(outcome)

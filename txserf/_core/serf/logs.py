@@ -6,7 +6,6 @@ from collections import deque
 
 from txserf._core.rpc import commands
 from txserf._core.rpc.model import LogLine
-from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.streams import Stream
 from txserf._core.session.session import Session
 
@@ -20,8 +19,8 @@ class LogStream(Stream[LogLine]):
     :ivar level: the lowest level, such as ``INFO``.
     """
 
-    def __init__(self, session: Session, guard: ScriptGuard, level: str, buffer: int) -> None:
-        super().__init__(session, guard, commands.MONITOR, {"LogLevel": level}, buffer)
+    def __init__(self, session: Session, level: str, buffer: int) -> None:
+        super().__init__(session, commands.MONITOR, {"LogLevel": level}, buffer)
         self.level: str = level
         self._recent_lines: deque[str] = deque(maxlen=commands.REPLAYED_LINES)
         # The lines that the agent may send again after a loss, oldest first.

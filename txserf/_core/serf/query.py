@@ -162,7 +162,7 @@ class PendingQuery(Exchange):
             self._on_done(refusal)
             return
 
-        self._session.record_if_event(self)
+        self._session.script_guard.record_if_event(self)
         self._session.deadlines.discard(self)
         if self._timeout is not None:
             # The agent sends the last record when the query times out.

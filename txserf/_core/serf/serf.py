@@ -35,7 +35,6 @@ from txserf._core.rpc.model import (
     unsorted_tags,
 )
 from txserf._core.serf.advertise import Advertisement, Advertiser
-from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call, Ping
 from txserf._core.serf.logs import LogStream
 from txserf._core.serf.query import PendingQuery, Query, member_filters
@@ -78,7 +77,6 @@ class SerfParts:
     """
 
     session: Session
-    script_guard: ScriptGuard
     watcher: MemberWatcher
     close_hooks: list[Callable[[], Awaitable[None]]] = attrs.Factory(list)
     pinned_by: set[EventStream] = attrs.Factory(set)
@@ -139,11 +137,11 @@ class Serf(Service):
             heartbeat=heartbeat,
             timeout=timeout,
             report_state=self._set_state,
+            cautious=True,
         )
-        self._script_guard = ScriptGuard(self._session)
         watcher = MemberWatcher(self)
         self._advertiser = Advertiser(self._session, watcher)
-        self._parts = SerfParts(self._session, self._script_guard, watcher)
+        self._parts = SerfParts(self._session, watcher)
 
     def __repr__(self) -> str:
         return f"<Serf: {self._session.summary}>"
@@ -159,7 +157,7 @@ class Serf(Service):
         """Close the connection; see `close`."""
         super().stopService()
         closed = shield(Deferred.fromCoroutine(self._close()))
-        return closed.addErrback(self._script_guard.caller_cancelled)
+        return closed.addErrback(self._session.script_guard.caller_cancelled)
 
     async def _close(self) -> None:
         """Close step by step, unless the service is started again in the meantime."""
@@ -172,7 +170,7 @@ class Serf(Service):
         if not self.running:
             self._set_state(SerfState.CLOSED)
             # Both at the same time, because each waits a second for an agent that is gone.
-            await gatherResults([self._advertiser.close(), self._script_guard.close()])
+            await gatherResults([self._advertiser.close(), self._session.script_guard.close()])
         if self._state is SerfState.CLOSED:
             await self._session.disconnect()
 
@@ -609,7 +607,7 @@ class Serf(Service):
 
         self._ensure_started()
         self._session.check_capacity()
-        stream: EventStream = EventStream(self._session, self._script_guard, values, buffer, gaps)
+        stream: EventStream = EventStream(self._session, values, buffer, gaps)
         self._parts.pinned_by.add(stream)
         stream.when_done().addBoth(lambda _: self._parts.pinned_by.discard(stream))
         return stream
@@ -635,7 +633,7 @@ class Serf(Service):
 
         self._ensure_started()
         self._session.check_capacity()
-        return LogStream(self._session, self._script_guard, log_level, buffer)
+        return LogStream(self._session, log_level, buffer)
 
     # Gossip keys
 

@@ -16,7 +16,6 @@ from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._core.rpc.decoders import is_oversized
 from txserf._core.rpc.model import Gap, MemberEvent, QueryEvent, with_responder
-from txserf._core.serf.agent_scripts import ScriptGuard
 from txserf._core.serf.call import Call
 from txserf._core.serf.feed import EndlessFeed, check_not_timed_out
 from txserf._core.session.session import Session
@@ -54,7 +53,6 @@ class Subscription(Exchange):
     def __init__(
         self,
         session: Session,
-        guard: ScriptGuard,
         command: Command,
         values: Mapping[str, Any],
         *,
@@ -66,25 +64,16 @@ class Subscription(Exchange):
     ) -> None:
         super().__init__(command, values)
         self._session = session
-        self._guard = guard
         self._on_active = on_active
         self._on_records = on_records
         self._on_unreadable = on_unreadable
         self._on_interrupted = on_interrupted
         self._on_error = on_error
-        self._add_to_guard()
-
-    def _add_to_guard(self) -> None:
-        if self.command is commands.STREAM:
-            self._guard.add(self)
 
     def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
         if error:
             self._on_error(self.command.make_error(error))
             return
-
-        if self.command is commands.STREAM:
-            self._guard.check()
 
         # The agent replies shortly before it registers the stream, but processes the next request
         # only after that.
@@ -139,7 +128,6 @@ class Subscription(Exchange):
         return call.result
 
     def interrupted(self, gap_start: float) -> None:
-        self._add_to_guard()  # the next agent may have other scripts
         self._on_interrupted(gap_start)
 
     def lost(self, reason: SerfError) -> None:
@@ -154,7 +142,7 @@ class Subscription(Exchange):
         self._session.mark_done(self)
         if was_done:
             return succeed(None)
-        return self._guard.stop(self)
+        return self._session.script_guard.stop(self)
 
 
 def _ignore_connection_error(failure: Failure) -> None:
@@ -165,12 +153,7 @@ class Stream(EndlessFeed[T], Generic[T]):
     """The base class of streams of events and of log lines."""
 
     def __init__(
-        self,
-        session: Session,
-        guard: ScriptGuard,
-        command: Command,
-        values: Mapping[str, Any],
-        buffer: int,
+        self, session: Session, command: Command, values: Mapping[str, Any], buffer: int
     ) -> None:
         super().__init__(buffer)
         self._session = session
@@ -179,7 +162,6 @@ class Stream(EndlessFeed[T], Generic[T]):
         self._waiters: Waiters[None] = Waiters()
         self._subscription = Subscription(
             session,
-            guard,
             command,
             values,
             on_active=self._activated,
@@ -296,14 +278,9 @@ class EventStream(Stream[T]):
     """
 
     def __init__(
-        self,
-        session: Session,
-        guard: ScriptGuard,
-        values: Mapping[str, Any],
-        buffer: int,
-        gaps: bool,
+        self, session: Session, values: Mapping[str, Any], buffer: int, gaps: bool
     ) -> None:
-        super().__init__(session, guard, commands.STREAM, values, buffer)
+        super().__init__(session, commands.STREAM, values, buffer)
         self.type: str = values["Type"]
         self._report_gaps = gaps
         # The start of the current `Gap`. None while events arrive, and without `gaps`.

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from txserf import constant
-from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.exchange import Exchange, RawCall
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.multiplexer import Multiplexer
@@ -24,6 +24,7 @@ from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
+from txserf._core.session.agent_scripts import ScriptGuard
 from txserf._core.session.bursts import BurstDetector
 from txserf._core.session.command_queues import CommandQueues
 from txserf._core.session.deadlines import Deadlines
@@ -56,9 +57,10 @@ class Session:
         once for each connection, and again with the full time if one ran out of its shorter time.
     :param timeout: seconds for every wait that has no limit of its own.
     :param report_state: called with the state of the connection whenever it may have changed.
+    :param cautious: see `ScriptGuard`.
     :ivar next_seq: returns the next Seq.
     :ivar deadlines: the deadlines of exchanges and batches.
-    :ivar last_event_at: when a user event or query was last sent, or accepted by the agent.
+    :ivar script_guard: delays the end of a stream while that could crash the agent.
     """
 
     def __init__(
@@ -71,6 +73,7 @@ class Session:
         heartbeat: float | None = None,
         timeout: float | None = None,
         report_state: Callable[[SerfState], None] = lambda state: None,
+        cautious: bool = False,
     ) -> None:
         self._report_state = report_state
         self._timeout = timeout if timeout is None else check_seconds(timeout, "timeout")
@@ -82,10 +85,12 @@ class Session:
         if not reconnect:
             self.factory.maxRetries = 0
         self.deadlines = Deadlines(self.factory._get_clock)
-        self.last_event_at = -math.inf
         self.dedicated_connections = DedicatedConnections(self.factory)
         self.command_queues = CommandQueues(
             self.factory, self.dedicated_connections, self._fail_unanswered, self._retry_or_fail
+        )
+        self.script_guard = ScriptGuard(
+            self.factory, self.dedicated_connections, self.fail, cautious
         )
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
@@ -213,6 +218,10 @@ class Session:
 
     def submit(self, exchanges: Sequence[Exchange]) -> None:
         """Send exchanges as soon as there is a connection."""
+        for exchange in exchanges:
+            if exchange.command is commands.STREAM:
+                self.script_guard.stream_requested()
+
         connection = self.factory.open_connection
         if connection is not None:
             self._send(connection, exchanges)
@@ -235,9 +244,13 @@ class Session:
                 continue
             if exchange.seq is None:
                 exchange.seq = self.next_seq()
-            self.record_if_event(exchange)
+            self.script_guard.record_if_event(exchange)
             if exchange.command is commands.EVENT:
-                self._burst_detector.event_sent(self.last_event_at)
+                self._burst_detector.event_sent(self.clock.seconds())
+            elif exchange.command is commands.STREAM:
+                batch.append(self.script_guard.add(exchange))
+            elif exchange.command is commands.STOP:
+                exchange.packed_body = self._harmless_stop(exchange)
             if exchange.needs_dedicated_connection:
                 dedicated.append(exchange)
             else:
@@ -248,10 +261,16 @@ class Session:
         if batch:
             connection._multiplexer.send(batch)
 
-    def record_if_event(self, exchange: Exchange) -> None:
-        """Set `last_event_at` to now, if this is a user event or a query."""
-        if exchange.command is commands.EVENT or exchange.command is commands.QUERY:
-            self.last_event_at = self.clock.seconds()
+    def _harmless_stop(self, stop: Exchange) -> bytes:
+        """
+        Return the body of a ``stop``. If it could crash the agent, it names its own Seq instead.
+
+        The agent then answers without stopping anything. That answer still ends the stream for the
+        program, because the multiplexer looks at the original values.
+        """
+        if self.script_guard.postpone_stop(stop.values["Stop"]):
+            return commands.STOP.body({"Stop": stop.seq})
+        return commands.STOP.body(stop.values)
 
     def _fail_unanswered(self, exchanges: Sequence[Exchange], reason: SerfError) -> None:
         """Fail exchanges whose dedicated connection has failed, although the agent is alive."""
@@ -344,6 +363,7 @@ class Session:
     def connection_failed(self, reason: SerfError) -> None:
         """Fail the waiting exchanges, because there will be no connection."""
         self._report_state(SerfState.FAILED)
+        self.script_guard.connection_ended()
         waiting = list(self._waiting)
         self._waiting = {}
         if any(exchange.command is commands.AUTH for exchange in waiting):
@@ -364,6 +384,8 @@ class Session:
     def abandon(self, exchange: Exchange) -> None:
         """Give up an exchange: ignore late replies, and stop its stream at the agent."""
         self.mark_done(exchange)
+        if exchange.command is commands.STREAM and self.script_guard.postpone_stop(exchange.seq):
+            return
         if exchange.connection is not None:
             exchange.connection.drop(exchange)
 
@@ -374,8 +396,21 @@ class Session:
                 self.mark_done(exchange)
                 exchange.lost(copy.copy(reason))
 
+    def close(self) -> Deferred[None]:
+        """Like `disconnect`, but keep the connection open while its end could crash the agent."""
+        closed = self.script_guard.stop_unsafe_streams().addCallback(lambda _: self.disconnect())
+
+        if self.multiplexer is not None:
+            # The guard is waiting, but pending requests end as usual: outside the caller's stack.
+            sent = [*self.multiplexer.calls.values(), *self.multiplexer._streams.values()]
+            pending = [each for each in sent if not isinstance(each, RawCall)]
+            pending += self.command_queues.submitted
+            reason = Closed("this program closed the connection")
+            self.clock.callLater(0, self.fail, pending, reason)
+        return shield(closed).addErrback(self.script_guard.caller_cancelled)
+
     def disconnect(self) -> Deferred[None]:
-        """Close all connections. The Deferred fires when they are closed."""
+        """Close all connections now. The Deferred fires when they are closed."""
         if self.factory.connector is None and not self.factory.connections:
             return self.factory.disconnect()  # never used, so do not install a reactor
 

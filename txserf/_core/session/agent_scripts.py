@@ -15,14 +15,14 @@ five seconds. Our program has a stream for ``user:deploy``.
    further script can be running, the guard sends ``stop``. It waits at most ten seconds.
 
 Without scripts, the agent needs only an instant for its receivers. But a program that sends an
-event and then closes can hit that instant. So streams also stay open for 50 ms after our own event.
+event and then closes can hit that instant. So a `Serf` also waits for 50 ms after its own event.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 from weakref import WeakSet
@@ -32,20 +32,21 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.protocol import CLOSE_TIMEOUT
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
-from txserf._core.rpc.filters import EventFilter, parse_filter
+from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import LogLine, parse_log_line
-from txserf._core.session.session import Session
+from txserf._core.session.dedicated_connections import DedicatedConnections
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text
 from txserf._support.waiters import shield
 from txserf.errors import Closed, SerfError
 
-_log = Logger(namespace="txserf.serf")
+_log = Logger(namespace="txserf.connection")
 
 OVERLAP_WARNING = (
     "the agent at {host} has its own -event-handler script for {events}, and Serf can crash "
@@ -70,6 +71,9 @@ _POLL_INTERVAL = 0.03
 # So if the log has no such line for this long, no script is running.
 _SLOW_SCRIPT_DELAY = 1.25
 
+# Our ``stats`` take their Seqs from here on, so that the Seqs of a `Client` stay consecutive.
+_STATS_SEQ_OFFSET = 1 << 62
+
 # From agent.go and invoke.go in Serf's cmd/serf/command/agent.
 _EVENT_RECEIVED = re.compile(r"Received event: ([a-z-]+)(?:: (.*))?", re.DOTALL)
 _SCRIPT_ENDED = re.compile(r"Event '[a-z-]+' script output:")
@@ -78,52 +82,87 @@ _SCRIPT_IS_SLOW = re.compile(r"Script '.*' slow, execution exceeding", re.DOTALL
 
 class ScriptGuard:
     """
-    Stops the streams of a `Serf` at the agent, as soon as no script for their events runs.
+    Stops the streams of a session at the agent, as soon as no script for their events runs.
 
-    A stream *overlaps* with a script if an event can match the filters of both. A stream counts
-    as overlapping until its agent's ``stats`` show otherwise. Only overlapping streams wait for
-    scripts, but every stream waits a moment after an event or query of this `Serf`.
+    A stream *overlaps* with a script if an event can match the filters of both, which the agent's
+    ``stats`` show. Only overlapping streams wait for scripts.
+
+    :param fail: ends streams for their readers.
+    :param cautious: whether streams also wait although no script is known: until ``stats`` has been
+        answered, and for a moment after our own event or query. Only a `Serf` does this, because a
+        program may use a `Client` again immediately after closing it.
     """
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._streams: WeakSet[Exchange] = WeakSet()
+    def __init__(
+        self,
+        factory: SerfClientFactory,
+        dedicated_connections: DedicatedConnections,
+        fail: Callable[[Sequence[Exchange], SerfError], None],
+        cautious: bool,
+    ) -> None:
+        self._factory = factory
+        self._dedicated_connections = dedicated_connections
+        self._fail = fail
+        self._cautious = cautious
+        self._streams: WeakSet[Exchange] = WeakSet()  # until their ``stop`` is sent
         self._overlapping: WeakSet[Exchange] = WeakSet()
+        self._last_event_at = -math.inf  # when our last event or query was sent or accepted
         self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
         self._caller_gave_up = False
         self._has_warned = False
         self._shutdown_trigger = ShutdownTrigger(self._before_shutdown)
 
-    def add(self, stream: Exchange) -> None:
-        """Assume that a stream overlaps with a script, until `check` has asked its next agent."""
+    @property
+    def _clock(self) -> IReactorTime:
+        return self._factory._get_clock()
+
+    # What the session reports
+
+    def stream_requested(self) -> None:
+        """Prepare for the shutdown now, so that our trigger precedes the program's later ones."""
+        self._shutdown_trigger.add_to(self._clock)
+
+    def add(self, stream: Exchange) -> Exchange:
+        """Guard a stream that is being sent, and return the ``stats`` that has to precede it."""
         self._streams.add(stream)
-        self._overlapping.add(stream)
-        self._shutdown_trigger.add_to(self._session.clock)
+        if self._cautious:
+            self._overlapping.add(stream)
+        assert stream.seq is not None
+        stats = RawCall(commands.STATS, {})
+        stats.seq = _STATS_SEQ_OFFSET + stream.seq
+        stats.result.addCallbacks(self._find_overlaps, _ignore_lost_agent)
+        return stats
 
-    def check(self) -> None:
-        """Ask the agent which of the streams overlap with its scripts."""
-        Deferred.fromCoroutine(self._find_overlaps()).addErrback(_ignore_lost_agent)
+    def record_if_event(self, exchange: Exchange) -> None:
+        """Keep the streams open for a moment, if this is a user event or a query."""
+        is_event = exchange.command is commands.EVENT or exchange.command is commands.QUERY
+        if is_event and self._cautious:
+            self._last_event_at = self._clock.seconds()
 
-    async def _find_overlaps(self) -> list[EventFilter]:
-        """Keep only the streams that really overlap, warn once, and return the scripts' filters."""
-        connection = self._session.open_connection
-        assert connection is not None
-        stats = (await connection.call("stats")).body or {}
+    def connection_ended(self) -> None:
+        """Leave nothing in the reactor, because the session does not connect again by itself."""
+        self._shutdown_trigger.remove()
+        self._waiting.cancel()
 
+    # Which streams are in danger
+
+    def _find_overlaps(self, stats: Reply) -> list[EventFilter]:
+        """Record which streams overlap, warn once, and return the filters of the scripts."""
         # Use only the keys (TYPE:NAME), because the values are command lines that may have secrets.
-        scripts = {}
-        for key in sorted(stats.get("event_handlers") or ()):
-            event_type, _, name = key.partition(":")
-            scripts[key.removesuffix(":")] = EventFilter(event_type, name or None)
+        keys = sorted((stats.body or {}).get("event_handlers") or ())
+        scripts = {key.removesuffix(":"): _read_filter(key) for key in keys}
 
-        for stream in self._overlapping_streams():
+        for stream in _open_streams(self._streams):
             wanted = _filters([stream])
             overlaps = [key for key, script in scripts.items() if any(map(script.overlaps, wanted))]
             if not overlaps:
-                self._overlapping.remove(stream)
-            elif not self._has_warned:
+                self._overlapping.discard(stream)
+                continue
+            self._overlapping.add(stream)
+            if not self._has_warned:
                 self._has_warned = True
-                _log.warn(OVERLAP_WARNING, host=connection.host, events=", ".join(overlaps))
+                assert stream.connection is not None
+                _log.warn(OVERLAP_WARNING, host=stream.connection.host, events=", ".join(overlaps))
         return list(scripts.values())
 
     def _overlapping_streams(self) -> list[Exchange]:
@@ -138,7 +177,7 @@ class ScriptGuard:
 
     def _own_event_delay(self) -> float:
         """Return the seconds until the agent has delivered our last event or query."""
-        return self._session.last_event_at + _OWN_EVENT_DELAY - self._session.clock.seconds()
+        return self._last_event_at + _OWN_EVENT_DELAY - self._clock.seconds()
 
     # Stopping
 
@@ -148,20 +187,32 @@ class ScriptGuard:
             return self._stop_when_safe([stream])
         return self._send_stop(stream)
 
-    def close(self) -> Deferred[None]:
-        """End unsafe streams for their readers now, and at the agent as soon as possible."""
-        streams = [stream for stream in self._unsafe_streams() if not stream.done]
-        stopped = self._stop_when_safe(streams)
-        self._session.fail(streams, Closed("this program closed the connection"))
+    def postpone_stop(self, seq: int | None) -> bool:
+        """Return True if the guard stops this stream later, and False if the caller may do it."""
+        stream = next((each for each in self._streams if each.seq == seq), None)
+        if stream is None:
+            return False
+        if stream in self._unsafe_streams():
+            self._stop_when_safe([stream])
+            return True
+        self._forget(stream)
+        return False
+
+    def stop_unsafe_streams(self) -> Deferred[None]:
+        """Stop the unsafe streams as soon as possible. After that, the socket may close."""
+        stopped = self._stop_when_safe(self._unsafe_streams())
         if self._caller_gave_up:
             # The user has already interrupted a wait, as with Ctrl-C. If we waited again, every
             # enclosing ``with`` block would need a Ctrl-C of its own.
             self._waiting.cancel()
-        return stopped.addCallback(self._closed)
+        return stopped
 
-    def _closed(self, _: None) -> None:
-        if not self._overlapping_streams():  # the `Serf` may have been started again
-            self._shutdown_trigger.remove()
+    def close(self) -> Deferred[None]:
+        """Like `stop_unsafe_streams`, but end these streams for their readers now."""
+        streams = self._unsafe_streams()
+        stopped = self.stop_unsafe_streams()
+        self._fail(streams, Closed("this program closed the connection"))
+        return stopped
 
     def caller_cancelled(self, failure: Failure) -> Failure:
         """Record that a caller has cancelled its wait, so that the next `close` does not wait."""
@@ -173,29 +224,33 @@ class ScriptGuard:
         if streams:
             # We stop these streams at the agent early, but fail them for their readers only when
             # the connection closes. That is when the readers of all other streams see the shutdown.
-            assert self._session.open_connection is not None
-            closed = self._session.open_connection.when_closed()
-            closed.addCallback(partial(self._session.fail, streams))
+            assert self._factory.open_connection is not None
+            closed = self._factory.open_connection.when_closed()
+            closed.addCallback(partial(self._fail, streams))
         return self._stop_when_safe(streams)
 
     def _stop_when_safe(self, streams: list[Exchange]) -> Deferred[None]:
         def send_stops(_: None) -> None:
             for stream in streams:
-                # Do not wait for the answer, because a frozen agent would delay us by a second.
-                self._send_stop(stream)
+                if stream in self._streams:  # an earlier caller may have stopped it
+                    # Do not wait for the answer, because a frozen agent would delay us by a second.
+                    self._send_stop(stream)
 
         self._shared_wait().addCallback(send_stops)
         return self.when_safe().addErrback(self.caller_cancelled)
 
-    def _send_stop(self, stream: Exchange) -> Deferred[None]:
+    def _forget(self, stream: Exchange) -> None:
         self._streams.discard(stream)
         self._overlapping.discard(stream)
+
+    def _send_stop(self, stream: Exchange) -> Deferred[None]:
+        self._forget(stream)
         if stream.connection is None or not stream.connection.is_open:
             return succeed(None)
 
         assert stream.seq is not None
         stopped = stream.connection.stop(stream.seq)
-        stopped.addTimeout(CLOSE_TIMEOUT, self._session.clock)
+        stopped.addTimeout(CLOSE_TIMEOUT, self._clock)
         return stopped.addCallbacks(lambda _: None, _ignore_lost_agent)
 
     # Waiting
@@ -209,7 +264,7 @@ class ScriptGuard:
         if self._waiting.called and self._unsafe_streams():
             self._caller_gave_up = False
             self._waiting = Deferred.fromCoroutine(self._wait_until_safe())
-            self._waiting.addTimeout(_MAX_WAIT, self._session.clock).addErrback(_log_failed_wait)
+            self._waiting.addTimeout(_MAX_WAIT, self._clock).addErrback(_log_failed_wait)
         return self._waiting
 
     async def _wait_until_safe(self) -> None:
@@ -219,21 +274,22 @@ class ScriptGuard:
             await self._wait_for_own_events()  # the program may have sent more events by now
 
     async def _wait_for_own_events(self) -> None:
-        clock = self._session.clock
+        clock = self._clock
         deadline = clock.seconds() + _MAX_OWN_EVENT_WAIT
         while (delay := self._own_event_delay()) > 0 and clock.seconds() < deadline:
             await deferLater(clock, delay)
 
     async def _wait_for_scripts(self) -> None:
-        clock = self._session.clock
-        finding = Deferred.fromCoroutine(self._find_overlaps())
+        clock = self._clock
+        assert self._factory.open_connection is not None
+        finding = self._factory.open_connection.call("stats").addCallback(self._find_overlaps)
         scripts = await wait_for_host(finding, clock, CLOSE_TIMEOUT)
         if not self._overlapping_streams():
             return
 
         # A connection can have only one monitor, and the program may want to monitor the shared
         # connection. So read the log on a dedicated connection.
-        connection = await self._session.dedicated_connections.open()
+        connection = await self._dedicated_connections.open()
         try:
             log = _ScriptLog(scripts, clock)
             await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
@@ -241,7 +297,7 @@ class ScriptGuard:
                 earlier_progress = log.progress
                 await deferLater(clock, _POLL_INTERVAL)
                 # A frozen agent has a silent log, too. So ping it, with a stop for an unused Seq.
-                await connection.call("stop", {"Stop": self._session.next_seq()})
+                await connection.call("stop", {"Stop": self._factory._next_seq()})
                 if log.progress == 0 or log.progress != earlier_progress:
                     continue  # old lines are still arriving, or another script may be starting
                 if not log.may_run_script(_filters(self._overlapping_streams())):
@@ -331,7 +387,14 @@ def _open_streams(streams: Iterable[Exchange]) -> list[Exchange]:
 
 
 def _filters(streams: Iterable[Exchange]) -> list[EventFilter]:
-    return [each for stream in streams for each in parse_filter(stream.values["Type"])]
+    types = [stream.values["Type"] or "*" for stream in streams]
+    return [_read_filter(element) for text in types for element in text.split(",")]
+
+
+def _read_filter(element: str) -> EventFilter:
+    """Read ``TYPE:NAME`` without any check, because a `Client` leaves that to the agent."""
+    event_type, _, name = element.partition(":")
+    return EventFilter(event_type, name or None)
 
 
 def _log_failed_wait(failure: Failure) -> None:
