@@ -422,8 +422,9 @@ class QueryResult:
 
     :ivar acks: the nodes that confirmed the query, in the order of their acks.
     :ivar responses: the answers by node, in the order in which they arrived.
-    :ivar complete: whether the query ended normally: at its timeout, or after as many answers as
-        you expected. With ``expect="all"``, whether no node is missing.
+    :ivar complete: whether the expected answers have arrived. With ``expect=N``, that means N
+        *responses*. With ``expect="all"``, at least one node has answered or reported a failure,
+        and none is missing. Without ``expect``, it only means that the query ran until its timeout.
     :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer;
         otherwise empty.
     :ivar errors: the reasons of the nodes that :ref:`reported a failure <report-status>`, by node.

@@ -140,18 +140,22 @@ class PendingQuery(Exchange):
         """
         Return the acks and answers so far.
 
-        :param complete: whether the query ended normally. If nodes are missing, the result is still
-            not complete.
+        :param complete: whether the query ended normally. Without the expected answers, the result
+            is still not complete.
         """
-        acks = list(self.acks)
         responses = dict(self.responses)
         errors = dict(self.errors)
-        if self._unanswered is None:
-            return QueryResult(acks, responses, complete, errors=errors)
-
-        not_alive = self._not_alive - responses.keys() - errors.keys()
-        missing = sorted(self._unanswered | not_alive)
-        return QueryResult(acks, responses, complete and not missing, missing, errors)
+        missing = []
+        if self._expect is not None:
+            complete = complete and len(responses) >= self._expect
+        elif self._member_lookup is not None:
+            answered = responses.keys() | errors.keys()
+            if self._unanswered is None:  # only the acks show which nodes the query has selected
+                missing = sorted(self.acks.keys() - answered)
+            else:
+                missing = sorted((self._unanswered | self._not_alive) - answered)
+            complete = complete and bool(answered) and not missing
+        return QueryResult(list(self.acks), responses, complete, missing, errors)
 
     def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
         if error:
@@ -249,6 +253,8 @@ class PendingQuery(Exchange):
         nodes = frozenset(self.values["FilterNodes"])
         if nodes:
             selected &= nodes
+        elif not selected:
+            return  # the agent may not know a new tag yet, so wait for answers until the timeout
         self._unanswered = selected - self.responses.keys() - self.errors.keys()
         self._not_alive = nodes - alive
 
