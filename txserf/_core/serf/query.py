@@ -22,7 +22,7 @@ from txserf._core.serf.feed import Feed
 from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
-from txserf.errors import ConnectionLost, ProtocolError, SerfError
+from txserf.errors import ConnectionLost, ProtocolError, RequestTimeout
 
 _log = Logger(namespace="txserf.serf")
 
@@ -222,14 +222,14 @@ class PendingQuery(Exchange):
         self._on_record(answer)
         self._complete_if_enough()
 
-    def lost(self, reason: SerfError) -> None:
-        if isinstance(reason, ConnectionLost):
+    def lost(self, reason: BaseException) -> None:
+        if isinstance(reason, ConnectionLost | RequestTimeout):
             reason.result = self.result(complete=False)
         self._on_done(reason)
 
     def expired(self) -> None:
         message = f"query {self.values['Name']!r}: no answer from the agent in time"
-        self._on_done(self._session.timeout_error(message))
+        self.lost(self._session.timeout_error(message))
 
     # Ending
 
@@ -263,7 +263,7 @@ class PendingQuery(Exchange):
             assert isinstance(failure.value, FirstError)
             error = failure.value.subFailure.value
             assert error is not None
-            self._on_done(error)
+            self.lost(error)
 
 
 class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
@@ -273,10 +273,10 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
     To receive every `Ack` and `Answer` as it arrives, use ``async for`` or `on_item`.
     ``cancel()`` stops waiting for answers, but the nodes still receive the query.
 
-    It fails with `QueryError` if the agent refuses the query, and with `ConnectionLost` if the
-    connection is lost; the ``result`` of that error contains the answers so far. Other errors are
-    `Closed`, `Overloaded` and `RequestTimeout`. With ``expect="all"``, it also fails with
-    `RpcError` if the agent cannot list the members.
+    It fails with `ConnectionLost` if the connection is lost, and with `RequestTimeout` if the agent
+    is unreachable or frozen. The ``result`` of both errors contains the answers so far. Other
+    errors are `Closed`, `Overloaded`, and `QueryError` if the agent refuses the query. With
+    ``expect="all"``, it also fails with `RpcError` if the agent cannot list the members.
 
     :ivar name: the name of the query.
     """
