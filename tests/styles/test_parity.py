@@ -39,7 +39,7 @@ DIFFERENCES = {
         "aio.Query.close",
     ],
     "serf/ cannot import Router for the annotation.": ["*.Serf.handling(router)"],
-    "Twisted inherits it from Deferred.": ["aio.Query.cancel"],
+    "Twisted has these from Deferred.": ["aio.Query.cancel", "aio.Query.errback"],
     "A thread has no other way to limit a for loop.": [
         "blocking.*.timeout",
         "blocking.Serf.stream(timeout)",

@@ -9,7 +9,13 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
+from twisted.internet.defer import (
+    AlreadyCalledError,
+    CancelledError,
+    Deferred,
+    FirstError,
+    gatherResults,
+)
 from twisted.python.failure import Failure
 from typing_extensions import Self
 
@@ -337,6 +343,14 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
 
     # Ending
 
+    def errback(self, fail: Failure | BaseException | None = None) -> None:
+        # When a test that returns the query times out, trial calls this and then awaits the query.
+        if self.called:
+            raise AlreadyCalledError  # trial then gives up the callback that is stuck
+        error = (fail if isinstance(fail, Failure) else Failure(fail)).value
+        assert error is not None
+        self._finish(error)
+
     def _finish(self, outcome: QueryResult | BaseException, discard: bool = False) -> None:
         if self.called:  # a slow callback may raise `StopReceiveData` after the end
             return
@@ -351,7 +365,7 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
 
     def _fail(self, error: BaseException) -> None:
         self._error = error
-        self.errback(error)
+        super().errback(error)
         if isinstance(error, CancelledError):
             self._mark_error_handled()
         elif self._iterated or self._chain.functions:

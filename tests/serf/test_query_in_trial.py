@@ -1,0 +1,60 @@
+"""A trial test that returns a query can time out. Each test here runs trial in a new process."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.agents import HANG_TIMEOUT
+
+pytestmark = pytest.mark.subprocess
+
+MODULE = """
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from twisted.trial.unittest import TestCase
+
+from txserf import Serf
+from txserf.embedded import EmbeddedCluster
+
+
+class QueryTests(TestCase):
+    timeout = 0.1
+
+    def test_1_times_out(self):
+        clock = Clock()
+        serf = Serf(EmbeddedCluster(clock, nodes=1).endpoints(), reactor=clock)
+        query = serf.query("load", timeout={query_timeout})
+        clock.pump([0.1] * 20)
+        return query.addCallback(lambda result: Deferred())
+
+    def test_2_passes(self):
+        pass
+"""
+
+
+def assert_one_timeout(folder: Path, query_timeout: float) -> None:
+    """Run a test that returns a query after two seconds, with a callback that never finishes."""
+    (folder / "test_it.py").write_text(MODULE.format(query_timeout=query_timeout))
+    trial = subprocess.run(
+        [sys.executable, "-m", "twisted.trial", "test_it"],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(folder)},
+        capture_output=True,
+        text=True,
+        timeout=HANG_TIMEOUT,
+    )
+    assert "TimeoutError" in trial.stdout
+    assert "FAILED (errors=1, successes=1)" in trial.stdout
+
+
+def test_a_query_that_is_still_running_gives_one_error(tmp_path: Path) -> None:
+    assert_one_timeout(tmp_path, query_timeout=60)
+
+
+def test_a_callback_that_is_stuck_after_the_query_gives_one_error(tmp_path: Path) -> None:
+    assert_one_timeout(tmp_path, query_timeout=1)
