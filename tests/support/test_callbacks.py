@@ -182,6 +182,14 @@ class CallableTests(SynchronousTestCase):
             with case(other):
                 self.assertIsNone(as_deferred(other))
 
+    def test_the_error_of_a_coroutine_is_not_chained_to_an_unrelated_one(self) -> None:
+        async def coroutine() -> None:
+            raise ValueError("its own")
+
+        deferred = as_deferred(coroutine())
+        assert deferred is not None
+        self.assertIsNone(self.failureResultOf(deferred, ValueError).value.__context__)
+
     def test_an_asyncio_future_becomes_a_deferred(self) -> None:
         """Libraries return futures if the reactor runs on asyncio."""
         loop = asyncio.new_event_loop()

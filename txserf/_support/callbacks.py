@@ -20,6 +20,7 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from txserf._support.reactors import running_loop
 from txserf.errors import InvalidRequest
 
 T = TypeVar("T")
@@ -49,9 +50,8 @@ def as_deferred(result: object) -> Deferred[Any] | None:
         return Deferred.fromFuture(result)
     if not isawaitable(result):
         return None
-    try:
-        loop = asyncio.get_running_loop()
-    except RuntimeError:
+    loop = running_loop()
+    if loop is None:
         return Deferred.fromCoroutine(_as_coroutine(result))
     return Deferred.fromFuture(loop.create_task(_catch_system_exit(result)))
 

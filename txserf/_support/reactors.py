@@ -45,7 +45,7 @@ def reactor_or_global(reactor: object = None) -> IReactor:
     """
     if reactor is not None:
         return cast(IReactor, reactor)
-    loop = _running_loop()
+    loop = running_loop()
     if loop is not None:
         # Any other reactor may run inside a loop, as with react() in Jupyter.
         installed: object = sys.modules.get("twisted.internet.reactor")
@@ -76,7 +76,7 @@ def reactor_for_loop(loop: asyncio.AbstractEventLoop) -> IReactor:
 
 def is_asyncio_program() -> bool:
     """Return whether an event loop is running, and txserf has created the reactor for it."""
-    loop = _running_loop()
+    loop = running_loop()
     if loop is None or loop not in _loop_reactors:
         return False
     from txserf._support.asyncio_reactor import LoopReactor
@@ -84,7 +84,8 @@ def is_asyncio_program() -> bool:
     return isinstance(_loop_reactors[loop], LoopReactor)
 
 
-def _running_loop() -> asyncio.AbstractEventLoop | None:
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that runs in this thread, or None."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:
@@ -95,7 +96,7 @@ def runs_in_another_thread(reactor: object) -> bool:
     """Return whether *reactor* is running, but not in the caller's thread."""
     loop = getattr(reactor, "_asyncioEventloop", None)
     if isinstance(loop, asyncio.AbstractEventLoop):
-        return loop.is_running() and loop is not _running_loop()
+        return loop.is_running() and loop is not running_loop()
     return isinstance(reactor, ReactorBase) and reactor.running and not isInIOThread()
 
 
