@@ -194,6 +194,29 @@ class UsageErrorTests(CommandLineCase):
         self.assertIn("--agent", errors)
         self.assertNotIn("s3cret", errors)
 
+    def test_a_second_agent_option_is_refused_without_its_key(self) -> None:
+        self.capture_service_options()
+        self.patch(runner, "run_in_reactor", lambda command, options: 0)
+        for line in (
+            "members --agent h --agent serf://i?AuthKey=s3cret",
+            "members -ah --agent=i",
+            "-a h -a i members",
+            "-a h -a i members -a j",
+            "-a h run -a i --agent j",
+        ):
+            with case(line):
+                self.assertEqual(
+                    self.usage_error(*line.split()),
+                    "--agent: give it only once; separate the agents by commas, as in HOST1,HOST2",
+                )
+
+    def test_a_second_app_option_is_refused(self) -> None:
+        self.capture_service_options()
+        self.assertEqual(
+            self.usage_error("run", "--app", "one:router", "--app=two:router"),
+            "--app: give it only once; combine the routers with router.include(other)",
+        )
+
     def test_a_missing_key_file_is_reported(self) -> None:
         self.assertIn(
             "--auth-key-file", self.usage_error("members", "--auth-key-file", "/nowhere/key")

@@ -53,6 +53,16 @@ class UsageTests(OptionsCase):
         self.assertEqual(options.context.config.agent, "serf.paris")
         self.assertEqual(options.context.config.concurrency, 2)
 
+    def test_the_agent_option_overrides_the_default_of_a_subclass(self) -> None:
+        class SiteOptions(Options):
+            def __init__(self) -> None:
+                super().__init__()
+                self["agent"] = "serf.berlin"
+
+        options = SiteOptions()
+        options.parseOptions(["--agent", "serf.paris"])
+        self.assertEqual(options["agent"], "serf.paris")
+
     def test_as_a_command_of_another_program_a_mistake_raises(self) -> None:
         class Program(usage.Options):
             subCommands = [["serf", None, Options, "Follow the cluster."]]
@@ -99,6 +109,15 @@ class OptionsTests(OptionsCase):
         self.assertEqual(
             rpc_auth_flags("--config", self.write_file("script-rpc-auth = true")), [True]
         )
+
+    def test_a_second_agent_or_app_is_refused(self) -> None:
+        for line, expected in (
+            ("--agent h --agent=i", "--agent: give it only once; separate the agents by commas"),
+            ("-a h -ai", "--agent: give it only once; separate the agents by commas"),
+            ("--app one:router --app two:router", "--app: give it only once; combine the routers"),
+        ):
+            with case(line):
+                self.assertIn(expected, self.error_message(*line.split()))
 
     def test_under_twistd_a_mistake_exits_with_one_line(self) -> None:
         cases = {

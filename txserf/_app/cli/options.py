@@ -65,6 +65,15 @@ def select_argument(function: Callable[..., Any]) -> Callable[..., Any]:
     return add_argument(function)
 
 
+def only_value(ctx: Context, option: Parameter, values: Sequence[str]) -> str | None:
+    """Refuse a repeated option. It needs ``multiple=True``, or click keeps only the last value."""
+    if len(values) > 1:
+        from txserf._app.config.settings import ONLY_ONCE
+
+        raise click.BadParameter(ONLY_ONCE[str(option.name)])
+    return values[0] if values else None
+
+
 def cluster_option(option_class: type[Option] = Option) -> Option:
     """Return the option ``--cluster``."""
     return option_class(
@@ -91,6 +100,8 @@ def common_options(formats: Sequence[str]) -> list[Parameter]:
         _CommonOption(
             ["-a", "--agent"],
             metavar="HOSTS",
+            multiple=True,
+            callback=only_value,
             help="Connect to the first of these agents that answers: HOST:PORT, "
             "serf://HOST:PORT?AuthKey=KEY or tls:HOST:PORT:trustRoots=FOLDER (an absolute path), "
             "separated by commas. The default is $SERF_RPC_ADDR or 127.0.0.1:7373.",

@@ -130,6 +130,12 @@ class Setting:
             raise ConfigError(f"--{self.name} must be {self.kind.rule}, not {value!r}") from None
 
 
+#: The errors for options that people repeat in order to add a value, which would replace the first.
+ONLY_ONCE = {
+    "agent": "give it only once; separate the agents by commas, as in HOST1,HOST2",
+    "app": "give it only once; combine the routers with router.include(other)",
+}
+
 SETTINGS = (
     Setting(
         "agent",

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from twisted.python import usage
 
-from txserf._app.config.settings import SETTINGS, ConfigError
+from txserf._app.config.settings import ONLY_ONCE, SETTINGS, ConfigError
 from txserf._app.service.context import ServiceContext, is_twistd_or_twist
 from txserf._support.tracebacks import hides_arguments
 from txserf._version import __version__
@@ -47,6 +47,7 @@ class Options(usage.Options):
         super().__init__()
         for name in _REPEATABLE:
             self[name] = []
+        self._given: set[str] = set()  # the items do not show this if a subclass has a default
         # This turns off getopt's abbreviations, by making them ambiguous. Otherwise --auth-key=KEY
         # would mean --auth-key-file, and the error about the missing file would show the key.
         self.longOpt *= 2
@@ -54,7 +55,19 @@ class Options(usage.Options):
     def __repr__(self) -> str:
         return object.__repr__(self)  # that of a dict would show the RPC keys in --agent
 
-    # These three have no docstring, because it would replace their help.
+    def _set_once(self, name: str, value: str) -> None:
+        if name in self._given:
+            raise usage.UsageError(f"--{name}: {ONLY_ONCE[name]}")
+        self._given.add(name)
+        self[name] = value
+
+    # These five have no docstring, because it would replace their help.
+    def opt_agent(self, hosts: str) -> None:
+        self._set_once("agent", hosts)
+
+    def opt_app(self, router: str) -> None:
+        self._set_once("app", router)
+
     def opt_handler(self, script: str) -> None:
         self["handler"].append(script)
 

@@ -9,7 +9,7 @@ import click
 from click import Context, Parameter
 
 from txserf._app.cli.commands.decorator import format_examples
-from txserf._app.cli.options import cluster_option
+from txserf._app.cli.options import cluster_option, only_value
 
 if TYPE_CHECKING:
     from txserf._app.config.settings import Setting
@@ -38,6 +38,8 @@ class _ServiceCommand(click.Command):
 
 
 def _make_option(setting: Setting) -> click.Option:
+    from txserf._app.config.settings import ONLY_ONCE
+
     names = [f"--{setting.name}"]
     if setting.short:
         names.append(f"-{setting.short}")
@@ -46,7 +48,8 @@ def _make_option(setting: Setting) -> click.Option:
     return click.Option(
         names,
         type=click.Path(readable=False),  # for the completion, because many options name a file
-        multiple=setting.kind.multiple,
+        multiple=setting.kind.multiple or setting.name in ONLY_ONCE,
+        callback=only_value if setting.name in ONLY_ONCE else None,
         metavar=setting.kind.metavar,
         help=setting.help_with_default,
     )
