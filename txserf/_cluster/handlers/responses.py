@@ -65,8 +65,7 @@ class Response:
                     if is_relay_error(error):
                         return
                     raise ResponseFailed(f"not answered: {reason_text(error)}") from None
-            available = int(too_long[1]) - len(self.fixed)
-            size = max(min(size, available) - _HEADROOM, 0)
+            size = max(min(size, int(too_long[1])) - _HEADROOM, 0)
 
 
 #: The status of a script that has succeeded without output.
