@@ -24,6 +24,7 @@ from tests.agents import HANG_TIMEOUT, holds_in_time
 from txserf import blocking, constant
 from txserf._core.serf import watcher
 from txserf.blocking import ClusterView, EmbeddedCluster, Serf
+from txserf.blocking._thread import Inbox
 from txserf.handlers import Observer
 
 pytestmark = pytest.mark.usefixtures("long_timeouts")
@@ -57,6 +58,20 @@ def test_threads_get_the_answers_to_their_own_queries(
     with ThreadPoolExecutor(16) as pool:
         assert list(pool.map(ask, range(64))) == list(range(64))
     assert blocking_cluster.agents["n1"].connections == 1
+
+
+def test_a_change_that_ctrl_c_has_interrupted_is_not_sent_later(
+    blocking_serf: Serf, blocking_cluster: EmbeddedCluster
+) -> None:
+    blocking_serf.when_connected()
+    blocking_cluster.agents["n1"].pause()
+    with mock.patch.object(Inbox, "wait", side_effect=KeyboardInterrupt):
+        with pytest.raises(KeyboardInterrupt):
+            blocking_serf.set_tags({"interrupted": "1"})
+
+    blocking_cluster.agents["n1"].resume()
+    blocking_serf.set_tags({"later": "1"})
+    assert blocking_serf.me().tags == {"later": "1"}
 
 
 def test_iteration_continues_after_a_timeout(blocking_serf: Serf) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from tests.handlers.router_case import RouterCase
 from txserf import QueryEvent
 from txserf._cluster.handlers.handler import ScriptHandler
+from txserf._support.processes import ScriptFailed
 
 
 def refuse(query: QueryEvent) -> None:
@@ -49,6 +50,13 @@ class ReportStatusTests(RouterCase):
         self.router.add_script("query:deploy=true")
         self.bind(report_status=True)
         self.assertRegex(self.query("deploy").errors["n1"], r"^\[\.\.\.\] x+$")
+
+    def test_the_cutting_ends_if_the_reason_alone_is_too_long(self) -> None:
+        error = ScriptFailed("x" * 5000, output=b"disk full")
+        self.patch(ScriptHandler, "handle", lambda *_: fail(error))
+        self.router.add_script("query:deploy=true")
+        self.bind(report_status=True)
+        self.assertEqual(self.query("deploy").errors, {"n1": "the answer is too long"})
 
     def test_a_script_that_still_runs_has_a_line_in_the_log(self) -> None:
         self.patch(ScriptHandler, "handle", lambda *_: Deferred())

@@ -28,6 +28,11 @@ class MatchingTests(SynchronousTestCase):
         for name in ("Web-1", "ac", "z", "xy"):
             self.assertEqual(self.matched(router, UserEvent(name)), [], name)
 
+    def test_a_wildcard_matches_only_its_own_type_of_event(self) -> None:
+        router = Router()
+        router.query("web-*")(one)
+        self.assertEqual(self.matched(router, UserEvent("web-1")), [])
+
     def test_handlers_run_in_registration_order(self) -> None:
         router = Router()
         included = Router()

@@ -201,6 +201,22 @@ class FailoverTests(ViewCase):
         (gap,) = [item for item in items if isinstance(item, Gap)]
         self.assertTrue(cut_at - 15 <= gap.lost_at <= cut_at + 0.5, gap)
 
+    def test_the_gap_begins_shortly_before_the_last_score_of_zero(self) -> None:
+        self.nodes.failure_detection = 30.0
+        stats = {"agent": {"name": "n1"}, "serf": {"health_score": "0"}}
+        self.patch(self.serf, "stats", lambda: succeed(stats))
+        items: list[Any] = []
+        DurableStream(self.serf, items.append, pins_agent=False).follow("user")
+        self.ready_view()
+        self.run_for(100.0)
+        cut_at = self.clock.seconds()
+
+        self.nodes.partition(["n1"])
+        stats["serf"] = {"health_score": "7"}
+        self.run_for(120.0)
+        (gap,) = [item for item in items if isinstance(item, Gap)]
+        self.assertTrue(cut_at - 15 <= gap.lost_at <= cut_at, gap)
+
     def test_leaving_an_isolated_agent_logs_nothing_about_the_pings(self) -> None:
         log = Log(self)
         self.ready_view()

@@ -335,6 +335,13 @@ class OverloadTests(SerfCase):
         self.clock.advance(1.0)
         self.fill_to_limit()
 
+    def test_calls_that_wait_for_a_dedicated_connection_count_only_until_they_end(self) -> None:
+        for _ in range(3):
+            self.serf.set_tags({"a": "1"}).addErrback(lambda _: None).cancel()
+        members = self.serf.members()
+        self.agent.reply(self.expect_request("members").seq, MEMBERS)
+        self.successResultOf(members)
+
     def test_calls_on_dedicated_connections_count_too(self) -> None:
         for _ in range(3):
             self.serf.join(["a"]).addErrback(lambda _: None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -139,6 +139,20 @@ class SilentAgentTests(DefaultsCase):
         for left in results:
             self.failureResultOf(left, ConnectionLost)
         self.assertTrue(self.n2.running)
+
+    def test_a_change_is_sent_if_the_one_before_it_is_cancelled_during_a_failover(self) -> None:
+        self.n1.pause()
+        serf = self.new_serf()
+        earlier = serf.set_tags({"state": "leaving"})
+
+        def replace_change(_: object) -> object:
+            later = serf.set_tags({"state": "staying"})
+            earlier.cancel()
+            return later
+
+        # ``leave`` fails when the next agent is connected, before the waiting calls are sent.
+        self.result_within(9.5, serf.leave().addErrback(replace_change))
+        self.failureResultOf(earlier, CancelledError)
 
     def test_an_idle_stream_continues_and_reports_the_gap(self) -> None:
         received: list[object] = []
