@@ -366,12 +366,19 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
         assert client.terminate() == 0
 
 
-@pytest.mark.parametrize("page", ["README.rst", "docs/protocol.rst"])
+@pytest.mark.parametrize(
+    ("page", "containing"),
+    [
+        ("README.rst", "SerfProtocol"),
+        ("docs/protocol.rst", "EventPrinter"),
+        ("docs/protocol.rst", "LoadReporter"),
+    ],
+)
 def test_a_documented_protocol_exits_without_the_rpc_key(
-    page: str, tmp_path: Path, auth_agent: Agent
+    page: str, containing: str, tmp_path: Path, auth_agent: Agent
 ) -> None:
     programs = [block.code for block in blocks() if block.location.startswith(f"{page}:")]
-    (code,) = [program for program in programs if "SerfProtocol" in program]
+    (code,) = [program for program in programs if containing in program]
     code = PRELUDE + code.replace("127.0.0.1:7373,127.0.0.1:7374", auth_agent.rpc)
     with run_program(sys.executable, "-c", code, folder=tmp_path, agents=[]) as printer:
         assert printer.process.wait(HANG_TIMEOUT) == 1

@@ -297,7 +297,7 @@ class SerfProtocol(Protocol):
             If it returns a Deferred or is a coroutine function, the next record waits. Beyond
             `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a
             warning. `StopReceiveData` stops the stream, or ends the records of a query. Other
-            exceptions are logged.
+            exceptions are logged. If the connection is lost, a query gets no ``done``.
         :returns: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses the
             command, or with `RequestTimeout`, `AuthenticationError`, `ProtocolError`,
             `Disconnected`, `ConnectionLost` or `Overloaded`. If you cancel it before the reply, the
