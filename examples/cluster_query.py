@@ -35,7 +35,7 @@ async def main(reactor: IReactorCore, options: argparse.Namespace) -> None:
             if node in result.acks:
                 print(f"{node}: no answer")
             else:
-                print(f"{node}: no answer, the query never reached it")
+                print(f"{node}: no answer, and no ack")
         if silent:
             raise SystemExit(1)
 

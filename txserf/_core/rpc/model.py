@@ -420,6 +420,9 @@ class QueryResult:
     """
     The acks and answers to a query.
 
+    A node without an answer may have run the query, and may still run it. See
+    :ref:`missing-answers`.
+
     :ivar acks: the nodes that confirmed the query, in the order of their acks.
     :ivar responses: the answers by node, in the order in which they arrived.
     :ivar complete: whether the expected answers have arrived. With ``expect=N``, that means N
