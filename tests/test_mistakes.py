@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -20,6 +21,7 @@ from twisted.internet.task import Clock
 from tests.fakes import Log
 from tests.mistakes import MESSAGES
 from tests.service.options_case import OptionsCase
+from tests.test_docs import blocks
 from txserf import aio
 from txserf._cluster.handlers.router import Router
 from txserf._core.client.client import Client
@@ -116,6 +118,18 @@ class BurstTests(MistakeCase):
             serf.event("changed")
             serf.ping()
             self.clock.advance(0.02)
+        self.assert_warnings(0)
+
+    def test_the_documented_way_to_send_many_events_is_not_a_burst(self) -> None:
+        (recipe,) = [block.code for block in blocks() if '"invalidate"' in block.code]
+        self.assertIn("range(100)", recipe)
+        body = textwrap.indent(recipe.replace("range(100)", "range(600)"), "    ")
+        names: dict[str, Any] = {}
+        exec(f"async def send(reactor, serf):\n{body}", names)
+
+        sent = Deferred.fromCoroutine(names["send"](self.clock, self.make_serf()))
+        self.clock.pump([0.005] * 4000)
+        self.successResultOf(sent)
         self.assert_warnings(0)
 
 
