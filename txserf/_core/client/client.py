@@ -109,7 +109,7 @@ class BaseClient:
         Queue ``event``: send a user event to all nodes.
 
         Gossip can reorder events, and lose many of a burst. See :ref:`order-and-bursts`.
-        With *Coalesce*, agents may deliver only the last of several events with this name.
+        With *Coalesce*, agents may deliver only one of several events with this name.
         A *Payload* beyond `constant.PAYLOAD_SIZE_LIMIT` raises `InvalidRequest`.
         """
 

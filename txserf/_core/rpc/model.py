@@ -196,7 +196,7 @@ class UserEvent(Struct, frozen=True, gc=False, tag_field="Event", tag="user"):
     :ivar name: the name of the event.
     :ivar payload: the payload, as bytes.
     :ivar ltime: the Lamport time. User events have their own counter.
-    :ivar coalesce: whether agents may deliver only the last of several events with this name.
+    :ivar coalesce: whether agents may deliver only one of several events with this name.
     :ivar type: always ``user``.
     """
 

@@ -477,8 +477,8 @@ class Serf(Service):
         :param name: the name of the event.
         :param payload: the payload; str is sent as UTF-8. Name and payload together can have 512
             bytes by default.
-        :param coalesce: whether agents may deliver only the last of several events with this name
-            that are sent within a second.
+        :param coalesce: whether agents may deliver only one of several events with this name that
+            are sent within a second: the last, if one agent has sent them all.
         :returns: a Deferred of None, which fires when the agent has accepted the event. It fails
             with `RpcError` if the event is too large.
 

@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 @click.argument("name")
 @click.argument("payload", required=False)
 @click.option(
-    "--coalesce", is_flag=True, help="Deliver only the last of several events with this name."
+    "--coalesce",
+    is_flag=True,
+    help="Deliver only one of several events with this name: the last, if one agent sends them.",
 )
 async def event(context: CommandContext, name: str, payload: str | None, coalesce: bool) -> None:
     """
