@@ -130,7 +130,7 @@ class ScriptGuard:
         assert stream.seq is not None
         stats = RawCall(commands.STATS, {})
         stats.seq = _STATS_SEQ_OFFSET + stream.seq
-        stats.result.addCallbacks(self._find_overlaps, _ignore_lost_agent)
+        stats.result.addCallback(self._find_overlaps, [stream]).addErrback(_ignore_lost_agent)
         return stats
 
     def record_if_event(self, exchange: Exchange) -> None:
@@ -146,13 +146,13 @@ class ScriptGuard:
 
     # Which streams are in danger
 
-    def _find_overlaps(self, stats: Reply) -> list[EventFilter]:
-        """Record which streams overlap, warn once, and return the filters of the scripts."""
+    def _find_overlaps(self, stats: Reply, streams: Iterable[Exchange]) -> list[EventFilter]:
+        """Record which of these streams overlap, warn once, and return the scripts' filters."""
         # Use only the keys (TYPE:NAME), because the values are command lines that may have secrets.
         keys = sorted((stats.body or {}).get("event_handlers") or ())
         scripts = {key.removesuffix(":"): _read_filter(key) for key in keys}
 
-        for stream in _open_streams(self._streams):
+        for stream in _open_streams(each for each in streams if each in self._streams):
             wanted = _filters([stream])
             overlaps = [key for key, script in scripts.items() if any(map(script.overlaps, wanted))]
             if not overlaps:
@@ -282,7 +282,8 @@ class ScriptGuard:
     async def _wait_for_scripts(self) -> None:
         clock = self._clock
         assert self._factory.open_connection is not None
-        finding = self._factory.open_connection.call("stats").addCallback(self._find_overlaps)
+        stats = self._factory.open_connection.call("stats")
+        finding = stats.addCallback(self._find_overlaps, self._overlapping)
         scripts = await wait_for_host(finding, clock, CLOSE_TIMEOUT)
         if not self._overlapping_streams():
             return
