@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.testing import MemoryReactorClock
 
 from tests.client.client_case import ClientCase
 from tests.fakes import Log, StoppableClock, body_of, case, user_event
@@ -238,3 +239,13 @@ class NoOverlapTests(ScriptCase):
         self.agent.reply(stats.seq, {"event_handlers": {"*:": "run.sh"}})
         self.client.close()
         self.assertTrue(self.agent.closed_by_client)
+
+
+class MemoryReactorTests(ClientCase):
+    clock_class = MemoryReactorClock
+
+    def test_a_client_with_a_stream_closes_although_no_trigger_can_be_removed(self) -> None:
+        client, agent = self.connect_client()
+        watch = client.stream().watch()
+        self.disconnect(client, agent)
+        self.failureResultOf(watch, Closed)

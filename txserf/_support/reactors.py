@@ -6,6 +6,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from threading import Lock
 from types import ModuleType
 from typing import Any, TypeAlias, Union, cast
@@ -126,7 +127,8 @@ class ShutdownTrigger:
         """Remove the trigger if it was added."""
         if self._added is not None:
             reactor, trigger = self._added
-            reactor.removeSystemEventTrigger(trigger)
+            with suppress(NotImplementedError):  # as in the ``MemoryReactor`` of a user's tests
+                reactor.removeSystemEventTrigger(trigger)
             self._added = None
 
     def _fire(self) -> object:
