@@ -189,9 +189,17 @@ class OverlapTests(ScriptCase):
         self.watch().addErrback(lambda _: None).cancel()
         scripts = {"event_handlers": {"user:deploy": "run.sh"}}
         self.agent.reply(self.agent.expect_request("stats").seq, scripts)
-        monitor = self.hosts[0].accept_and_handshake()
-        monitor.reply(monitor.expect_request("monitor").seq)
-        self.disconnect(self.client, self.agent, monitor)
+        self.client.disconnect()
+        self.assertEqual(self.hosts[0].cancelled, 1, "the connection for the log is given up")
+        self.disconnect(self.client, self.agent)
+
+    def test_the_shutdown_ends_although_trial_has_cancelled_the_timers_of_a_wait(self) -> None:
+        self.watch().addErrback(lambda _: None).cancel()
+        for timer in list(self.clock.getDelayedCalls()):
+            timer.cancel()
+        shutdown = self.clock.begin_shutdown()
+        self.clock.advance(10)
+        self.successResultOf(shutdown)
 
     def test_the_shutdown_waits_and_a_slow_cleanup_can_still_stop_the_watch(self) -> None:
         watch = self.watch()

@@ -227,7 +227,9 @@ class ScriptGuard:
             assert self._factory.open_connection is not None
             closed = self._factory.open_connection.when_closed()
             closed.addCallback(partial(self._fail, streams))
-        return self._stop_when_safe(streams)
+        stopped = self._stop_when_safe(streams)
+        # An earlier wait may never end, because trial cancels the timers that a test leaves behind.
+        return stopped.addTimeout(_MAX_WAIT, self._clock).addErrback(Failure.trap, TimeoutError)
 
     def _stop_when_safe(self, streams: list[Exchange]) -> Deferred[None]:
         def send_stops(_: None) -> None:

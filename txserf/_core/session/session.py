@@ -418,8 +418,9 @@ class Session:
         self._waiting = {}
         shared_closed = self.factory.disconnect()
         dedicated_closed = self.dedicated_connections.close()
-        # Cancel the timer now: `Client.disconnect` returns no Deferred for which a test could wait.
+        # Cancel the timers now, because `Client.disconnect` returns nothing that a test can await.
         self.deadlines.close()
+        self.script_guard.connection_ended()
 
         async def finish_closing() -> None:
             await deferLater(self.clock, 0)  # no errback may run inside the caller's stack
