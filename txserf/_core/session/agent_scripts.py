@@ -34,7 +34,7 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.factory import SerfClientFactory
-from txserf._core.connection.protocol import CLOSE_TIMEOUT
+from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
 from txserf._core.rpc.filters import EventFilter
@@ -294,19 +294,23 @@ class ScriptGuard:
         # connection. So read the log on a dedicated connection.
         connection = await self._dedicated_connections.open()
         try:
-            log = _ScriptLog(scripts, clock)
-            await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
-            while True:
-                earlier_progress = log.progress
-                await deferLater(clock, _POLL_INTERVAL)
-                # A frozen agent has a silent log, too. So ping it, with a stop for an unused Seq.
-                await connection.call("stop", {"Stop": self._factory._next_seq()})
-                if log.progress == 0 or log.progress != earlier_progress:
-                    continue  # old lines are still arriving, or another script may be starting
-                if not log.may_run_script(_filters(self._overlapping_streams())):
-                    return
-        finally:
+            await self._read_log_until_safe(connection, _ScriptLog(scripts, clock))
+        except Exception:  # not ``finally``, because the event loop may be gone at GeneratorExit
             connection.close()
+            raise
+        connection.close()
+
+    async def _read_log_until_safe(self, connection: SerfProtocol, log: _ScriptLog) -> None:
+        await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
+        while True:
+            earlier_progress = log.progress
+            await deferLater(self._clock, _POLL_INTERVAL)
+            # A frozen agent has a silent log, too. So ping it, with a stop for an unused Seq.
+            await connection.call("stop", {"Stop": self._factory._next_seq()})
+            if log.progress == 0 or log.progress != earlier_progress:
+                continue  # old lines are still arriving, or another script may be starting
+            if not log.may_run_script(_filters(self._overlapping_streams())):
+                return
 
 
 class _ScriptLog:
