@@ -163,6 +163,32 @@ threading.Thread(target=lambda: client.stream().watch(), daemon=True).start()
 sys.stdin.read()
 """
 
+# The exit hook of a child runs when its target returns, although the thread continues.
+CHILD_WITH_THREAD = """
+import multiprocessing, threading, txserf.blocking
+
+def show(record):
+    print("received", record.body["Name"])
+    raise txserf.StopReceiveData
+
+def watch(opened):
+    client = txserf.blocking.Client()
+    client.stream(Type="user").add_callback(show)
+    client.stats().add_callback(lambda _: opened.set()).watch()
+
+def report():
+    threading.main_thread().join()
+    print("the target has returned")
+
+def start():
+    opened = threading.Event()
+    threading.Thread(target=watch, args=[opened]).start()
+    opened.wait()
+    threading.Thread(target=report).start()
+
+multiprocessing.get_context("fork").Process(target=start).start()
+"""
+
 MEMBERSHIP = """
 import sys, txserf, txserf.blocking
 
@@ -333,6 +359,14 @@ def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) 
     finally:
         server.terminate()  # a killed server would leave its worker behind
         server.wait()
+
+
+@pytest.mark.linux
+def test_a_thread_of_a_child_process_keeps_its_stream_after_the_target(node: Node) -> None:
+    program = node.start(["-c", PRELUDE + CHILD_WITH_THREAD], until="the target has returned")
+    node.agent.serf("event", "-coalesce=false", "deploy")
+    program.wait()
+    assert "received deploy" in node.output
 
 
 def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:

@@ -130,10 +130,12 @@ class Client(BaseClient):
         for command in queued:
             dispatcher.intercept(command)
 
+        in_daemon_thread = threading.current_thread().daemon
+
         def send(session: Session) -> Deferred[Responses]:
             batch = send_batch(session, queued, timeout, watch, set())
             if any(sent.command is commands.STREAM for sent in queued):
-                reactor_thread().at_exit[session] = session.script_guard.stop_unsafe_streams
+                _add_exit_hook(session, in_daemon_thread)
             if any(sent.command.streams for sent in queued):
                 batch.result.addErrback(_succeed_if_closed, batch)
             return batch.result
@@ -214,13 +216,23 @@ class Client(BaseClient):
         return self._local.session.call(call, inbox)
 
 
+def _add_exit_hook(session: Session, in_daemon_thread: bool) -> None:
+    """Let the exit of the process wait while the end of a stream could crash the agent."""
+    if in_daemon_thread:
+        reactor_thread().at_exit[session] = session.script_guard.stop_unsafe_streams
+    else:
+        # The thread ends its own streams. In a child of multiprocessing, it outlives the hook.
+        reactor_thread().at_exit[session] = session.script_guard.when_safe
+
+
 def _close(session: Session) -> Deferred[None]:
-    """Close a session. Until that is done, the exit of the process waits for its streams."""
+    """Close a session. If Ctrl-C interrupts this, the exit does not wait again."""
 
-    def remove_exit_hook(_: None) -> None:
+    def remove_exit_hook(result: T) -> T:
         reactor_thread().at_exit.pop(session, None)
+        return result
 
-    return session.close().addCallback(remove_exit_hook)
+    return session.close().addBoth(remove_exit_hook)
 
 
 def _succeed_if_closed(failure: Failure, batch: Batch) -> object:
