@@ -187,7 +187,7 @@ class Client(BaseClient):
         """
         Close the connection of this thread, and end its streams. Other threads are not affected.
 
-        This waits for up to ten seconds while it :ref:`could crash the agent <agent-handlers>`.
+        If closing :ref:`could crash the agent <agent-handlers>`, this waits for up to ten seconds.
 
         :param wait: whether to close it only after the next `request` of this thread.
         """

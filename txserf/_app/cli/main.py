@@ -80,7 +80,7 @@ class SectionedGroup(click.Group):
         """Use the options before the command as defaults for those after it."""
         defaults = {name: value for name, value in ctx.params.items() if value is not None}
         if "agent" in defaults:
-            defaults["agent"] = [defaults["agent"]]  # see `only_value`
+            defaults["agent"] = [defaults["agent"]]  # for click, it has ``multiple=True``
         ctx.default_map = dict.fromkeys(self.commands, defaults)
         return super().invoke(ctx)
 

@@ -377,8 +377,7 @@ class Client(BaseClient):
         """
         Close the connection immediately, and return this client. Prefer `close`.
 
-        Without *wait*, nothing can be awaited, so this does not
-        :ref:`protect the agent <agent-handlers>`.
+        This does not :ref:`protect the agent <agent-handlers>`, unless you pass *wait*.
 
         :param wait: whether to call `close` after the next ``request()`` instead. Its Deferred then
             fires when the connection is closed.

@@ -429,7 +429,7 @@ class QueryResult:
         *responses*. With ``expect="all"``, at least one node has answered or reported a failure,
         and none is missing. Without ``expect``, it only means that the query ran until its timeout.
     :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer;
-        otherwise empty.
+        otherwise empty. If the agent knew no selected member, it has only nodes that sent an ack.
     :ivar errors: the reasons of the nodes that :ref:`reported a failure <report-status>`, by node.
         These nodes are neither in *responses* nor in *missing*.
     """

@@ -80,7 +80,7 @@ class PendingQuery(Exchange):
 
     # Only queries with expect="all" need these. Starting every query with a fired Deferred instead
     # of None would add 8 us to its 30 us.
-    _member_lookup: Deferred[Any] | None = None  # when it fires, the next two are known
+    _member_lookup: Deferred[Any] | None = None  # sets the next two, unless it finds nobody
     _unanswered: set[str] | None = None  # members that have not answered yet, if known
     _not_alive: frozenset[str] = frozenset()  # nodes of the query that are not alive
 
@@ -344,9 +344,9 @@ class Query(Feed["Ack | Answer"], Deferred[QueryResult]):
     # Ending
 
     def errback(self, fail: Failure | BaseException | None = None) -> None:
-        # When a test that returns the query times out, trial calls this and then awaits the query.
+        """End the query with an error. trial does this if a test that returns it times out."""
         if self.called:
-            raise AlreadyCalledError  # trial then gives up the callback that is stuck
+            raise AlreadyCalledError  # like every Deferred; trial relies on it
         error = (fail if isinstance(fail, Failure) else Failure(fail)).value
         assert error is not None
         self._finish(error)

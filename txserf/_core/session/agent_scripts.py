@@ -89,8 +89,8 @@ class ScriptGuard:
 
     :param fail: ends streams for their readers.
     :param cautious: whether streams also wait although no script is known: until ``stats`` has been
-        answered, and for a moment after our own event or query. Only a `Serf` does this, because a
-        program may use a `Client` again immediately after closing it.
+        answered, and for a moment after our own event or query. A `Client` does without this,
+        because many of its programs and tests do not wait while it closes.
     """
 
     def __init__(
@@ -134,7 +134,7 @@ class ScriptGuard:
         return stats
 
     def record_if_event(self, exchange: Exchange) -> None:
-        """Keep the streams open for a moment, if this is a user event or a query."""
+        """If cautious, keep the streams open for a moment after a user event or a query."""
         is_event = exchange.command is commands.EVENT or exchange.command is commands.QUERY
         if is_event and self._cautious:
             self._last_event_at = self._clock.seconds()
@@ -187,8 +187,8 @@ class ScriptGuard:
             return self._stop_when_safe([stream])
         return self._send_stop(stream)
 
-    def postpone_stop(self, seq: int | None) -> bool:
-        """Return True if the guard stops this stream later, and False if the caller may do it."""
+    def take_over_stop(self, seq: int | None) -> bool:
+        """Stop an unsafe stream later, and return True. Otherwise, the caller has to stop it."""
         stream = next((each for each in self._streams if each.seq == seq), None)
         if stream is None:
             return False

@@ -248,9 +248,10 @@ class Session:
             if exchange.command is commands.EVENT:
                 self._burst_detector.event_sent(self.clock.seconds())
             elif exchange.command is commands.STREAM:
-                batch.append(self.script_guard.add(exchange))
+                stats = self.script_guard.add(exchange)
+                batch.append(stats)
             elif exchange.command is commands.STOP:
-                exchange.packed_body = self._harmless_stop(exchange)
+                self._guard_stop(exchange)
             if exchange.needs_dedicated_connection:
                 dedicated.append(exchange)
             else:
@@ -261,16 +262,14 @@ class Session:
         if batch:
             connection._multiplexer.send(batch)
 
-    def _harmless_stop(self, stop: Exchange) -> bytes:
-        """
-        Return the body of a ``stop``. If it could crash the agent, it names its own Seq instead.
-
-        The agent then answers without stopping anything. That answer still ends the stream for the
-        program, because the multiplexer looks at the original values.
-        """
-        if self.script_guard.postpone_stop(stop.values["Stop"]):
-            return commands.STOP.body({"Stop": stop.seq})
-        return commands.STOP.body(stop.values)
+    def _guard_stop(self, stop: Exchange) -> None:
+        """Let a ``stop`` reach the agent only if the agent survives it."""
+        seq = stop.values["Stop"]
+        if self.script_guard.take_over_stop(seq):
+            # The guard sends the real stop later, so send one that stops nothing. Its reply still
+            # ends the stream for the program, because the multiplexer reads the unchanged values.
+            seq = stop.seq
+        stop.packed_body = commands.STOP.body({"Stop": seq})
 
     def _fail_unanswered(self, exchanges: Sequence[Exchange], reason: SerfError) -> None:
         """Fail exchanges whose dedicated connection has failed, although the agent is alive."""
@@ -384,7 +383,7 @@ class Session:
     def abandon(self, exchange: Exchange) -> None:
         """Give up an exchange: ignore late replies, and stop its stream at the agent."""
         self.mark_done(exchange)
-        if exchange.command is commands.STREAM and self.script_guard.postpone_stop(exchange.seq):
+        if exchange.command is commands.STREAM and self.script_guard.take_over_stop(exchange.seq):
             return
         if exchange.connection is not None:
             exchange.connection.drop(exchange)
@@ -398,16 +397,20 @@ class Session:
 
     def close(self) -> Deferred[None]:
         """Like `disconnect`, but keep the connection open while its end could crash the agent."""
-        closed = self.script_guard.stop_unsafe_streams().addCallback(lambda _: self.disconnect())
-
-        if self.multiplexer is not None:
-            # The guard is waiting, but pending requests end as usual: outside the caller's stack.
-            sent = [*self.multiplexer.calls.values(), *self.multiplexer._streams.values()]
-            pending = [each for each in sent if not isinstance(each, RawCall)]
-            pending += self.command_queues.submitted
+        safe = self.script_guard.stop_unsafe_streams()
+        if not safe.called:
+            # Pending requests do not wait. As always, they fail outside the caller's stack.
             reason = Closed("this program closed the connection")
-            self.clock.callLater(0, self.fail, pending, reason)
+            self.clock.callLater(0, self.fail, self._sent_exchanges(), reason)
+        closed = safe.addCallback(lambda _: self.disconnect())
         return shield(closed).addErrback(self.script_guard.caller_cancelled)
+
+    def _sent_exchanges(self) -> list[Exchange]:
+        """Return the program's unfinished requests, without those of guard and heartbeat."""
+        sent = list(self.command_queues.submitted)
+        if self.multiplexer is not None:
+            sent += [*self.multiplexer.calls.values(), *self.multiplexer._streams.values()]
+        return [exchange for exchange in sent if not isinstance(exchange, RawCall)]
 
     def disconnect(self) -> Deferred[None]:
         """Close all connections now. The Deferred fires when they are closed."""
