@@ -25,7 +25,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -104,7 +104,8 @@ class ScriptGuard:
         self._dedicated_connections = dedicated_connections
         self._fail = fail
         self._cautious = cautious
-        self._streams: WeakSet[Exchange] = WeakSet()  # until their ``stop`` is sent
+        # By Seq, until their ``stop`` is sent.
+        self._streams: WeakValueDictionary[int | None, Exchange] = WeakValueDictionary()
         self._overlapping: WeakSet[Exchange] = WeakSet()
         self._last_event_at = -math.inf  # when our last event or query was sent or accepted
         self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
@@ -124,7 +125,7 @@ class ScriptGuard:
 
     def add(self, stream: Exchange) -> Exchange:
         """Guard a stream that is being sent, and return the ``stats`` that has to precede it."""
-        self._streams.add(stream)
+        self._streams[stream.seq] = stream
         if self._cautious:
             self._overlapping.add(stream)
         assert stream.seq is not None
@@ -152,7 +153,7 @@ class ScriptGuard:
         keys = sorted((stats.body or {}).get("event_handlers") or ())
         scripts = {key.removesuffix(":"): _read_filter(key) for key in keys}
 
-        for stream in _open_streams(each for each in streams if each in self._streams):
+        for stream in _open_streams(each for each in streams if each.seq in self._streams):
             wanted = _filters([stream])
             overlaps = [key for key, script in scripts.items() if any(map(script.overlaps, wanted))]
             if not overlaps:
@@ -170,7 +171,7 @@ class ScriptGuard:
 
     def _unsafe_streams(self) -> list[Exchange]:
         """Return the streams that must not end now."""
-        streams = _open_streams(self._streams)
+        streams = _open_streams(self._streams.values())
         if streams and self._own_event_delay() > 0:  # reading the clock may install a reactor
             return streams
         return self._overlapping_streams()
@@ -189,7 +190,7 @@ class ScriptGuard:
 
     def take_over_stop(self, seq: int | None) -> bool:
         """Stop an unsafe stream later, and return True. Otherwise, the caller has to stop it."""
-        stream = next((each for each in self._streams if each.seq == seq), None)
+        stream = self._streams.get(seq)
         if stream is None:
             return False
         if stream in self._unsafe_streams():
@@ -234,7 +235,7 @@ class ScriptGuard:
     def _stop_when_safe(self, streams: list[Exchange]) -> Deferred[None]:
         def send_stops(_: None) -> None:
             for stream in streams:
-                if stream in self._streams:  # an earlier caller may have stopped it
+                if stream.seq in self._streams:  # an earlier caller may have stopped it
                     # Do not wait for the answer, because a frozen agent would delay us by a second.
                     self._send_stop(stream)
 
@@ -242,7 +243,7 @@ class ScriptGuard:
         return self.when_safe().addErrback(self.caller_cancelled)
 
     def _forget(self, stream: Exchange) -> None:
-        self._streams.discard(stream)
+        self._streams.pop(stream.seq, None)
         self._overlapping.discard(stream)
 
     def _send_stop(self, stream: Exchange) -> Deferred[None]:
