@@ -187,10 +187,10 @@ class OverlapTests(ScriptCase):
 
     def test_disconnect_leaves_no_timer_of_a_wait(self) -> None:
         self.watch().addErrback(lambda _: None).cancel()
-        scripts = {"event_handlers": {"user:deploy": "run.sh"}}
-        self.agent.reply(self.agent.expect_request("stats").seq, scripts)
+        timers_of_wait = list(self.clock.getDelayedCalls())
+        self.assertTrue(timers_of_wait)
         self.client.disconnect()
-        self.assertEqual(self.hosts[0].cancelled, 1, "the connection for the log is given up")
+        self.assertFalse(any(timer.active() for timer in timers_of_wait))
         self.disconnect(self.client, self.agent)
 
     def test_the_shutdown_ends_although_trial_has_cancelled_the_timers_of_a_wait(self) -> None:
