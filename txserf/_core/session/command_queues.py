@@ -13,6 +13,7 @@ from __future__ import annotations
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import islice, takewhile
 
 import attrs
@@ -43,7 +44,7 @@ class _Job:
     """A dedicated connection with its exchange. Only changes of tags share a job."""
 
     command: Command
-    exchanges: dict[Exchange, None]  # an ordered set of the exchanges that are not done
+    exchanges: dict[Exchange, None] = attrs.Factory(dict)  # an ordered set, until they are done
     connection: SerfProtocol | None = None  # None until its handshake has succeeded
 
 
@@ -93,6 +94,10 @@ class CommandQueues:
         for exchange in exchanges:
             self._start_jobs(exchange.command)
 
+    def is_waiting(self, exchange: Exchange) -> bool:
+        """Return whether an exchange still waits for its turn."""
+        return exchange in self._queue_of(exchange.command).waiting
+
     def discard(self, exchange: Exchange) -> None:
         """Forget an exchange that is done."""
         self.submitted.pop(exchange, None)
@@ -107,7 +112,7 @@ class CommandQueues:
 
     def shared_connection_lost(self) -> list[Exchange]:
         """Return the exchanges that wait for their turn. They have to be submitted again."""
-        queued = [each for each in self.submitted if each in self._queue_of(each.command).waiting]
+        queued = [each for each in self.submitted if self.is_waiting(each)]
         for exchange in queued:
             del self.submitted[exchange]
         return queued
@@ -125,16 +130,21 @@ class CommandQueues:
         queue = self._queue_of(command)
         limit = 1 if command.ordered_by else _PARALLEL_CONNECTIONS
         while len(queue.jobs) < limit and (shared := self._factory.open_connection):
-            ready = takewhile(self.submitted.__contains__, queue.waiting)
-            exchanges = list(ready if command is commands.TAGS else islice(ready, 1))
-            if not exchanges:
+            job = _Job(command)
+            if not self._take_waiting(job):
                 return
-
-            for exchange in exchanges:
-                del queue.waiting[exchange]
-            job = _Job(command, dict.fromkeys(exchanges))
             queue.jobs.append(job)
             Deferred.fromCoroutine(self._run(job, shared))
+
+    def _take_waiting(self, job: _Job) -> list[Exchange]:
+        """Move the next exchange, or all next changes of tags, into a job, and return them."""
+        queue = self._queue_of(job.command)
+        ready = takewhile(self.submitted.__contains__, queue.waiting)
+        exchanges = list(ready if job.command is commands.TAGS else islice(ready, 1))
+        for exchange in exchanges:
+            del queue.waiting[exchange]
+            job.exchanges[exchange] = None
+        return exchanges
 
     async def _run(self, job: _Job, shared: SerfProtocol) -> None:
         """Send the exchanges of a job, pass on those without an answer, and start the next job."""
@@ -166,8 +176,10 @@ class CommandQueues:
         multiplexer = connection._multiplexer
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
+                take_later = partial(self._take_waiting, job)
+                clock = self._factory._get_clock()
                 try:
-                    await change_tags(connection, list(job.exchanges), self._factory._get_clock())
+                    await change_tags(connection, list(job.exchanges), take_later, clock)
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # frames would keep failed calls
                     connection._abort_with(error)
