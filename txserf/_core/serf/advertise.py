@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Mapping
 from typing import Any
+from weakref import WeakValueDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
@@ -84,7 +85,7 @@ class AdvertisementState:
     :ivar is_new: whether the tags were never set. Only then do they replace existing values.
     :ivar connection: the connection to the agent that has these tags, if any.
     :ivar checked: the connection and the node's tags after the last check.
-    :ivar checking: the check that is under way, or the last one.
+    :ivar check: the call of the check that is under way, if any.
     """
 
     def __init__(self, session: Session, tags: Mapping[str, str]) -> None:
@@ -93,7 +94,7 @@ class AdvertisementState:
         self.is_withdrawn = False
         self.connection: SerfProtocol | None = None
         self.checked: tuple[SerfProtocol | None, Mapping[str, str]] | None = None
-        self.checking: Deferred[None] = succeed(None)
+        self.check: Call | None = None
         self._session = session
         self._waiters: Waiters[None] = Waiters()
 
@@ -107,6 +108,10 @@ class AdvertisementState:
     def is_set(self) -> bool:
         return self.connection is not None and self.connection is self._session.open_connection
 
+    @property
+    def has_waiters(self) -> bool:
+        return bool(self._waiters)
+
     def when_set(self, timeout: float | None) -> Deferred[None]:
         if self.is_withdrawn:
             return fail(Closed("the advertisement was withdrawn"))
@@ -119,6 +124,10 @@ class AdvertisementState:
         """Fire the Deferreds of `when_set` in a later turn, because they may withdraw the tags."""
         self._session.clock.callLater(0, self._fire_waiters, error)
 
+    def cancel_check(self) -> None:
+        if self.check is not None:
+            self.check.result.cancel()
+
     def _fire_waiters(self, error: SerfError | None) -> None:
         if error is None:
             self._waiters.fire(None)
@@ -130,7 +139,11 @@ class Advertiser:
     """
     Keeps the tags of all advertisements of a `Serf` on its agent's node.
 
-    If two advertisements have the same tag, the later one wins.
+    If two advertisements have the same tag, the later one wins until it is withdrawn.
+
+    A program may advertise ``load=1``, ``load=2``, ``load=3`` and so on, and never withdraw them.
+    Once it has no reference to the `Advertisement` of ``load=2``, only `close` can withdraw that
+    value. So ``load=1`` can never apply again, and we forget it.
     """
 
     def __init__(self, session: Session, watcher: MemberWatcher) -> None:
@@ -138,6 +151,12 @@ class Advertiser:
         self._watcher = watcher
         self._subscriber = Subscriber(on_stats=self._stats_received, on_error=self._notify_all)
         self._advertisements: list[AdvertisementState] = []
+        # The advertisements to which the program still has a reference.
+        self._referenced: WeakValueDictionary[AdvertisementState, Advertisement] = (
+            WeakValueDictionary()
+        )
+        # Our values that the node may have. Some may come from forgotten advertisements.
+        self._sent: set[tuple[str, str]] = set()
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._closing: Deferred[None] = succeed(None)  # all calls of `close` share one wait
         self._shutdown_trigger = ShutdownTrigger(self.close)
@@ -145,11 +164,32 @@ class Advertiser:
     def add(self, tags: Mapping[str, str]) -> Advertisement:
         """Start advertising *tags*."""
         self._shutdown_trigger.add_to(self._session.clock)
+        self._forget_overridden()
         state = AdvertisementState(self._session, tags)
+        advertisement = self._referenced[state] = Advertisement(self, state)
         self._advertisements.append(state)
         self._check(state)
         self._watcher.subscribe(self._subscriber)
-        return Advertisement(self, state)
+        return advertisement
+
+    def _forget_overridden(self) -> None:
+        """Forget the advertisements that can never apply again."""
+        permanent_tags: set[str] = set()  # of later advertisements that cannot be withdrawn
+        for advertisement in self._advertisements[::-1]:
+            if advertisement in self._referenced:
+                continue
+            if advertisement.tags.keys() <= permanent_tags and not self._is_busy(advertisement):
+                self._advertisements.remove(advertisement)
+                advertisement.cancel_check()
+            permanent_tags.update(advertisement.tags)
+
+    def _is_busy(self, advertisement: AdvertisementState) -> bool:
+        """Return whether the program waits for an advertisement, or its check has begun."""
+        if advertisement.has_waiters:
+            return True
+        # Cancelling such a check would close the connection that also sends the latest value.
+        check = advertisement.check
+        return check is not None and not self._session.command_queues.is_waiting(check)
 
     def withdraw(self, *advertisements: AdvertisementState) -> Deferred[None]:
         """Delete the tags of these advertisements, but keep those of the others."""
@@ -157,11 +197,15 @@ class Advertiser:
             if not advertisement.is_withdrawn:
                 self._advertisements.remove(advertisement)
                 advertisement.is_withdrawn = True
-                advertisement.checking.cancel()
+                advertisement.cancel_check()
                 advertisement.connection = None
                 advertisement.notify(Closed("the advertisement was withdrawn"))
 
-        deleted = self._delete_tags({item for each in advertisements for item in each.tags.items()})
+        tags = {item for each in advertisements for item in each.tags.items()}
+        if not self._advertisements:
+            tags |= self._sent
+        self._sent -= tags
+        deleted = self._delete_tags(tags)
         for other in self._advertisements:
             other.checked = None  # a value that was overridden may apply again
         if self._advertisements:
@@ -235,9 +279,10 @@ class Advertiser:
 
     def _stats_received(self, stats: Stats) -> None:
         """Check the tags after every reconnect, and whenever those of the node have changed."""
+        self._forget_overridden()
         current = (self._session.open_connection, stats.get("tags", {}))
         for advertisement in self._advertisements:
-            if advertisement.checked != current and advertisement.checking.called:
+            if advertisement.checked != current and advertisement.check is None:
                 self._check(advertisement)
 
     def _notify_all(self, reason: SerfError) -> None:
@@ -245,7 +290,7 @@ class Advertiser:
             advertisement.notify(reason)
 
     def _check(self, advertisement: AdvertisementState) -> None:
-        advertisement.checking = Deferred.fromCoroutine(self._set_missing_tags(advertisement))
+        Deferred.fromCoroutine(self._set_missing_tags(advertisement))
 
     async def _set_missing_tags(self, advertisement: AdvertisementState) -> None:
         """Set missing tags. A new advertisement also replaces other values."""
@@ -256,12 +301,14 @@ class Advertiser:
             nonlocal found, missing
             found, missing = dict(node_tags), {}
             for tag, value in self._effective_tags(advertisement).items():
+                self._record_sent(tag, value, found.get(tag))
                 if tag not in found or (advertisement.is_new and found[tag] != value):
                     missing[tag] = value
             return {"Tags": missing, "DeleteTags": ()}
 
+        advertisement.check = self._change_tags(compute_values)
         try:
-            await self._change_tags(compute_values).result
+            await advertisement.check.result
         except (CancelledError, ConnectionLost, RequestTimeout):
             return  # the next stats cause another check
         except SerfError as error:
@@ -271,6 +318,8 @@ class Advertiser:
                 advertisement.checked = (self._session.open_connection, found)
             advertisement.notify(error)
             return
+        finally:
+            advertisement.check = None
 
         node_tags = found | missing
         advertisement.is_new = False
@@ -281,11 +330,18 @@ class Advertiser:
         else:  # another program has replaced a value
             advertisement.connection = None
 
+    def _record_sent(self, tag: str, value: str, current: str | None) -> None:
+        """Record a value. Of the tag's earlier values, the node can only keep its *current* one."""
+        self._sent = {(name, old) for name, old in self._sent if name != tag or old == current}
+        self._sent.add((tag, value))
+
     def _effective_tags(self, advertisement: AdvertisementState) -> dict[str, str]:
         """Return the tags of an advertisement that no later one overrides."""
-        index = self._advertisements.index(advertisement)
-        overridden = {tag for later in self._advertisements[index + 1 :] for tag in later.tags}
-        return {tag: value for tag, value in advertisement.tags.items() if tag not in overridden}
+        tags = advertisement.tags
+        return {tag: value for tag, value in tags.items() if self._latest(tag) is advertisement}
+
+    def _latest(self, tag: str) -> AdvertisementState:
+        return next(each for each in reversed(self._advertisements) if tag in each.tags)
 
     def _delete_tags(self, tags: set[tuple[str, str]]) -> Deferred[None]:
         """Delete the tags that still have these values, even if the Deferred is cancelled."""
