@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import io
 import json
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import globalLogPublisher
 
 from tests.cli.cli_case import CliCase, StartedCommand
 from tests.fakes import case
 from txserf._app.cli.main import main
+from txserf._app.cli.output import StderrLog
 from txserf._support import processes
 
 
@@ -93,6 +96,25 @@ class AdvertiseTests(CliCase):
         result = command.cancel()
         self.advance(1)
         self.failureResultOf(result, CancelledError)
+
+    def test_it_says_that_a_tag_has_another_value_and_when_its_own_is_back(self) -> None:
+        errors = io.StringIO()
+        log = StderrLog(self.clock, errors.write)
+        globalLogPublisher.addObserver(log)
+        self.addCleanup(globalLogPublisher.removeObserver, log)
+        # With --timeout, the command hides other warnings.
+        command = self.start("advertise", "state=active", "--timeout", "30", log=log)
+        self.advance(2)
+
+        self.run_command("tags", "set", "state=draining", within=12)
+        (warning,) = errors.getvalue().splitlines()
+        self.assertIn("tag 'state' now has another value", warning)
+        self.assertEqual(len(command.lines), 1)
+
+        self.run_command("tags", "delete", "state", within=1)
+        self.assertEqual(command.exit_code(within=20), 0)
+        changes = [line.split(" ", 1)[1] for line in command.lines]
+        self.assertEqual(changes, ["advertised state=active"] * 2)
 
     def test_it_says_that_the_tags_stay_if_it_ends_while_the_agent_is_down(self) -> None:
         command = self.start("advertise", "http=80")

@@ -52,6 +52,8 @@ async def advertise_while_healthy(
             failures = failures + 1 if problem else 0
             if serf.connections != confirmed_on:
                 confirmed = None  # after an outage, say again what has become of the tags
+            elif advertisement is not None and not advertisement.is_set:
+                confirmed = None  # a tag has another value, so say when ours is back
 
             # The Serf logs why its agent is unreachable, and the next round tries again.
             with suppress(RequestTimeout, ConnectionLost):

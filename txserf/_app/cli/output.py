@@ -14,6 +14,7 @@ from txserf._app.formatting import inventories, records
 from txserf._app.formatting.console import Cell, Console
 from txserf._app.formatting.members import MEMBER_HEADER, member_row
 from txserf._core.rpc.model import Member
+from txserf._core.serf.advertise import REPLACED_WARNING
 from txserf._core.session.agent_scripts import OVERLAP_WARNING
 from txserf._support.reactors import time_of_day
 from txserf._support.text import printable
@@ -143,7 +144,7 @@ class StderrLog:
         self._pending: list[str] = []
 
     def __call__(self, event: LogEvent) -> None:
-        is_always_shown = event.get("log_format") == OVERLAP_WARNING
+        is_always_shown = event.get("log_format") in (OVERLAP_WARNING, REPLACED_WARNING)
         if event["log_level"] < self.level and not is_always_shown:
             return
 

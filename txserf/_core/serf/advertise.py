@@ -26,6 +26,9 @@ from txserf.errors import Closed, ConnectionLost, Disconnected, RequestTimeout, 
 
 _log = Logger(namespace="txserf.serf")
 
+# The command shows this warning at every log level.
+REPLACED_WARNING = "the advertised tag {tag!r} now has another value, which txserf does not replace"
+
 # Seconds between two looks at the node's tags, while `Advertiser.close` waits for withdrawals.
 _CLOSE_POLL_INTERVAL = 0.05
 
@@ -85,6 +88,7 @@ class AdvertisementState:
     :ivar is_new: whether the tags were never set. Only then do they replace existing values.
     :ivar connection: the connection to the agent that has these tags, if any.
     :ivar checked: the connection and the node's tags after the last check.
+    :ivar replaced: the tags that had somebody else's value at the last check.
     :ivar check: the call of the check that is under way, if any.
     """
 
@@ -94,6 +98,7 @@ class AdvertisementState:
         self.is_withdrawn = False
         self.connection: SerfProtocol | None = None
         self.checked: tuple[SerfProtocol | None, Mapping[str, str]] | None = None
+        self.replaced: set[str] = set()
         self.check: Call | None = None
         self._session = session
         self._waiters: Waiters[None] = Waiters()
@@ -321,14 +326,27 @@ class Advertiser:
         finally:
             advertisement.check = None
 
-        node_tags = found | missing
+        self._check_succeeded(advertisement, found | missing)
+
+    def _check_succeeded(
+        self, advertisement: AdvertisementState, node_tags: Mapping[str, str]
+    ) -> None:
+        """Record whether the node has the advertised tags, and warn once about other values."""
+        tags = self._effective_tags(advertisement)
         advertisement.is_new = False
         advertisement.checked = (self._session.open_connection, node_tags)
-        if self._effective_tags(advertisement).items() <= node_tags.items():
+        if tags.items() <= node_tags.items():
             advertisement.connection = self._session.open_connection
             advertisement.notify()
-        else:  # another program has replaced a value
+        else:
             advertisement.connection = None
+
+        # The node may still have the value of a later advertisement that is being withdrawn.
+        own_values = set(tags.items()).union(*self._withdrawals.values())
+        replaced = {tag for tag, _ in node_tags.items() - own_values if tag in tags}
+        for tag in sorted(replaced - advertisement.replaced):
+            _log.warn(REPLACED_WARNING, tag=tag)
+        advertisement.replaced = replaced
 
     def _record_sent(self, tag: str, value: str, current: str | None) -> None:
         """Record a value. Of the tag's earlier values, the node can only keep its *current* one."""
