@@ -12,7 +12,8 @@ from tests.cli.cli_case import CliCase, StartedCommand
 from tests.fakes import case
 from txserf import Serf
 from txserf._app.cli.main import main
-from txserf._core.rpc.model import QueryEvent
+from txserf._core.rpc.model import Member, QueryEvent
+from txserf.embedded._rpc import RPCSession
 
 
 def answer_load(query: QueryEvent) -> bytes:
@@ -36,6 +37,21 @@ class QueryTests(CliCase):
                 command = self.start("query", "load", *argv)
                 self.assertEqual(command.exit_code(within=10), exit_code)
                 self.assertIn("2 of 3 answered; no answer from n2 (acknowledged);", command.errors)
+
+    def test_a_node_that_the_agent_does_not_know_yet_is_missing_if_it_acknowledges(self) -> None:
+        self.add_handlers("n1", "n2")
+        all_members = RPCSession._members_in_random_order
+
+        def known_members(session: RPCSession) -> list[Member]:
+            return [member for member in all_members(session) if member.name != "n3"]
+
+        self.patch(RPCSession, "_members_in_random_order", known_members)
+        self.cluster.agents["n2"].latency = 0.5  # so that the ack of n3 precedes the last answer
+
+        command = self.start("query", "load", "-o", "json")
+        self.assertEqual(command.exit_code(within=10), 3)
+        self.assertEqual(command.json["missing"], ["n3"])
+        self.assertIn("2 of 3 answered; no answer from n3 (acknowledged);", command.errors)
 
     def test_too_few_answers_give_exit_code_3(self) -> None:
         self.add_handlers("n1", "n2", "n3")

@@ -163,6 +163,13 @@ class HistoryTests(EventCase):
         self.run_for(2.0)
         self.assertEqual(len(self.history()["records"]), 2)
 
+    def test_the_nodes_of_a_query_are_missing_if_the_agent_freezes(self) -> None:
+        self.nodes.agents["n1"].pause()
+        self.post("/query", {"name": "load", "nodes": ["n2", "n3"], "expect": "all"})
+        self.run_for(11.0)
+        (record,) = [each for each in self.history()["records"] if each["type"] == "query"]
+        self.assertEqual((record["asked"], record["missing"]), (2, ["n2", "n3"]))
+
     def test_samples_keep_the_worst_and_the_final_counts_of_an_interval(self) -> None:
         now = 600.0
         history = History(lambda: now, on_record=lambda record: None)

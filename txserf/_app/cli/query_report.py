@@ -48,7 +48,7 @@ class QueryReport:
         """
         Print the answers to a query as they arrive, and remember them.
 
-        :param names: the members that *query* was sent to.
+        :param names: the members that *query* was sent to. It may also reach newer ones.
         :param limit: stop after this many answers. Then nobody counts as missing.
         """
         self.asked += names
@@ -62,6 +62,9 @@ class QueryReport:
                 if limit and len(self.answers) == limit:
                     self.asked = [*self.answers, *self.errors]
                     break
+            else:
+                result = await query
+                self.asked += sorted(set(result.missing) - set(names))
         except QueryError:  # the agent has refused to send the query
             del self.asked[-len(names) :]
             raise

@@ -24,7 +24,7 @@ from txserf._core.serf.query import Query
 from txserf._support.log import Logger
 from txserf._support.reactors import time_of_day
 from txserf._support.reasons import reason_text
-from txserf.errors import SerfError
+from txserf.errors import ConnectionLost, RequestTimeout, SerfError
 
 _log = Logger(namespace="txserf.service")
 
@@ -110,10 +110,14 @@ class Actions:
 
     async def _send_answers(self, query: Query, payload: bytes, subscriber: SSESubscriber) -> None:
         with self._monitor.history.record_query(query.name, payload) as recorder:
-            async for response in query:
-                now = time_of_day(self._monitor.serf.clock)
-                subscriber.write(encode_sse(record_fields(response, now)))
-                recorder.add_response(response)
+            try:
+                async for response in query:
+                    now = time_of_day(self._monitor.serf.clock)
+                    subscriber.write(encode_sse(record_fields(response, now)))
+                    recorder.add_response(response)
+            except (ConnectionLost, RequestTimeout) as error:
+                recorder.add_missing(error.result.missing)  # or the page could say "all answered"
+                raise
             result = await query
             recorder.add_missing(result.missing)
 

@@ -429,7 +429,8 @@ class QueryResult:
         *responses*. With ``expect="all"``, at least one node has answered or reported a failure,
         and none is missing. Without ``expect``, it only means that the query ran until its timeout.
     :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer;
-        otherwise empty. If the agent knew no selected member, it has only nodes that sent an ack.
+        otherwise empty. Every node that sent an ack is expected to answer. If the query fails
+        before the agent has listed the members, so is every named node.
     :ivar errors: the reasons of the nodes that :ref:`reported a failure <report-status>`, by node.
         These nodes are neither in *responses* nor in *missing*.
     """

@@ -81,7 +81,7 @@ class PendingQuery(Exchange):
     # Only queries with expect="all" need these. Starting every query with a fired Deferred instead
     # of None would add 8 us to its 30 us.
     _member_lookup: Deferred[Any] | None = None  # sets the next two, unless it finds nobody
-    _unanswered: set[str] | None = None  # members that have not answered yet, if known
+    _unanswered: set[str] | None = None  # selected or acknowledging nodes without an answer
     _not_alive: frozenset[str] = frozenset()  # nodes of the query that are not alive
 
     def __init__(
@@ -156,10 +156,11 @@ class PendingQuery(Exchange):
             complete = complete and len(responses) >= self._expect
         elif self._member_lookup is not None:
             answered = responses.keys() | errors.keys()
-            if self._unanswered is None:  # only the acks show which nodes the query has selected
-                missing = sorted(self.acks.keys() - answered)
+            if self._unanswered is None:  # the agent has not listed any selected member
+                expected = {*self.values["FilterNodes"], *self.acks}
             else:
-                missing = sorted((self._unanswered | self._not_alive) - answered)
+                expected = self._unanswered | self._not_alive
+            missing = sorted(expected - answered)
             complete = complete and bool(answered) and not missing
         return QueryResult(list(self.acks), responses, complete, missing, errors)
 
@@ -214,10 +215,12 @@ class PendingQuery(Exchange):
         if ack.node in self.acks:
             return
         self.acks[ack.node] = None
+        if self._unanswered is not None and not self._has_answered(ack.node):
+            self._unanswered.add(ack.node)  # our agent may not know this node or its tags yet
         self._on_record(ack)
 
     def _answer_received(self, answer: Answer) -> None:
-        if answer.node in self.responses or answer.node in self.errors:
+        if self._has_answered(answer.node):
             return
         if answer.error is None:
             self.responses[answer.node] = answer.payload
@@ -227,6 +230,9 @@ class PendingQuery(Exchange):
             self._unanswered.discard(answer.node)
         self._on_record(answer)
         self._complete_if_enough()
+
+    def _has_answered(self, node: str) -> bool:
+        return node in self.responses or node in self.errors
 
     def lost(self, reason: BaseException) -> None:
         if isinstance(reason, ConnectionLost | RequestTimeout):
@@ -261,7 +267,7 @@ class PendingQuery(Exchange):
             selected &= nodes
         elif not selected:
             return  # the agent may not know a new tag yet, so wait for answers until the timeout
-        self._unanswered = selected - self.responses.keys() - self.errors.keys()
+        self._unanswered = {*selected, *self.acks} - self.responses.keys() - self.errors.keys()
         self._not_alive = nodes - alive
 
     def _member_lookup_failed(self, failure: Failure) -> None:

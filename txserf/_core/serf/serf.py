@@ -513,11 +513,11 @@ class Serf(Service):
             timeout, which grows with the cluster and is about 3 s for up to nine nodes.
         :param relay_factor: how many other nodes also carry each answer back, from 0 to 255.
         :param expect: when to end before the timeout: after this many answers, or with ``"all"``
-            when all live nodes that the query selects have answered. ``QueryResult.missing`` then
-            names the others. If you name no *nodes* and the agent knows no member with the *tags*,
-            the query lasts until its timeout. A reported failure ends the wait for its node, but
-            does not count toward a number. ``QueryResult.complete`` says whether the expected
-            answers have arrived.
+            when all live members that the query selects have answered, and all nodes that have sent
+            an ack. ``QueryResult.missing`` then names the others. If you name no *nodes* and the
+            agent knows no member with the *tags*, the query lasts until its timeout. A reported
+            failure ends the wait for its node, but does not count toward a number.
+            ``QueryResult.complete`` says whether the expected answers have arrived.
         :returns: a `Query`, which is a Deferred of the `QueryResult`. You can also iterate over its
             `Ack` and `Answer` items.
         :raises InvalidRequest: immediately, for a bad argument.
