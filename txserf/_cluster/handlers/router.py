@@ -18,6 +18,7 @@ from txserf._cluster.handlers.routes import Route, Routes
 from txserf._cluster.handlers.scripts import parse_spec
 from txserf._cluster.handlers.service import RouterService
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
+from txserf._core.rpc.arguments import plain_str
 from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import MEMBER_KINDS, Event, MemberEvent, QueryEvent, UserEvent
 from txserf._core.serf.serf import Serf
@@ -172,7 +173,7 @@ class Router(Generic[T]):
         def decorate(function: MemberHandler) -> MemberHandler:
             handler = _make_handler("member_event", function, may_respond=False, matcher=matcher)
             handler.wants_existing = existing
-            for kind in dict.fromkeys(kinds):
+            for kind in dict.fromkeys(map(plain_str, kinds)):
                 self._routes.append(Route(EventFilter(f"member-{kind}"), handler))
             return function
 
@@ -308,7 +309,7 @@ class Router(Generic[T]):
             handler = _make_handler(method, function, may_respond=is_query)
             if not names:
                 self._routes.append(Route(EventFilter(type), handler))
-            for name in names:
+            for name in map(plain_str, names):
                 has_wildcards = not _WILDCARDS.isdisjoint(name)
                 self._routes.append(Route(EventFilter(type, name), handler, has_wildcards))
             return function

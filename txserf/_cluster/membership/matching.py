@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from inspect import iscoroutinefunction
 
+from txserf._core.rpc.arguments import plain_str
 from txserf._core.rpc.model import Member, get_tag
 from txserf.errors import InvalidRequest
 
@@ -42,8 +43,7 @@ class MemberMatcher:
         self.patterns: dict[str | None, re.Pattern[str]] = {}
         self.predicates: dict[str, Callable[[str | None], object]] = {}
         if status is not None:
-            # This turns an enum member into its value, whatever its own __str__ returns.
-            self.patterns[None] = _compile(f"{caller}: status", str.__str__(status))
+            self.patterns[None] = _compile(f"{caller}: status", plain_str(status))
         for tag, criterion in {**(tags or {}), **(more_tags or {})}.items():
             self._add_tag(caller, tag, criterion)
 

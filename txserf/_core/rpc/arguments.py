@@ -54,14 +54,14 @@ def _type_name(value: object) -> str:
 
 
 # Unlike str(), it returns the value of an enum member, not its name.
-_plain_str: Callable[[str], str] = str.__str__
+plain_str: Callable[[str], str] = str.__str__
 
 
 def _to_str(value: Any) -> str:
     if type(value) is str:
         return value
     if isinstance(value, str):
-        return _plain_str(value)
+        return plain_str(value)
     raise TypeError(f"must be str, not {_type_name(value)}")
 
 
@@ -129,7 +129,7 @@ def _to_str_tuple(value: Any) -> tuple[str, ...]:
     for item in items:
         if not isinstance(item, str):
             raise TypeError(f"must be a list of str, but contains {_type_name(item)}")
-    return tuple(map(_plain_str, items))
+    return tuple(map(plain_str, items))
 
 
 def _to_str_dict(value: Any) -> dict[str, str]:
@@ -139,7 +139,7 @@ def _to_str_dict(value: Any) -> dict[str, str]:
         if not isinstance(key, str) or not isinstance(item, str):
             types = f"{_type_name(key)} to {_type_name(item)}"
             raise TypeError(f"must be a dict of str to str, but contains {types}")
-    return {_plain_str(key): _plain_str(item) for key, item in value.items()}
+    return {plain_str(key): plain_str(item) for key, item in value.items()}
 
 
 def _payload_to_wire(payload: bytes) -> bytes | None:
