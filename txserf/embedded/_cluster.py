@@ -280,7 +280,18 @@ class EmbeddedCluster:
         *resync* notices a change only at its next poll.
 
         :param clock: the reactor of the cluster and of the program that you test.
+        :raises ValueError: if the cluster does not use this clock.
         """
+        # Look where the cluster's timers go, because its reactor may be a wrapper of the clock.
+        timer = self._scheduler.clock.callLater(0, lambda: None)
+        uses_clock = timer in clock.calls
+        timer.cancel()
+        if not uses_clock:
+            raise ValueError(
+                "the cluster does not use this clock; write EmbeddedCluster(clock), "
+                "or @pytest.mark.serf_cluster(reactor=clock)"
+            )
+
         last_failure = self._network.failure_detector.last_failure_time()
         detected_at = max(clock.seconds() + self.failure_detection, last_failure)
         deadline = detected_at + _REPORTING_DELAY
