@@ -91,6 +91,17 @@ async def test_a_closed_serf_with_advertised_tags_is_garbage_collected(agent: Ag
 
 
 @in_reactor
+async def test_a_configured_value_stays_after_a_restart_and_is_logged(log: list[str]) -> None:
+    with cluster(1, tags=[{"state": "standby"}]) as (agent,):
+        async with txserf.Serf(agent.rpc) as serf:
+            await serf.advertise({"state": "active", "http": "80"}).when_set()
+            agent.restart()
+            while not any("tag 'state' now has another value" in line for line in log):
+                await deferLater(reactor, 0.05)
+            assert (await serf.me()).tags == {"state": "standby", "http": "80"}
+
+
+@in_reactor
 async def test_rtt_agrees_with_the_serf_program(
     shared_cluster: list[Agent],
 ) -> None:

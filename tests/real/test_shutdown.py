@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT, PRELUDE, Agent
+from tests.agents import HANG_TIMEOUT, PRELUDE, Agent, holds_in_time
 from tests.test_docs import blocks, environment, with_addresses
 from txserf import blocking
 
@@ -118,6 +118,20 @@ def test_advertised_tags_are_removed_whatever_the_program_awaits(
     (tmp_path / "program.py").write_text(BUSY_PROGRAM.replace("WAIT", WAITS[wait]))
     assert_exits_quietly(tmp_path / "program.py", two_agents[:1], signal.SIGTERM)
     assert "http=8080" not in two_agents[0].serf("members", "-detailed")
+
+
+def test_the_documented_program_for_a_changing_value_removes_its_tag(
+    two_agents: list[Agent],
+) -> None:
+    (code,) = [block.code for block in blocks() if "def publish_load" in block.code]
+    code = with_addresses(two_agents, code).replace("start(5)", "start(0.01)")
+    argv = [sys.executable, "-c", PRELUDE + code]
+    with subprocess.Popen(argv, env=environment(), stderr=subprocess.PIPE) as program:
+        was_set = holds_in_time(lambda: "load=" in two_agents[0].serf("members"))
+        program.terminate()
+        assert (program.communicate()[1], program.returncode) == (b"", 0)
+    assert was_set
+    assert "load=" not in two_agents[0].serf("members")
 
 
 def test_advertised_tags_are_removed_although_cleanup_blocks_the_reactor(

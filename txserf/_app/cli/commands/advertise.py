@@ -34,8 +34,10 @@ async def advertise(
     context: CommandContext, items: tuple[str, ...], check: str | None, interval: float
 ) -> None:
     """
-    Keep tags on the agent's node while a service works. The tags are set again after a restart of
-    the agent, and withdrawn when this command ends.
+    Keep tags on the agent's node while a service works. A tag is set again if it is missing, as
+    after a restart of the agent. If it gets another value, that value stays, with a warning.
+
+    The tags are withdrawn when this command ends, unless the agent is frozen or down.
     """
     from txserf._app.cli.health_check import advertise_while_healthy
     from txserf._support.processes import require_posix
