@@ -37,6 +37,12 @@ class ConnectionLimitTests(ActionCase):
         clients = [self.new_client(), self.new_client()]
         self.assertEqual([client.transport.aborted for client in clients], [True, False])
 
+    def test_subscribers_that_have_disconnected_do_not_count_toward_the_limit(self) -> None:
+        idle = self.new_client()
+        for _ in range(3):
+            self.subscribe().disconnect()
+        self.assertFalse(idle.transport.aborted)
+
     def test_subscribers_do_not_displace_an_action(self) -> None:
         clients = [
             self.post("/query", {"name": "load"}),
