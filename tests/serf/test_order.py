@@ -59,6 +59,21 @@ class OrderTests(SerfCase):
         self.answer_tags()
         self.successResultOf(call)
 
+    def test_a_change_is_not_merged_into_a_connection_that_is_being_given_up(self) -> None:
+        self.serf.set_tags({"a": "1"})
+        cancelled = [self.serf.set_tags({"b": value}) for value in "12"]
+        self.answer_tags()
+        agent = self.accept_only_attempt()
+        for each in cancelled:
+            each.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+        call = self.serf.set_tags({"c": "1"})
+
+        agent.reply(agent.expect_request("stats").seq, {"tags": {}})
+        self.assertEqual(agent.read_requests(), [])
+        agent.finish_closing()
+        self.answer_tags()
+        self.successResultOf(call)
+
     def test_unsent_changes_keep_their_order_across_a_loss(self) -> None:
         self.serf.set_tags({"a": "1"})
         self.serf.set_tags({"a": "2", "b": "2"})
