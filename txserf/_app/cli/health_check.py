@@ -50,10 +50,9 @@ async def advertise_while_healthy(
                     reactor, check, interval, background="kill", rpc_keys=rpc_keys
                 )
             failures = failures + 1 if problem else 0
-            if serf.connections != confirmed_on:
-                confirmed = None  # after an outage, say again what has become of the tags
-            elif advertisement is not None and not advertisement.is_set:
-                confirmed = None  # a tag has another value, so say when ours is back
+            tags_are_lost = advertisement is not None and not advertisement.is_set
+            if tags_are_lost or serf.connections != confirmed_on:
+                confirmed = None  # after an outage or a replaced value, report the tags again
 
             # The Serf logs why its agent is unreachable, and the next round tries again.
             with suppress(RequestTimeout, ConnectionLost):

@@ -48,7 +48,8 @@ class QueryReport:
         """
         Print the answers to a query as they arrive, and remember them.
 
-        :param names: the members that *query* was sent to. It may also reach newer ones.
+        :param names: the members that *query* was sent to. A member that has just joined or got
+            its tag may also receive the query.
         :param limit: stop after this many answers. Then nobody counts as missing.
         """
         self.asked += names

@@ -116,7 +116,8 @@ class Actions:
                     subscriber.write(encode_sse(record_fields(response, now)))
                     recorder.add_response(response)
             except (ConnectionLost, RequestTimeout) as error:
-                recorder.add_missing(error.result.missing)  # or the page could say "all answered"
+                # Otherwise, the page could say that all have answered.
+                recorder.add_missing(error.result.missing)
                 raise
             result = await query
             recorder.add_missing(result.missing)

@@ -429,8 +429,9 @@ class QueryResult:
         *responses*. With ``expect="all"``, at least one node has answered or reported a failure,
         and none is missing. Without ``expect``, it only means that the query ran until its timeout.
     :ivar missing: with ``expect="all"``, the sorted names of the nodes that did not answer;
-        otherwise empty. Every node that sent an ack is expected to answer. If the query fails
-        before the agent has listed the members, so is every named node.
+        otherwise empty. The query expects answers from the selected live members, from named nodes
+        that are not alive, and from all nodes that sent an ack. If it fails before the agent has
+        listed the members, every named node counts.
     :ivar errors: the reasons of the nodes that :ref:`reported a failure <report-status>`, by node.
         These nodes are neither in *responses* nor in *missing*.
     """

@@ -26,7 +26,7 @@ from txserf.errors import Closed, ConnectionLost, Disconnected, RequestTimeout, 
 
 _log = Logger(namespace="txserf.serf")
 
-# The command shows this warning at every log level.
+# The ``txserf`` command shows this warning at every log level.
 REPLACED_WARNING = "the advertised tag {tag!r} now has another value, which txserf does not replace"
 
 # Seconds between two looks at the node's tags, while `Advertiser.close` waits for withdrawals.
@@ -50,7 +50,11 @@ class Advertisement:
 
     @property
     def is_set(self) -> bool:
-        """Whether the agent is connected and its node had these tags at the last check."""
+        """
+        Whether the agent is connected and its node had these tags at the last check.
+
+        Here and in `when_set`, a tag is ignored while a later advertisement overrides it.
+        """
         return self._state.is_set
 
     def when_set(self, timeout: float | None = None) -> Deferred[None]:
@@ -89,7 +93,7 @@ class AdvertisementState:
     :ivar connection: the connection to the agent that has these tags, if any.
     :ivar checked: the connection and the node's tags after the last check.
     :ivar replaced: the tags that had somebody else's value at the last check.
-    :ivar check: the call of the check that is under way, if any.
+    :ivar pending_check: the call of the check that is under way, if any.
     """
 
     def __init__(self, session: Session, tags: Mapping[str, str]) -> None:
@@ -99,7 +103,7 @@ class AdvertisementState:
         self.connection: SerfProtocol | None = None
         self.checked: tuple[SerfProtocol | None, Mapping[str, str]] | None = None
         self.replaced: set[str] = set()
-        self.check: Call | None = None
+        self.pending_check: Call | None = None
         self._session = session
         self._waiters: Waiters[None] = Waiters()
 
@@ -114,8 +118,13 @@ class AdvertisementState:
         return self.connection is not None and self.connection is self._session.open_connection
 
     @property
-    def has_waiters(self) -> bool:
-        return bool(self._waiters)
+    def is_busy(self) -> bool:
+        """Whether the program waits in `when_set`, or a check has left the queue."""
+        if self._waiters:
+            return True
+        # Cancelling a check that has begun could close the connection that sends the latest value.
+        check = self.pending_check
+        return check is not None and not self._session.command_queues.is_waiting(check)
 
     def when_set(self, timeout: float | None) -> Deferred[None]:
         if self.is_withdrawn:
@@ -130,8 +139,8 @@ class AdvertisementState:
         self._session.clock.callLater(0, self._fire_waiters, error)
 
     def cancel_check(self) -> None:
-        if self.check is not None:
-            self.check.result.cancel()
+        if self.pending_check is not None:
+            self.pending_check.result.cancel()
 
     def _fire_waiters(self, error: SerfError | None) -> None:
         if error is None:
@@ -146,9 +155,9 @@ class Advertiser:
 
     If two advertisements have the same tag, the later one wins until it is withdrawn.
 
-    A program may advertise ``load=1``, ``load=2``, ``load=3`` and so on, and never withdraw them.
-    Once it has no reference to the `Advertisement` of ``load=2``, only `close` can withdraw that
-    value. So ``load=1`` can never apply again, and we forget it.
+    Suppose a program advertises ``load=1``, then ``load=2``, and keeps neither `Advertisement`.
+    Only `close` can withdraw ``load=2``, so ``load=1`` can never apply again. We forget ``load=1``,
+    or else every new value would make the next one slower.
     """
 
     def __init__(self, session: Session, watcher: MemberWatcher) -> None:
@@ -161,7 +170,7 @@ class Advertiser:
             WeakValueDictionary()
         )
         # Our values that the node may have. Some may come from forgotten advertisements.
-        self._sent: set[tuple[str, str]] = set()
+        self._own_values: set[tuple[str, str]] = set()
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._closing: Deferred[None] = succeed(None)  # all calls of `close` share one wait
         self._shutdown_trigger = ShutdownTrigger(self.close)
@@ -177,25 +186,6 @@ class Advertiser:
         self._watcher.subscribe(self._subscriber)
         return advertisement
 
-    def _forget_overridden(self) -> None:
-        """Forget the advertisements that can never apply again."""
-        permanent_tags: set[str] = set()  # of later advertisements that cannot be withdrawn
-        for advertisement in self._advertisements[::-1]:
-            if advertisement in self._referenced:
-                continue
-            if advertisement.tags.keys() <= permanent_tags and not self._is_busy(advertisement):
-                self._advertisements.remove(advertisement)
-                advertisement.cancel_check()
-            permanent_tags.update(advertisement.tags)
-
-    def _is_busy(self, advertisement: AdvertisementState) -> bool:
-        """Return whether the program waits for an advertisement, or its check has begun."""
-        if advertisement.has_waiters:
-            return True
-        # Cancelling such a check would close the connection that also sends the latest value.
-        check = advertisement.check
-        return check is not None and not self._session.command_queues.is_waiting(check)
-
     def withdraw(self, *advertisements: AdvertisementState) -> Deferred[None]:
         """Delete the tags of these advertisements, but keep those of the others."""
         for advertisement in advertisements:
@@ -208,8 +198,8 @@ class Advertiser:
 
         tags = {item for each in advertisements for item in each.tags.items()}
         if not self._advertisements:
-            tags |= self._sent
-        self._sent -= tags
+            tags |= self._own_values  # the node may still have a forgotten advertisement's value
+        self._own_values -= tags
         deleted = self._delete_tags(tags)
         for other in self._advertisements:
             other.checked = None  # a value that was overridden may apply again
@@ -282,12 +272,23 @@ class Advertiser:
         if not self._advertisements:
             self._shutdown_trigger.remove()
 
+    def _forget_overridden(self) -> None:
+        """Forget the advertisements that can never apply again."""
+        permanent_tags: set[str] = set()  # of later advertisements that cannot be withdrawn
+        for advertisement in self._advertisements[::-1]:
+            if advertisement in self._referenced:
+                continue
+            if advertisement.tags.keys() <= permanent_tags and not advertisement.is_busy:
+                self._advertisements.remove(advertisement)
+                advertisement.cancel_check()
+            permanent_tags.update(advertisement.tags)
+
     def _stats_received(self, stats: Stats) -> None:
         """Check the tags after every reconnect, and whenever those of the node have changed."""
         self._forget_overridden()
         current = (self._session.open_connection, stats.get("tags", {}))
         for advertisement in self._advertisements:
-            if advertisement.checked != current and advertisement.check is None:
+            if advertisement.checked != current and advertisement.pending_check is None:
                 self._check(advertisement)
 
     def _notify_all(self, reason: SerfError) -> None:
@@ -306,14 +307,14 @@ class Advertiser:
             nonlocal found, missing
             found, missing = dict(node_tags), {}
             for tag, value in self._effective_tags(advertisement).items():
-                self._record_sent(tag, value, found.get(tag))
+                self._record_own_value(tag, value, found.get(tag))
                 if tag not in found or (advertisement.is_new and found[tag] != value):
                     missing[tag] = value
             return {"Tags": missing, "DeleteTags": ()}
 
-        advertisement.check = self._change_tags(compute_values)
+        advertisement.pending_check = self._change_tags(compute_values)
         try:
-            await advertisement.check.result
+            await advertisement.pending_check.result
         except (CancelledError, ConnectionLost, RequestTimeout):
             return  # the next stats cause another check
         except SerfError as error:
@@ -324,11 +325,11 @@ class Advertiser:
             advertisement.notify(error)
             return
         finally:
-            advertisement.check = None
+            advertisement.pending_check = None
 
-        self._check_succeeded(advertisement, found | missing)
+        self._record_result(advertisement, found | missing)
 
-    def _check_succeeded(
+    def _record_result(
         self, advertisement: AdvertisementState, node_tags: Mapping[str, str]
     ) -> None:
         """Record whether the node has the advertised tags, and warn once about other values."""
@@ -341,17 +342,20 @@ class Advertiser:
         else:
             advertisement.connection = None
 
-        # The node may still have the value of a later advertisement that is being withdrawn.
-        own_values = set(tags.items()).union(*self._withdrawals.values())
-        replaced = {tag for tag, _ in node_tags.items() - own_values if tag in tags}
+        # A value that we are still withdrawing is ours, so it needs no warning.
+        ours = set(tags.items()).union(*self._withdrawals.values())
+        other_values = dict(node_tags.items() - ours)
+        replaced = tags.keys() & other_values.keys()
         for tag in sorted(replaced - advertisement.replaced):
             _log.warn(REPLACED_WARNING, tag=tag)
         advertisement.replaced = replaced
 
-    def _record_sent(self, tag: str, value: str, current: str | None) -> None:
-        """Record a value. Of the tag's earlier values, the node can only keep its *current* one."""
-        self._sent = {(name, old) for name, old in self._sent if name != tag or old == current}
-        self._sent.add((tag, value))
+    def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
+        """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
+        self._own_values = {
+            (name, old) for name, old in self._own_values if name != tag or old == current
+        }
+        self._own_values.add((tag, value))
 
     def _effective_tags(self, advertisement: AdvertisementState) -> dict[str, str]:
         """Return the tags of an advertisement that no later one overrides."""

@@ -156,7 +156,7 @@ class PendingQuery(Exchange):
             complete = complete and len(responses) >= self._expect
         elif self._member_lookup is not None:
             answered = responses.keys() | errors.keys()
-            if self._unanswered is None:  # the agent has not listed any selected member
+            if self._unanswered is None:  # the lookup has not succeeded, or has found nobody
                 expected = {*self.values["FilterNodes"], *self.acks}
             else:
                 expected = self._unanswered | self._not_alive

@@ -435,14 +435,14 @@ class Serf(Service):
         Set tags of the agent's node, and keep them until you withdraw them.
 
         Existing values are replaced. Later, a tag is set again whenever it is missing, for example
-        after the agent was restarted. If it gets another value, that value stays, and txserf
-        logs a warning. `Advertisement.withdraw` and `close` delete the tags that still have the
-        advertised value.
+        after the agent was restarted. If somebody else changes the value, txserf logs a warning and
+        does not change it back. `Advertisement.withdraw` and `close` delete the tags that still
+        have the advertised value.
 
         If several programs advertise a tag, it remains until the last of them ends, with
         interruptions of a second or two. If you advertise a tag twice, the later value counts
-        until it is withdrawn. So you can call this method for every new value. Do not keep the
-        earlier results, because every `Advertisement` that you keep makes later calls slower.
+        until it is withdrawn. So you can call this method for every new value. Do not collect the
+        results, because every `Advertisement` that you store makes later calls slower.
 
         :param tags: tags and their values.
         :param any_node: allow several hosts. Every node that is used then gets the tags, and only

@@ -176,10 +176,10 @@ class CommandQueues:
         multiplexer = connection._multiplexer
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
-                take_later = partial(self._take_waiting, job)
+                take_newer = partial(self._take_waiting, job)
                 clock = self._factory._get_clock()
                 try:
-                    await change_tags(connection, list(job.exchanges), take_later, clock)
+                    await change_tags(connection, list(job.exchanges), take_newer, clock)
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # frames would keep failed calls
                     connection._abort_with(error)

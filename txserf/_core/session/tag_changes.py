@@ -40,18 +40,18 @@ _turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValu
 def change_tags(
     connection: SerfProtocol,
     changes: Sequence[Exchange],
-    take_later: Callable[[], Sequence[Exchange]],
+    take_newer: Callable[[], Sequence[Exchange]],
     reactor: IReactorTime,
 ) -> Deferred[None]:
     """
     Give the changes the effect that they would have one by one. They share one reply.
 
-    :param take_later: takes the changes out of the queue that were made after *changes*.
+    :param take_newer: removes the changes that were queued after *changes*, and returns them.
     """
     sent: Deferred[None] = Deferred()
 
     def take_turn(_: None) -> Deferred[None]:
-        sending = Deferred.fromCoroutine(_send_changes(connection, changes, take_later, reactor))
+        sending = Deferred.fromCoroutine(_send_changes(connection, changes, take_newer, reactor))
         return sending.chainDeferred(sent)
 
     _turns.setdefault((reactor, connection.host), succeed(None)).addCallback(take_turn)
@@ -61,7 +61,7 @@ def change_tags(
 async def _send_changes(
     connection: SerfProtocol,
     changes: Sequence[Exchange],
-    take_later: Callable[[], Sequence[Exchange]],
+    take_newer: Callable[[], Sequence[Exchange]],
     reactor: IReactorTime,
 ) -> None:
     if not connection.is_open:  # the connection has ended while we waited for our turn
@@ -73,10 +73,10 @@ async def _send_changes(
     is_plain = len(changes) == 1 and changes[0].compute_values is None
     if not is_plain:
         node_tags = await _read_tags(connection)
-        if not all(change.done for change in changes):  # otherwise, the connection is closing
-            # An advertisement sets nothing if a later one overrides it. Without the later changes,
-            # a value that changes faster than we connect would never be sent.
-            changes = [*changes, *take_later()]
+        if any(not change.done for change in changes):  # otherwise, the connection is closing
+            # A newer advertisement may override these changes, so that they set nothing. Send it
+            # too, or a value that changes faster than we connect would never be sent.
+            changes = [*changes, *take_newer()]
         values, refused = _merge(changes, node_tags)
         if any(change.compute_values for change in changes):  # only advertisements compute values
             withdrawn = {tag: node_tags[tag] for tag in values["DeleteTags"] if tag in node_tags}

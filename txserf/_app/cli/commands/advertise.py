@@ -35,7 +35,7 @@ async def advertise(
 ) -> None:
     """
     Keep tags on the agent's node while a service works. A tag is set again if it is missing, as
-    after a restart of the agent. If it gets another value, that value stays, with a warning.
+    after a restart of the agent. If somebody else changes its value, you get a warning instead.
 
     The tags are withdrawn when this command ends, unless the agent is frozen or down.
     """
