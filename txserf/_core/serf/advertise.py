@@ -301,12 +301,13 @@ class Advertiser:
     async def _set_missing_tags(self, advertisement: AdvertisementState) -> None:
         """Set missing tags. A new advertisement also replaces other values."""
         found: dict[str, str] = {}
+        wanted: dict[str, str] = {}
         missing: dict[str, str] = {}
 
         def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
-            nonlocal found, missing
-            found, missing = dict(node_tags), {}
-            for tag, value in self._effective_tags(advertisement).items():
+            nonlocal found, wanted, missing
+            found, wanted, missing = dict(node_tags), self._effective_tags(advertisement), {}
+            for tag, value in wanted.items():
                 self._record_own_value(tag, value, found.get(tag))
                 if tag not in found or (advertisement.is_new and found[tag] != value):
                     missing[tag] = value
@@ -327,25 +328,27 @@ class Advertiser:
         finally:
             advertisement.pending_check = None
 
-        self._record_result(advertisement, found | missing)
+        node_tags = found | missing
+        self._record_result(advertisement, node_tags)
+        self._warn_if_replaced(advertisement, wanted, node_tags)
 
-    def _record_result(
-        self, advertisement: AdvertisementState, node_tags: Mapping[str, str]
-    ) -> None:
-        """Record whether the node has the advertised tags, and warn once about other values."""
-        tags = self._effective_tags(advertisement)
+    def _record_result(self, advertisement: AdvertisementState, node_tags: dict[str, str]) -> None:
+        """Record whether the node has the advertised tags."""
         advertisement.is_new = False
         advertisement.checked = (self._session.open_connection, node_tags)
-        if tags.items() <= node_tags.items():
+        if self._effective_tags(advertisement).items() <= node_tags.items():
             advertisement.connection = self._session.open_connection
             advertisement.notify()
         else:
             advertisement.connection = None
 
+    def _warn_if_replaced(
+        self, advertisement: AdvertisementState, wanted: dict[str, str], node_tags: dict[str, str]
+    ) -> None:
+        """Warn once about every tag in *wanted* that has somebody else's value."""
         # A value that we are still withdrawing is ours, so it needs no warning.
-        ours = set(tags.items()).union(*self._withdrawals.values())
-        other_values = dict(node_tags.items() - ours)
-        replaced = tags.keys() & other_values.keys()
+        ours = set(wanted.items()).union(*self._withdrawals.values())
+        replaced = {tag for tag in wanted if (tag, node_tags[tag]) not in ours}
         for tag in sorted(replaced - advertisement.replaced):
             _log.warn(REPLACED_WARNING, tag=tag)
         advertisement.replaced = replaced
