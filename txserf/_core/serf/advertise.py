@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any
 from weakref import WeakValueDictionary
@@ -11,6 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from txserf._core.connection.hosts import Host
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
@@ -169,8 +171,8 @@ class Advertiser:
         self._referenced: WeakValueDictionary[AdvertisementState, Advertisement] = (
             WeakValueDictionary()
         )
-        # Our values that the node may have. Some may come from forgotten advertisements.
-        self._own_values: set[tuple[str, str]] = set()
+        # Our values that each host's node may have. Some may come from forgotten advertisements.
+        self._own_values: defaultdict[Host | None, set[tuple[str, str]]] = defaultdict(set)
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._closing: Deferred[None] = succeed(None)  # all calls of `close` share one wait
         self._shutdown_trigger = ShutdownTrigger(self.close)
@@ -197,9 +199,10 @@ class Advertiser:
                 advertisement.notify(Closed("the advertisement was withdrawn"))
 
         tags = {item for each in advertisements for item in each.tags.items()}
-        if not self._advertisements:
-            tags |= self._own_values  # the node may still have a forgotten advertisement's value
-        self._own_values -= tags
+        if not self._advertisements:  # the node may still have a forgotten advertisement's value
+            tags.update(*self._own_values.values())
+        for values in self._own_values.values():
+            values -= tags
         deleted = self._delete_tags(tags)
         for other in self._advertisements:
             other.checked = None  # a value that was overridden may apply again
@@ -355,10 +358,9 @@ class Advertiser:
 
     def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
         """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
-        self._own_values = {
-            (name, old) for name, old in self._own_values if name != tag or old == current
-        }
-        self._own_values.add((tag, value))
+        values = self._own_values[self._session.factory.connected_host]
+        values -= {(name, old) for name, old in values if name == tag and old != current}
+        values.add((tag, value))
 
     def _effective_tags(self, advertisement: AdvertisementState) -> dict[str, str]:
         """Return the tags of an advertisement that no later one overrides."""
