@@ -12,7 +12,6 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf._core.connection.hosts import Host
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
@@ -172,7 +171,7 @@ class Advertiser:
             WeakValueDictionary()
         )
         # Our values that each host's node may have. Some may come from forgotten advertisements.
-        self._own_values: defaultdict[Host | None, set[tuple[str, str]]] = defaultdict(set)
+        self._own_values: defaultdict[str | None, set[tuple[str, str]]] = defaultdict(set)
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._closing: Deferred[None] = succeed(None)  # all calls of `close` share one wait
         self._shutdown_trigger = ShutdownTrigger(self.close)
@@ -358,7 +357,8 @@ class Advertiser:
 
     def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
         """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
-        values = self._own_values[self._session.factory.connected_host]
+        connection = self._session.open_connection
+        values = self._own_values[None if connection is None else connection.host]
         values -= {(name, old) for name, old in values if name == tag and old != current}
         values.add((tag, value))
 
