@@ -153,6 +153,47 @@ class ReconnectTests(ClientCase):
         self.successResultOf(waiting)
 
 
+class OneNodeTests(ClientCase):
+    def test_an_event_fails_over_but_the_leave_behind_it_does_not(self) -> None:
+        waiting = self.make_client().event(Name="bye").leave().request()
+        self.hosts[0].refuse()
+        agent = self.hosts[1].accept_and_handshake()
+        agent.reply(agent.expect_request("event").seq)
+        self.assertEqual(self.error_of(waiting, ConnectionLost).host, repr(self.hosts[0]))
+        self.assertEqual(self.hosts[1].waiting, 0)
+
+    def test_the_tags_before_a_leave_do_not_fail_over(self) -> None:
+        waiting = self.make_client().tags(Tags={"state": "gone"}).leave().request()
+        self.hosts[0].refuse()
+        self.hosts[1].accept_and_handshake()
+        self.assertIn("tags: not sent", str(self.error_of(waiting, ConnectionLost)))
+        self.assertEqual(self.hosts[1].waiting, 0)
+
+    def lose_second_agent_between_changes(self) -> Deferred[Responses]:
+        client = self.make_client(auto_reconnect=True)
+        waiting = client.tags(Tags={"state": "joining"}).join(Existing=["c"]).request()
+        self.hosts[0].refuse()
+        shared = self.hosts[1].accept_and_handshake()
+        dedicated = self.hosts[1].accept_and_handshake()
+        dedicated.reply(dedicated.expect_request("tags").seq)
+        shared.lose()
+        return waiting
+
+    def test_a_chain_that_has_changed_one_node_changes_no_other(self) -> None:
+        waiting = self.lose_second_agent_between_changes()
+        self.hosts[0].accept_and_handshake()
+        self.assertEqual(self.error_of(waiting, ConnectionLost).host, repr(self.hosts[1]))
+        self.assertEqual(self.hosts[0].waiting, 0)
+
+    def test_a_chain_continues_if_its_agent_comes_back(self) -> None:
+        waiting = self.lose_second_agent_between_changes()
+        self.hosts[0].refuse()
+        self.hosts[1].accept_and_handshake()
+        dedicated = self.hosts[1].accept_and_handshake()
+        dedicated.reply(dedicated.expect_request("join").seq, {"Num": 1})
+        self.assertTrue(self.successResultOf(waiting).is_success)
+
+
 class DisconnectTests(ClientCase):
     def test_queued_commands_are_discarded(self) -> None:
         client, agent = self.connect_client()

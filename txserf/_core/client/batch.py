@@ -150,6 +150,10 @@ class Batch:
     """
     The commands of a ``request()``.
 
+    They are sent in parts, so a failover can come between two of them. But a chain such as
+    ``tags().event().tags()`` must change only one node. So once an agent has answered a change of
+    its node, the other such changes are pinned to it. ``leave`` pins them from the start.
+
     :param queue: the commands, in order.
     :param timeout: seconds for all answers; None for the default.
     :param watch: whether streams continue until they are stopped.
@@ -190,11 +194,13 @@ class Batch:
         pending_batches.add(self)
         for queued in queue:
             queued.batch = self
+            if queued.command is commands.LEAVE:
+                self._pin_node_changes()
         if timeout is not None:
             session.deadlines.add(timeout, self)
 
     def send(self) -> None:
-        """Send the next part."""
+        """Send the first of the remaining parts."""
         self.session.submit(self._parts[0])
 
     def command_progressed(self, queued: QueuedCommand) -> None:
@@ -206,8 +212,18 @@ class Batch:
         if not self._unfinished:
             self.finish()
         elif len(self._parts) > 1 and self._is_part_answered():
-            del self._parts[0]
-            self.send()
+            self._send_next_part()
+
+    def _send_next_part(self) -> None:
+        answered = self._parts.pop(0)
+        if any(queued.command.changes_node and not queued.pinned_host for queued in answered):
+            self._pin_node_changes()
+        self.send()
+
+    def _pin_node_changes(self) -> None:
+        for queued in self._unfinished:
+            if queued.command.changes_node:
+                queued.pinned_host = self.session.last_host
 
     def _is_part_answered(self) -> bool:
         return all(sent.done or sent.opened for sent in self._parts[0])

@@ -156,7 +156,12 @@ class BaseClient:
 
     @_command
     def leave(self) -> Self:
-        """Queue ``leave``: make the agent leave its cluster and exit."""
+        """
+        Queue ``leave``: make the agent leave its cluster and exit.
+
+        It :ref:`never follows a failover <client-failover>`, and neither do the ``tags`` and
+        ``join`` of its chain.
+        """
 
     @_command
     def query(

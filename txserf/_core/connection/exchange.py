@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from txserf import constant
+from txserf._core.connection.hosts import Host
 from txserf._core.rpc import codec
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, CallbackChain
@@ -56,10 +57,12 @@ class Exchange:
     :ivar decodes_bodies: whether it receives bytes and decodes them itself, instead of dicts.
     :ivar compute_values: for a change of tags that depends on the node's tags: receives these when
         it is its turn, and returns the arguments.
+    :ivar pinned_host: the only host that may receive it; None if it may follow a failover.
     """
 
     decodes_bodies = False
     compute_values: Callable[[Mapping[str, str]], Mapping[str, Any]] | None = None
+    pinned_host: Host | None = None
     deadline: float  # set by `Deadlines.add`
 
     def __init__(self, command: Command, values: Mapping[str, Any]) -> None:

@@ -61,8 +61,8 @@ _log = Logger(namespace="txserf.connection")
 class _Listener(typing.Protocol):
     """What the factory tells the ``Session`` of a `Serf` or `Client`."""
 
-    def connection_made(self, host: Host, previous: Host) -> None:
-        """Handle a connection to *host*. *previous* is that of the last one, or the first host."""
+    def connection_made(self) -> None:
+        """Handle a new connection."""
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
         """Handle the end of a connection."""
@@ -326,11 +326,11 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._connection_count += 1
         self._connection = protocol
         self._final_error = None
-        previous, self._last_host = self._last_host, host
+        self._last_host = host
 
         _log.info("connected to {host}", host=protocol.host)
         if self._listener is not None:
-            self._listener.connection_made(host, previous)
+            self._listener.connection_made()
         if protocol.is_open:  # the listener may have closed it
             self._waiters.fire(protocol)
 

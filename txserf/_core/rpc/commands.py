@@ -74,6 +74,8 @@ class Command:
     :ivar shape: the format of the reply or of the records, for the docs.
     :ivar mutates: whether it makes a difference if the command runs twice. It is then never retried
         after a loss.
+    :ivar changes_node: whether it changes the agent's own node, so that it matters which agent
+        receives it.
     :ivar slow: whether the agent may need seconds for it. It answers nothing else on that
         connection in the meantime.
     :ivar ordered_by: what a slow command works on, if its order matters. Commands with the same
@@ -102,6 +104,7 @@ class Command:
     reply: ResponseShape = ResponseShape.HEADER
     shape: str = ""
     mutates: bool = False
+    changes_node: bool = False
     slow: bool = False
     ordered_by: str = ""
     is_handshake: bool = False
@@ -333,6 +336,7 @@ JOIN = Command(
     reply=ResponseShape.ALWAYS_BODY,
     shape="Num: int, the number of joined addresses",
     mutates=True,
+    changes_node=True,
     slow=True,
     decode=decoders.read_joined,
     succeeded=_joined_any,
@@ -363,6 +367,7 @@ TAGS = Command(
     "Delete, then set tags of the agent's node.",
     (Arg("Tags", TEXT_MAP, "tags", {}), Arg("DeleteTags", TEXTS, "delete", ())),
     mutates=True,
+    changes_node=True,
     slow=True,
     ordered_by="tags",
 )
@@ -383,7 +388,13 @@ MONITOR = Command(
     decode_record=decoders.read_log_line,
 )
 STOP = Command("stop", "Stop the stream or monitor with this Seq.", (Arg("Stop", UINT64, "seq"),))
-LEAVE = Command("leave", "Make the agent leave its cluster and exit.", mutates=True, slow=True)
+LEAVE = Command(
+    "leave",
+    "Make the agent leave its cluster and exit.",
+    mutates=True,
+    changes_node=True,
+    slow=True,
+)
 QUERY = Command(
     "query",
     "Ask the nodes a question and collect their answers.",

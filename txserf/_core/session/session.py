@@ -139,6 +139,11 @@ class Session:
         return None if connection is None else connection._opened_at
 
     @property
+    def last_host(self) -> Host:
+        """The host of the latest connection, or the first host if there has been none."""
+        return self.factory._last_host
+
+    @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
         return self.factory._other_hosts
@@ -221,6 +226,8 @@ class Session:
         for exchange in exchanges:
             if exchange.command is commands.STREAM:
                 self.script_guard.stream_requested()
+            elif exchange.command is commands.LEAVE and exchange.pinned_host is None:
+                exchange.pinned_host = self.last_host
 
         connection = self.factory.open_connection
         if connection is not None:
@@ -239,7 +246,11 @@ class Session:
         """Send exchanges together, except for those that need a dedicated connection."""
         batch = []
         dedicated = []
+        pinned_elsewhere = []
         for exchange in exchanges:
+            if exchange.pinned_host and exchange.pinned_host.label != self.last_host.label:
+                pinned_elsewhere.append(exchange)
+                continue
             if exchange.command.is_handshake and self._reuse_handshake(connection, exchange):
                 continue
             if exchange.seq is None:
@@ -261,6 +272,14 @@ class Session:
             connection._multiplexer.warn_if_worker_thread(dedicated)
         if batch:
             connection._multiplexer.send(batch)
+        for exchange in pinned_elsewhere:  # last, because an errback may close the connection
+            self._fail_pinned(exchange)
+
+    def _fail_pinned(self, exchange: Exchange) -> None:
+        assert exchange.pinned_host is not None
+        host = exchange.pinned_host.label
+        message = f"not sent, because txserf has switched from {host} to {self.last_host.label}"
+        self.fail([exchange], ConnectionLost(f"{exchange.command.name}: {message}", host=host))
 
     def _guard_stop(self, stop: Exchange) -> None:
         """Let a ``stop`` reach the agent only if the agent survives it."""
@@ -297,13 +316,9 @@ class Session:
 
     # Called by the factory
 
-    def connection_made(self, host: Host, previous: Host) -> None:
-        """Send the waiting exchanges on the new connection, but no ``leave`` to another agent."""
+    def connection_made(self) -> None:
+        """Send the waiting exchanges on the new connection."""
         self._report_connection()
-        if host.label != previous.label:
-            message = f"leave: {previous.label} is unreachable, and no other agent was stopped"
-            leaves = [each for each in self._waiting if each.command is commands.LEAVE]
-            self.fail(leaves, ConnectionLost(message, host=previous.label))
         self._send_waiting()
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
@@ -337,7 +352,7 @@ class Session:
         if isinstance(reason, AuthenticationError) and not exchange.opened:
             return True  # without the RPC key, the agent has done nothing
         if exchange.command is commands.LEAVE and len(self.factory.hosts) > 1:
-            return False  # a failover may follow, and ``leave`` must not stop the next agent
+            return False  # it is pinned to the lost host, so do not wait for the failover
         may_have_effect = exchange.connection is not None and exchange.command.mutates
         return not may_have_effect
 
