@@ -13,6 +13,7 @@ import pytest
 import txserf.blocking as serf
 from tests.agents import holds_in_time
 from tests.conftest import ControlTime
+from tests.fakes import Endpoint
 from txserf import Response
 from txserf.blocking._thread import reactor_thread
 
@@ -174,3 +175,14 @@ def test_it_can_disconnect_after_the_responses(
 ) -> None:
     assert client.members().disconnect(wait=True).request()[0].is_success
     assert holds_in_time(lambda: blocking_cluster.agents["n1"].connections == 0)
+
+
+def test_endpoints_without_a_name_are_different_agents(
+    blocking_cluster: serf.EmbeddedCluster,
+) -> None:
+    dead = Endpoint(fail_with=ConnectionRefusedError())
+    (alive,) = blocking_cluster.endpoints()
+    hosts = [serf.Endpoint(lambda _: dead), serf.Endpoint(lambda _: alive)]
+    with serf.Client(hosts) as client, pytest.raises(serf.ConnectionLost):
+        client.leave().request()
+    assert blocking_cluster.agents["n1"].running

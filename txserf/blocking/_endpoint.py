@@ -22,7 +22,8 @@ class Endpoint:
     A host that needs an endpoint of Twisted, as for a UNIX socket. For TLS, use ``Host(tls=)``.
 
     :param create: receives the private reactor, and returns an `IStreamClientEndpoint`.
-    :param name: the host in error messages and in the log.
+    :param name: the host in error messages and in the log. Endpoints with the same name count as
+        one agent. By default, every endpoint has its own name.
     :param auth_key: the RPC key; the default is ``$SERF_RPC_AUTH``.
     :ivar auth_key: that RPC key, or None.
     """
@@ -30,12 +31,12 @@ class Endpoint:
     def __init__(
         self,
         create: Callable[[IReactor], IStreamClientEndpoint],
-        name: str = "a custom endpoint",
+        name: str | None = None,
         auth_key: str | None = None,
     ) -> None:
         self.auth_key = auth_key
         self._create = create
-        self._name = name
+        self._name = name or f"a custom endpoint at {id(self):#x}"
 
     def __repr__(self) -> str:
         return self._name
