@@ -181,7 +181,12 @@ class BaseClient:
     def respond(
         self, *, ID: int, Payload: bytes | str = b"", Timeout: float | timedelta = 0
     ) -> Self:
-        """Queue ``respond``: answer the query *ID*. *Timeout* has no effect."""
+        """
+        Queue ``respond``: answer a query. *Timeout* has no effect.
+
+        Take the *ID* from a stream of this client, and with `txserf.blocking`, of this thread. If
+        the query has expired or came on an earlier connection, the response has an ``error``.
+        """
 
     @_command
     def install_key(self, *, Key: str) -> Self:

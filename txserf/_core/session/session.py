@@ -29,6 +29,7 @@ from txserf._core.session.bursts import BurstDetector
 from txserf._core.session.command_queues import CommandQueues
 from txserf._core.session.deadlines import Deadlines
 from txserf._core.session.dedicated_connections import DedicatedConnections
+from txserf._core.session.query_ids import QueryIDs
 from txserf._core.session.state import SerfState
 from txserf._support.checks import check_seconds
 from txserf._support.reactors import IReactor, ReactorLike
@@ -61,6 +62,7 @@ class Session:
     :ivar next_seq: returns the next Seq.
     :ivar deadlines: the deadlines of exchanges and batches.
     :ivar script_guard: delays the end of a stream while that could crash the agent.
+    :ivar query_ids: the IDs of the queries that a `Client` receives.
     """
 
     def __init__(
@@ -92,6 +94,7 @@ class Session:
         self.script_guard = ScriptGuard(
             self.factory, self.dedicated_connections, self.fail, cautious
         )
+        self.query_ids = QueryIDs()
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
         self._burst_detector = BurstDetector()
@@ -263,6 +266,9 @@ class Session:
                 batch.append(stats)
             elif exchange.command is commands.STOP:
                 self._guard_stop(exchange)
+            elif exchange.command is commands.RESPOND:
+                agent_id = self.query_ids.for_agent(exchange.values["ID"])
+                exchange.packed_body = commands.RESPOND.body({**exchange.values, "ID": agent_id})
             if exchange.needs_dedicated_connection:
                 dedicated.append(exchange)
             else:
@@ -318,6 +324,7 @@ class Session:
 
     def connection_made(self) -> None:
         """Send the waiting exchanges on the new connection."""
+        self.query_ids.connection_made()
         self._report_connection()
         self._send_waiting()
 
