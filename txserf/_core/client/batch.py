@@ -27,6 +27,7 @@ from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
 from txserf.errors import (
     AuthenticationError,
+    InvalidRequest,
     Overloaded,
     RequestTimeout,
     RpcError,
@@ -339,10 +340,13 @@ def send_batch(
     watch: bool,
     pending_batches: set[Batch],
 ) -> Batch:
-    """Send commands as a `Batch`. If there are too many, it fails with `Overloaded`."""
+    """Send commands as a `Batch`. If a check fails, so does the batch, and nothing is sent."""
     try:
+        for each in queued:
+            if each.command is commands.QUERY:
+                _check_query_filters(each.values)
         session.check_capacity(len(queued))
-    except Overloaded as error:
+    except (InvalidRequest, Overloaded) as error:
         batch = Batch(session, [], timeout, watch, pending_batches)
         batch.finish(error)
         return batch
@@ -355,6 +359,21 @@ def send_batch(
     else:
         batch.finish()
     return batch
+
+
+def _check_query_filters(values: Mapping[str, Any]) -> None:
+    """
+    Refuse an empty filter, with which an agent would ask all nodes.
+
+    If ``query()`` itself raised this error, the first half of its chain would stay in the queue.
+    """
+    if values["FilterNodes"] == ():
+        raise InvalidRequest("query: FilterNodes is empty; leave it out to ask all nodes")
+    for tag, pattern in values["FilterTags"].items():
+        if not pattern:
+            raise InvalidRequest(
+                f"query: FilterTags has an empty pattern for {tag!r}; leave it out to ask all nodes"
+            )
 
 
 def command_names(queue: list[QueuedCommand]) -> str:

@@ -51,7 +51,11 @@ def _command(method: _Method) -> _Method:
         if kwargs and command is commands.MEMBERS:
             command = commands.MEMBERS_FILTERED
 
-        values = command.arguments(kwargs)
+        if command is commands.QUERY and kwargs.get("FilterNodes") is None:
+            values = command.arguments({**kwargs, "FilterNodes": ()})
+            values["FilterNodes"] = None  # all nodes; ``request()`` would refuse an empty list
+        else:
+            values = command.arguments(kwargs)
         if command is commands.EVENT:
             _check_payload_size(values["Payload"])
         self._queued.append(QueuedCommand(command, values))
@@ -169,13 +173,18 @@ class BaseClient:
         *,
         Name: str,
         Payload: bytes | str = b"",
-        FilterNodes: Iterable[str] = (),
+        FilterNodes: Iterable[str] | None = None,
         FilterTags: Mapping[str, str] = {},
         RequestAck: bool = True,
         Timeout: int | timedelta = 0,
         RelayFactor: int = 0,
     ) -> Self:
-        """Queue ``query``. *Timeout* is a ``timedelta``, or an int of nanoseconds."""
+        """
+        Queue ``query``. *Timeout* is a ``timedelta``, or an int of nanoseconds.
+
+        Without filters, it asks all nodes. If *FilterNodes* or a pattern in *FilterTags* is empty,
+        the whole request fails with `InvalidRequest`, and none of its commands is sent.
+        """
 
     @_command
     def respond(
@@ -302,7 +311,8 @@ class Client(BaseClient):
             `RequestTimeout`, whose ``responses`` contains what did arrive, or with `ConnectError`,
             `AuthenticationError`, `ConnectionLost`, `Disconnected`, `ProtocolError` or the
             exception of a callback. If more than `constant.CALLS_LIMIT` commands would be pending,
-            none is sent, and it fails with `Overloaded`.
+            none is sent, and it fails with `Overloaded`. An empty filter of `query` fails it in the
+            same way, with `InvalidRequest`.
         """
         if timeout is not None:
             timeout = check_seconds(timeout, "timeout")
