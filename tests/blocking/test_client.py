@@ -134,6 +134,16 @@ def test_a_callback_that_disconnects_receives_no_more_records(client: serf.Clien
     assert [record.body["Name"] for record in seen] == ["first"]
 
 
+def test_a_watch_does_not_succeed_if_close_discards_a_change(
+    client: serf.Client, blocking_cluster: serf.EmbeddedCluster
+) -> None:
+    client.connect()
+    blocking_cluster.agents["n1"].pause()  # txserf itself answers the handshake
+    client.handshake().add_callback(lambda _: client.close()).stream().tags(Tags={"a": "b"})
+    with pytest.raises(serf.Closed):
+        client.watch()
+
+
 def test_an_error_in_a_callback_is_raised_and_the_client_stays_usable(client: serf.Client) -> None:
     with pytest.raises(ZeroDivisionError):
         client.stream().add_callback(lambda _: 1 / 0).stats().event(Name="e").watch()

@@ -213,6 +213,22 @@ class DisconnectTests(ClientCase):
         self.disconnect(client)
         self.error_of(waiting, Disconnected)
 
+    def test_the_rest_of_a_chain_does_not_connect_again(self) -> None:
+        client, agent = self.connect_client()
+        waiting = client.members().add_callback(lambda _: client.close()).leave().request()
+        agent.reply(1, MEMBERS)
+        agent.finish_closing()
+        self.error_of(waiting, Closed)
+        self.assertEqual([host.waiting for host in self.hosts], [0, 0])
+
+    def test_a_callback_that_outlasts_close_leaves_no_timer(self) -> None:
+        client, agent = self.connect_client()
+        waiting = client.members().add_callback(lambda _: client.close()).request()
+        agent.reply(1, MEMBERS)
+        agent.finish_closing()
+        self.successResultOf(waiting)
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
     def test_close_fires_when_the_socket_is_closed(self) -> None:
         client, agent = self.connect_client()
         closed = client.close()
@@ -329,6 +345,12 @@ class ContextTests(ClientCase):
         agent.finish_closing()
         self.clock.advance(0)
         self.error_of(waiting, CancelledError)
+
+    def test_a_block_that_fails_discards_its_commands(self) -> None:
+        with self.assertRaises(KeyError), self.make_client() as client:
+            client.tags(Tags={"drain": "yes"})
+            raise KeyError
+        self.assertEqual(self.successResultOf(client.request()), [])
 
     def test_async_with_does_not_hide_an_exception(self) -> None:
         async def main() -> None:

@@ -137,7 +137,7 @@ class Client(BaseClient):
             if any(sent.command is commands.STREAM for sent in queued):
                 _add_exit_hook(session, in_daemon_thread)
             if any(sent.command.streams for sent in queued):
-                batch.result.addErrback(_succeed_if_closed, batch)
+                batch.result.addErrback(_succeed_if_closed, batch, queued)
             return batch.result
 
         self._local.dispatchers.append(dispatcher)
@@ -161,7 +161,7 @@ class Client(BaseClient):
         Send the queued commands, and wait until their streams end.
 
         To end them, raise `StopReceiveData` in a callback, or call `disconnect` in a callback or a
-        signal handler.
+        signal handler. If `disconnect` keeps a change from being sent, this raises `Closed`.
 
         :param timeout: seconds for the first replies. By default, there is no limit. It never ends
             an open stream.
@@ -235,9 +235,9 @@ def _close(session: Session) -> Deferred[None]:
     return session.close().addBoth(remove_exit_hook)
 
 
-def _succeed_if_closed(failure: Failure, batch: Batch) -> object:
+def _succeed_if_closed(failure: Failure, batch: Batch, queued: list[QueuedCommand]) -> object:
     """Return the responses so far, because in serf-python ``disconnect()`` ends a stream."""
-    if isinstance(failure.value, Closed):
+    if isinstance(failure.value, Closed) and not any(each.is_unsent_change for each in queued):
         return batch.sorted_responses()
     return failure
 

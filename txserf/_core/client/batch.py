@@ -27,6 +27,7 @@ from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
 from txserf.errors import (
     AuthenticationError,
+    Closed,
     InvalidRequest,
     Overloaded,
     RequestTimeout,
@@ -114,6 +115,11 @@ class QueuedCommand(Exchange):
         self.reply_received(error.message, None)
 
     @property
+    def is_unsent_change(self) -> bool:
+        """Whether this command changes something, and was neither sent nor answered."""
+        return self.command.mutates and self.connection is None and self._request is None
+
+    @property
     def _is_watched(self) -> bool:
         """Whether this is a stream of ``watch()``, whose records are not collected."""
         return self.batch.watch and self.command.subscribes
@@ -183,6 +189,7 @@ class Batch:
         self._unfinished = dict.fromkeys(queue)  # commands that wait for answers or callbacks
         self._parts = _split_into_parts(queue)  # only the first part has been sent
         self._pending_batches = pending_batches
+        self._close_count_at_start = session.close_count
         self._waits_for_queries = timeout is None or watch
         self._has_default_timeout = timeout is None and not watch
         self._slow_time = 0.0  # what slow commands add to the default timeout
@@ -219,6 +226,10 @@ class Batch:
             self._send_next_part()
 
     def _send_next_part(self) -> None:
+        if self.session.close_count != self._close_count_at_start:  # sending would connect again
+            self.finish(Closed("this program closed the connection"))
+            return
+
         answered = self._parts.pop(0)
         if any(queued.command.changes_node and not queued.pinned_host for queued in answered):
             self._pin_node_changes()
@@ -298,6 +309,8 @@ class Batch:
             return
         self._pending_batches.discard(self)
         self.session.deadlines.discard(self)
+        if self.session.open_connection is None:  # a callback may have outlasted ``close()``
+            self.session.deadlines.close()
         for queued in list(self._unfinished):
             self._close_command(queued)
         # This breaks a reference cycle, which would cost the garbage collector 3 us for every call.

@@ -435,6 +435,8 @@ class Client(BaseClient):
         return self
 
     async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        if exc_type is not None:
+            self._discard_queue()
         try:
             # After an exception the block does not wait, because a watch might never end.
             while self._pending_batches and exc_type is None:

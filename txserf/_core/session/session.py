@@ -63,6 +63,8 @@ class Session:
     :ivar deadlines: the deadlines of exchanges and batches.
     :ivar script_guard: delays the end of a stream while that could crash the agent.
     :ivar query_ids: the IDs of the queries that a `Client` receives.
+    :ivar close_count: grows with every `close` and `disconnect`. A flag would not do, because the
+        next request opens the session again.
     """
 
     def __init__(
@@ -95,6 +97,7 @@ class Session:
             self.factory, self.dedicated_connections, self.fail, cautious
         )
         self.query_ids = QueryIDs()
+        self.close_count = 0
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
         self._burst_detector = BurstDetector()
@@ -419,6 +422,7 @@ class Session:
 
     def close(self) -> Deferred[None]:
         """Like `disconnect`, but keep the connection open while its end could crash the agent."""
+        self.close_count += 1
         safe = self.script_guard.stop_unsafe_streams()
         if not safe.called:
             # Pending requests do not wait. As always, they fail outside the caller's stack.
@@ -439,6 +443,7 @@ class Session:
         if self.factory.connector is None and not self.factory.connections:
             return self.factory.disconnect()  # never used, so do not install a reactor
 
+        self.close_count += 1
         waiting = [*self._waiting, *self.command_queues.clear()]
         self._waiting = {}
         shared_closed = self.factory.disconnect()
