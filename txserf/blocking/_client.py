@@ -163,8 +163,8 @@ class Client(BaseClient):
         To end them, raise `StopReceiveData` in a callback, or call `disconnect` in a callback or a
         signal handler. If `disconnect` keeps a change from being sent, this raises `Closed`.
 
-        :param timeout: seconds for the first replies. By default, there is no limit. It never ends
-            an open stream.
+        :param timeout: seconds for the first reply to every command. By default, there is no limit.
+            It limits neither the streams nor the callbacks.
         :returns: the first replies.
         """
         return self.request(timeout, watch=True)

@@ -286,6 +286,8 @@ class Batch:
         self.session.deadlines.add(deadline - self.session.clock.seconds(), self)
 
     def _is_overdue(self, queued: QueuedCommand) -> bool:
+        if self.watch and queued.done:
+            return False  # only its callbacks are still running
         if not queued.opened:
             return True
         if queued.command is commands.QUERY:

@@ -365,8 +365,8 @@ class Client(BaseClient):
         With ``auto_reconnect``, streams are opened again after a loss. Events in between are lost,
         and a warning is logged.
 
-        :param timeout: seconds for the first replies. By default, there is no limit. It never
-            ends an open stream.
+        :param timeout: seconds for the first reply to every command. By default, there is no limit.
+            It limits neither the streams nor the callbacks.
         :returns: a Deferred of the first replies (`Responses`). It fires when the streams are
             stopped, or when a callback raises `StopReceiveData`. It fails with the errors of
             `request`.
