@@ -161,6 +161,11 @@ class CallbackChain(Generic[T]):
         self._items: deque[T] = deque()
         self._closed = False
 
+    @property
+    def backlog(self) -> int:
+        """The number of items that no function has received yet."""
+        return len(self._items)
+
     def put(self, *items: T) -> None:
         """Add items. The functions receive them after the earlier items."""
         if self._closed:

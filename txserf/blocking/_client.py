@@ -288,7 +288,7 @@ class _CallbackDispatcher:
                 self._run_callbacks(functions, response)
             except StopReceiveData:
                 self.stopped = True
-                self._thread.submit(queued.batch.finish)
+                self._thread.submit(queued.batch.stop)
             self._thread.submit(done.callback, None)
 
         queued.callbacks.functions = (pass_to_caller,)

@@ -25,6 +25,7 @@ from txserf._core.rpc import commands
 from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
+from txserf._support.reasons import reason_text
 from txserf.errors import (
     AuthenticationError,
     Closed,
@@ -108,7 +109,7 @@ class QueuedCommand(Exchange):
         self.batch.command_progressed(self)
 
     def lost(self, reason: SerfError) -> None:
-        self.batch.finish(reason)
+        self.batch.lost(reason)
 
     def refused(self, error: RpcError) -> None:
         # The other commands of the batch still get their answers, so only this one gets an error.
@@ -143,7 +144,7 @@ class QueuedCommand(Exchange):
 
     def _callback_failed(self, failure: Failure) -> None:
         if isinstance(failure.value, StopReceiveData):
-            self.batch.finish()
+            self.batch.stop()
         elif self.batch.result.called:
             message = "a callback of {command} failed after the request had ended"
             _log.failure(message, failure, command=self.command.name)
@@ -304,6 +305,22 @@ class Batch:
         error = self.session.timeout_error(f"{message} within {round(self._timeout, 3)} s")
         error.responses = tuple(self.sorted_responses())
         return error
+
+    def stop(self) -> None:
+        """Succeed now, because a callback has raised `StopReceiveData`."""
+        unsent = [queued for queued in self._unfinished if queued.is_unsent_change]
+        if unsent:
+            message = "StopReceiveData has discarded changes that were not sent yet: {names}"
+            _log.warn(message, names=command_names(unsent))
+        self.finish()
+
+    def lost(self, reason: SerfError) -> None:
+        """Fail, because a command has lost its connection."""
+        backlog = sum(queued.callbacks.backlog for queued in self._unfinished if queued.callbacks)
+        if backlog and not isinstance(reason, Closed):
+            message = "{backlog} records that waited for a callback were discarded: {reason}"
+            _log.warn(message, backlog=backlog, reason=reason_text(reason))
+        self.finish(reason)
 
     def finish(self, reason: Exception | Failure | None = None) -> None:
         """Fire the Deferred with the responses so far, or with *reason*."""
