@@ -151,6 +151,13 @@ class OverlapTests(ScriptCase):
             self.failureResultOf(request, Closed)
         self.assert_closes_later(closed)
 
+    def test_a_chain_does_not_continue_while_close_waits(self) -> None:
+        self.watch().addErrback(lambda _: None)
+        chain = self.client.members().add_callback(lambda _: self.client.close()).leave().request()
+        self.agent.reply(self.agent.expect_request("members").seq, {"Members": []})
+        self.clock.advance(0)
+        self.failureResultOf(chain, Closed)
+
     def test_close_waits_for_a_stream_that_has_ended_for_the_program(self) -> None:
         self.watch().addErrback(lambda _: None).cancel()
         self.assert_closes_later(self.client.close())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -141,3 +142,30 @@ def test_the_documented_subclasses_survive_the_death_of_their_agent(
             agent.kill()
         program.wait_for_output("lost: ")
         assert program.terminate() == 0
+
+
+@in_reactor
+async def test_a_late_answer_is_refused_and_the_next_query_gets_its_own(
+    new_client: NewClient, agent: Agent
+) -> None:
+    queries, answers = ResponseRecorder(), ResponseRecorder()
+    client = new_client(agent.rpc, auto_reconnect=True)
+    watch = client.stream(Type="query").add_callback(queries).watch()
+    lost_query = client.query(Name="old", Timeout=timedelta(minutes=1)).request()
+    await queries.until(lambda: "old" in queries.names)
+    agent.restart()
+    await fails(lost_query, txserf.ConnectionLost)
+
+    await round_trip(client)
+    client.query(Name="new", RequestAck=False, Timeout=timedelta(minutes=1))
+    new_query = client.add_callback(answers).request()
+    await queries.until(lambda: "new" in queries.names)
+    for query in queries.records:
+        client.respond(ID=query["ID"], Payload=query["Name"])
+    late, in_time = await client.request()
+    assert (late.error, in_time.error) == ("No pending queries matching ID", "")
+    await answers.until(lambda: bool(answers.records))
+    assert answers.records[0]["Payload"] == b"new"
+
+    await client.close()
+    assert await count_outcomes([watch, new_query]) == {"Closed": 2}
