@@ -101,7 +101,7 @@ class BaseClient:
     @_command
     def auth(self, *, AuthKey: str) -> Self:
         """
-        Queue ``auth``: use this RPC key for the connection.
+        Queue ``auth``: use this RPC key from now on, for all hosts.
 
         The first two responses are then a handshake and this command. If the agent refuses the RPC
         key, the request fails with `AuthenticationError`.
