@@ -127,6 +127,18 @@ def test_no_callback_runs_after_stop_receive_data(client: serf.Client) -> None:
     assert len(seen) == 1
 
 
+def test_changes_that_stop_receive_data_discards_are_logged(
+    client: serf.Client, blocking_cluster: serf.EmbeddedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    def stop(_: Response) -> None:
+        raise serf.StopReceiveData
+
+    client.connect()
+    blocking_cluster.agents["n1"].pause()  # txserf itself answers the handshake
+    client.handshake().add_callback(stop).leave().request()
+    assert holds_in_time(lambda: "not sent yet: leave" in caplog.text)
+
+
 def test_a_callback_that_disconnects_receives_no_more_records(client: serf.Client) -> None:
     seen: list[Response] = []
     client.stream(Type="user").add_callback(seen.append, lambda _: client.disconnect())
