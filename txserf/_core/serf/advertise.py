@@ -332,6 +332,8 @@ class Advertiser:
 
         node_tags = found | missing
         self._record_result(advertisement, node_tags)
+        if self._effective_tags(advertisement) != wanted:
+            advertisement.checked = None  # an override has begun or ended during the check
         self._warn_if_replaced(advertisement, wanted, node_tags)
 
     def _record_result(self, advertisement: AdvertisementState, node_tags: dict[str, str]) -> None:
