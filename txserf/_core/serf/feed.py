@@ -145,6 +145,7 @@ class Feed(Generic[T]):
     def _callback_failed(self, failure: Failure) -> None:
         interrupted_by_close = self._ended and isinstance(failure.value, Closed)
         if isinstance(failure.value, StopReceiveData):
+            self._chain.close()  # the feed may have ended while the callback was running
             self._stop_receiving()
         elif not interrupted_by_close:
             _log.failure("a callback of {feed!r} failed", failure, feed=self)
