@@ -71,7 +71,7 @@ class Heartbeat:
         """Ping the agent, and return whether the connection is still open afterwards."""
         connection = self._connection
         while connection.is_open:
-            earlier_calls = [call for call in connection.calls.values() if not call.done]
+            earlier_calls = {seq: call for seq, call in connection.calls.items() if not call.done}
             earlier_progress = connection.progress
             timeout = self._ping_timeout()
 
@@ -103,10 +103,10 @@ class Heartbeat:
 
         return self._connection.progress == earlier_progress
 
-    def _require_replies(self, earlier_calls: list[Exchange]) -> None:
+    def _require_replies(self, earlier_calls: dict[int, Exchange]) -> None:
         """Abort if a call from before the ping has no reply, because agents answer in order."""
-        for call in earlier_calls:
-            if call.seq in self._connection.calls:
+        for seq, call in earlier_calls.items():
+            if seq in self._connection.calls:
                 self._abort(f"the agent did not answer {call.command.name}")
                 return
 
