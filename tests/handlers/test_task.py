@@ -95,6 +95,17 @@ class OutcomeTests(RouterCase):
         )
         self.flushLoggedErrors(ZeroDivisionError)
 
+    def test_an_observer_that_is_an_empty_container_is_notified(self) -> None:
+        class Cache(RecordingObserver):
+            def __len__(self) -> int:
+                return 0
+
+        self.router.user_event()(self.received.append)
+        cache = Cache()
+        self.bind(observer=cache)
+        self.send("a")
+        self.assertIn(("arrived", "user"), cache.calls)
+
     def test_the_observer_of_a_running_service_can_be_replaced(self) -> None:
         self.router.user_event()(self.received.append)
         old, new = RecordingObserver(), RecordingObserver()

@@ -292,7 +292,7 @@ class Router(Generic[T]):
             buffer=check_positive_int(buffer, "buffer"),
             resync=resync,
             state=state,
-            observer=observer or Observer(),
+            observer=Observer() if observer is None else observer,
         )
         attach(self, serf)
         return service

@@ -599,7 +599,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     @property
     def _summary(self) -> str:
         """The hosts and the state, for a repr."""
-        if self.open_connection:
+        if self.open_connection is not None:
             state = "a connection is open"
         elif self._keeps_trying:
             state = "trying"
