@@ -160,10 +160,10 @@ class DeduplicatorCase(SynchronousTestCase):
         self.connected_at = self.clock.seconds()
         self.poll("alive alive alive", event_clock=1, seconds=5)
 
-    def poll(self, statuses: str, event_clock: int, seconds: int) -> None:
-        numbered = enumerate(statuses.split(), 1)
+    def poll(self, statuses: str, event_clock: int, seconds: int, first: int = 1) -> None:
+        numbered = enumerate(statuses.split(), first)
         members = [Member.new(f"n{number}", status=status) for number, status in numbered]
-        stats = {"serf": {"event_time": str(event_clock)}}
+        stats = {"agent": {"name": f"n{first}"}, "serf": {"event_time": str(event_clock)}}
         for _ in range(seconds // 5):
             uptime = self.clock.seconds() - self.connected_at
             self.deduplicator.expire(Snapshot(members, stats, mock.sentinel.connection, uptime))
@@ -203,6 +203,19 @@ class RuleTests(DeduplicatorCase):
     def test_a_member_that_left_does_not_delay_expiry(self) -> None:
         self.poll("alive alive left", event_clock=5, seconds=65)
         self.restart()
+        self.assertFalse(self.skips(DEPLOY))
+
+    def test_the_only_peer_can_replay_an_event_after_our_own_node_has_left(self) -> None:
+        self.poll("left alive left", event_clock=6, seconds=5)
+        self.restart()
+        self.poll("alive", event_clock=1, seconds=300)
+        self.poll("alive alive", event_clock=6, seconds=5)
+        self.assertTrue(self.skips(DEPLOY))
+
+    def test_our_own_node_does_not_delay_expiry_if_it_returns_under_another_name(self) -> None:
+        self.poll("left left left", event_clock=6, seconds=5)
+        self.restart()
+        self.poll("alive alive", event_clock=1, seconds=65, first=4)
         self.assertFalse(self.skips(DEPLOY))
 
     def test_a_reaped_member_does_not_delay_expiry(self) -> None:

@@ -43,6 +43,10 @@ _SYNC_PERIOD = 60.0
 # Seconds for which a repeated event waits for the member list.
 _MEMBERS_TIMEOUT = 2.0
 
+# Takes the place of our own node's checksum after it has left, because it may return under any
+# name. Without this, we would mistake its only peer for a single node that was renamed.
+_OWN_NODE = 0
+
 
 class Deduplicator:
     """
@@ -115,10 +119,13 @@ class Deduplicator:
         """Forget an event whose handlers were cancelled, so that a replay runs them again."""
         self._events.pop(EventKey.from_event(event), None)
 
-    def _update_members(self, members: Sequence[Member]) -> None:
+    def _update_members(self, members: Sequence[Member], own_name: str | None = None) -> None:
         """Remember these members, except for those that have left."""
-        left = _checksums(member for member in members if member.status == MemberStatus.LEFT)
-        self._set_members((self._members | _checksums(members)) - left)
+        left = [member for member in members if member.status == MemberStatus.LEFT]
+        remembered = (self._members | _checksums(members)) - _checksums(left) - {_OWN_NODE}
+        if any(member.name == own_name for member in left):
+            remembered.add(_OWN_NODE)
+        self._set_members(remembered)
 
     # -- forgetting
 
@@ -150,7 +157,7 @@ class Deduplicator:
         is_single_node = len(members) == len(self._members) == 1
         if in_sync or is_single_node:
             self._set_members(self._members & _checksums(members))
-        self._update_members(members)
+        self._update_members(members, snapshot.stats.get("agent", {}).get("name"))
         if not self._unconfirmed:
             return
 
