@@ -187,6 +187,21 @@ class ServiceTests(ViewCase):
         self.assertTrue(self.serf.running)
         self.read_members()
 
+    def test_when_ready_fails_if_the_caller_of_an_earlier_one_closes_the_view(self) -> None:
+        view = self.new_view()
+        view.when_ready().addCallback(lambda _: view.close())
+        second = view.when_ready()
+        self.run_for(0.2)
+        self.failureResultOf(second, Disconnected)
+
+    def test_wait_for_fails_if_the_caller_of_an_earlier_one_closes_the_view(self) -> None:
+        view = self.ready_view()
+        view.wait_for(4).addCallback(lambda _: view.close())
+        second = view.wait_for(5)
+        self.nodes.add("n4")
+        self.run_for(EVENT_DELAY)
+        self.failureResultOf(second, Disconnected)
+
     def test_the_view_keeps_working_until_handlers_have_drained(self) -> None:
         router = Router()
         view = self.new_view()

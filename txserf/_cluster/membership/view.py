@@ -312,7 +312,7 @@ class ClusterView(Service):
 
         async def ready() -> ClusterView:
             while not self._ready:
-                await self._notifier.next_update()
+                await self._next_update()
             return self
 
         waiting = Deferred.fromCoroutine(ready())
@@ -379,7 +379,7 @@ class ClusterView(Service):
                 matching = self._members.select(matcher)
                 if is_satisfied():
                     return matching
-                await self._notifier.next_update()
+                await self._next_update()
 
         def timed_out(*_: object) -> NoReturn:
             progress = str(len(matching))
@@ -459,6 +459,10 @@ class ClusterView(Service):
             self._parts.watcher.subscribe(self._subscriber)
             self._notifier.flush_soon()  # there may be changes from before the last stop
         super().startService()
+
+    def _next_update(self) -> Deferred[None]:
+        self._check_open()  # a call that the same update woke first may have closed the view
+        return self._notifier.next_update()
 
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         """Apply the changes of a snapshot. Users are notified later."""
