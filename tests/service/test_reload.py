@@ -114,10 +114,17 @@ class SignalTests(ReloadCase):
         os.kill(os.getpid(), signal.SIGHUP)
         self.assert_logged("reloaded: ")
 
+    def test_sighup_does_nothing_during_the_drain(self) -> None:
+        self.set_signal_handler(signal.SIGHUP, signal.SIG_DFL)
+        self.start_reloader().stopService()
+        self.assertTrue(callable(signal.getsignal(signal.SIGHUP)))
+        os.kill(os.getpid(), signal.SIGHUP)
+        self.assertEqual(self.logged("reloaded"), [])
+
     def test_stopping_restores_the_signal_handler(self) -> None:
         def custom_handler(*_: object) -> None: ...
 
-        for previous in (custom_handler, signal.SIG_IGN, signal.SIG_DFL):
+        for previous in (custom_handler, signal.SIG_IGN):
             with case(previous):
                 self.set_signal_handler(signal.SIGHUP, previous)
                 service = self.router.bind(self.serf)

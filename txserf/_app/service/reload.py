@@ -68,9 +68,12 @@ class Reloader(Service):
         self._had_terminal = _has_terminal() and not uses_nohup
 
     def stopService(self) -> None:
-        """Restore the previous signal handler."""
+        """Restore the previous signal handler, unless SIGHUP would then interrupt the drain."""
         super().stopService()
-        signal.signal(signal.SIGHUP, self._previous_handler or signal.SIG_DFL)
+        if self._previous_handler in (None, signal.SIG_DFL):
+            signal.signal(signal.SIGHUP, lambda *_: None)  # scripts would inherit SIG_IGN
+        else:
+            signal.signal(signal.SIGHUP, self._previous_handler)
 
     def _signal_received(self, *_: object) -> None:
         if self._had_terminal and not _has_terminal():
