@@ -182,6 +182,16 @@ class ReloadTests(ReloadCase):
         self.assertEqual(self.service.concurrency, 1)
         self.assert_logged("the reload failed and changed nothing", times=len(mistakes))
 
+    def test_a_script_for_several_agents_is_refused_before_anything_changes(self) -> None:
+        agents = 'agent = "127.0.0.1:1,127.0.0.1:2"'
+        reloader = self.start_reloader(agents)
+        previous = self.options.context.config
+        self.configure(agents, 'handler = ["true"]')
+        reloader.reload()
+        self.assert_logged("changed nothing: the script 'true' acts for one node")
+        self.assertIs(self.options.context.config, previous)
+        self.templates.replace.assert_not_called()
+
     def test_an_option_that_needs_a_restart_fails_the_whole_reload(self) -> None:
         reloader = self.start_reloader('agent = "127.0.0.1:1"')
         self.configure(

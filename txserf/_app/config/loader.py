@@ -135,11 +135,10 @@ class ConfigLoader:
         _validate(config)
 
         warnings: list[str] = []
-        hosts = _reload_hosts(running, self._environ, warnings)
+        config = attrs.evolve(config, hosts=_reload_hosts(running, self._environ, warnings))
         http_token = _reload_token(config, running, warnings)
         return attrs.evolve(
             config,
-            hosts=hosts,
             http_token=http_token,
             router=self._make_router(config),
             warnings=tuple(warnings),
