@@ -60,3 +60,13 @@ class LateAgentTests(CliCase):
         command = self.start("events", "--timeout", "20")
         self.assertEqual(command.exit_code(within=21), 1)
         self.assertIn("no agent answered within 20 s", command.errors)
+
+    def test_a_command_fails_if_its_agent_is_down_again_at_its_timeout(self) -> None:
+        for line in ("events", "events -n 9", "members --watch", "monitor", "wait 9"):
+            with case(line):
+                command = self.start(*line.split(), "--timeout", "10")
+                self.cluster.recover("n1")
+                self.advance(5)
+                self.cluster.fail("n1")
+                self.assertEqual(command.exit_code(within=6), 1)
+                self.assertIn("the agent went down", command.errors)

@@ -92,7 +92,7 @@ class CommandContext:
         """
         Wait for *task* for up to ``--timeout`` seconds, and return whether it finished.
 
-        :raises ConnectError: if no agent could be reached in this time.
+        :raises ConnectError: if no agent is connected when the time is up.
         """
         self.enable_retries()  # because the agent may start later
         result = ensureDeferred(task)
@@ -102,15 +102,17 @@ class CommandContext:
         try:
             await result
         except TimeoutError:
-            self.check_agent_answered()
+            self.check_connected()
             return False
         return True
 
-    def check_agent_answered(self) -> None:
-        """Raise `ConnectError` if there has never been a connection."""
+    def check_connected(self) -> None:
+        """Raise `ConnectError` if no agent is connected at the end of ``--timeout``."""
+        reason = self.serf.why_disconnected
         if not self.serf.connections:
-            reason = self.serf.why_disconnected
             raise ConnectError(f"no agent answered within {self.timeout:g} s: {reason}")
+        if reason is not None:
+            raise ConnectError(f"the agent went down; {reason}")
 
     async def get_member(self, name: str) -> Member:
         """Return the member with this name, or raise `SerfError`."""

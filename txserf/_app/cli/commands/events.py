@@ -58,7 +58,8 @@ async def _is_existing_tag(serf: Serf, text: str) -> bool:
     "--count",
     metavar="N",
     type=POSITIVE_INT,
-    help="Exit after N events. If --timeout passes first, the exit code is 3.",
+    help="Exit after N events. "
+    "If --timeout passes first, the exit code is 3, or 1 if the agent is unreachable.",
 )
 async def events(context: CommandContext, filter: str, count: int | None) -> None:
     """

@@ -155,7 +155,7 @@ def _format_versions(minimum: int, maximum: int, current: int) -> str:
 async def wait(context: CommandContext, number: int, select: tuple[str, ...]) -> None:
     """
     Wait until at least NUMBER members are alive, and show them. If --timeout passes first, the exit
-    code is 3.
+    code is 3, or 1 if the agent is unreachable.
     """
     from txserf._app.cli.selector import Selector
     from txserf._cluster.membership.view import ClusterView
@@ -174,7 +174,7 @@ async def wait(context: CommandContext, number: int, select: tuple[str, ...]) ->
     try:
         await view.wait_for(has_enough, status=None, timeout=timeout)
     except RequestTimeout:
-        context.check_agent_answered()
+        context.check_connected()
         found = selector.filter(view.members.values())
         any_status = Selector(select)
         with_any_status = any_status.filter(view.members.values())
