@@ -98,6 +98,17 @@ class TagsTests(CliCase):
             self.assertEqual(self.start("tags", "delete", word, "drain").exit_code(within=2), 2)
         self.assertEqual(self.run_command("tags").lines, ["n1: drain=yes"])
 
+    def test_deleting_a_tag_by_anything_but_its_name_is_a_usage_error(self) -> None:
+        self.run_command("tags", "set", "drain=yes")
+        for word in ("drain=yes", "drain:yes", "x,drain", "drain x", "drain|x", "dr*", "drain.*"):
+            with case(word):
+                self.assertEqual(self.start("tags", "delete", word).exit_code(within=2), 2)
+
+    def test_an_absent_tag_with_a_similar_name_can_be_deleted(self) -> None:
+        self.run_command("tags", "set", "drain=yes")
+        command = self.run_command("tags", "delete", "drain-at", "drain.at", "drain:at", "a,b")
+        self.assertEqual(command.lines, ["n1: drain=yes"])
+
     def test_a_tag_with_the_name_of_a_member_can_be_deleted_twice(self) -> None:
         for names in (["n2"], ["n2", "drain"]):
             self.run_command("tags", "set", *(f"{name}=yes" for name in names))

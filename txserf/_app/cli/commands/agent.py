@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
 import click
@@ -14,6 +16,8 @@ from txserf._support.text import printable
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
+
+_SELECTOR_OR_ADDRESS = re.compile(r"[=*,]|^\d+(\.\d+){3}")
 
 
 @command("info", "info -o json")
@@ -135,7 +139,7 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
         if not item:
             raise click.UsageError("tags delete needs TAG")
         check_one_agent(context)
-        await _refuse_selectors(context, item)
+        await _refuse_mistakes(context, item)
         await context.serf.set_tags(delete=item)
 
     node = await context.serf.me()
@@ -144,20 +148,33 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
     context.output.write_result(result, printable(f"{node.name}: {summary}"))
 
 
-async def _refuse_selectors(context: CommandContext, items: tuple[str, ...]) -> None:
-    """Refuse ``tags delete web-1 drain``, which would delete drain on the agent's own node."""
+async def _refuse_mistakes(context: CommandContext, items: tuple[str, ...]) -> None:
+    """Refuse words of ``tags delete`` that were not meant as the name of a tag."""
     node = await context.serf.me()
     absent = [item for item in items if item not in node.tags]
-    if not absent or len(absent) == len(items):
-        return  # all words are tags, or nothing would be deleted, as when a script runs again
+    mistakes = [item for item in absent if _refers_to_tag(item, node.tags)]
 
-    names = {member.name for member in await context.serf.members()} - {node.name}
-    for item in absent:
-        if item in names or re.search(r"[=*,]|^\d+(\.\d+){3}", item):  # a selector or an address
-            raise click.UsageError(
-                f"{item!r} is not a tag of {printable(node.name)}; "
-                "name only tags, and choose another node with --agent"
-            )
+    # "tags delete web-1 drain" would delete drain on the agent's own node. If all words are absent,
+    # as when a script runs again, they do no harm.
+    if 0 < len(absent) < len(items):
+        names = {member.name for member in await context.serf.members()} - {node.name}
+        mistakes += [item for item in absent if item in names or _SELECTOR_OR_ADDRESS.search(item)]
+
+    if mistakes:
+        raise click.UsageError(
+            f"{mistakes[0]!r} is not a tag of {printable(node.name)}; "
+            "give one tag name per word, and choose another node with --agent"
+        )
+
+
+def _refers_to_tag(item: str, tags: Mapping[str, str]) -> bool:
+    """Return whether *item* contains one of *tags*, as in ``drain=yes``, ``drain,x`` or ``dr*``."""
+    parts = re.split(r"[\s,;|!=]", item.replace(".*", "*"))
+    return any(
+        fnmatchcase(tag, part) or part == f"{tag}:{value}"
+        for tag, value in tags.items()
+        for part in parts
+    )
 
 
 def parse_tags(name: str, items: tuple[str, ...]) -> dict[str, str]:
