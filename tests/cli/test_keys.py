@@ -61,6 +61,23 @@ class KeysTests(CliCase):
         command = self.run_command("keys", "install", "-", within=5)
         self.assertEqual(command.lines, ["install: done on 1 of 1 nodes"])
 
+    def test_a_change_needs_yes_if_the_first_of_several_agents_has_not_joined(self) -> None:
+        self.hosts = [self.cluster.add("lone", join=False).endpoint(), *self.hosts]
+        for action in ("install", "use", "remove"):
+            with case(action):
+                command = self.start("keys", action, self.new_key)
+                self.assertEqual(command.exit_code(within=5), 1)
+                self.assertIn("would reach only lone", command.errors)
+        self.run_command("keys", "install", self.new_key, "--yes", within=5)
+
+    def test_use_names_members_that_have_left(self) -> None:
+        self.run_command("keys", "install", self.new_key, within=5)
+        self.cluster.leave("n2")
+        self.advance(10)
+        command = self.start("keys", "use", self.new_key)
+        self.assertEqual(command.exit_code(within=5), 0)
+        self.assertIn("missed this change: n2; if they come back, repeat", command.errors)
+
     def install_while_n2_is_failed(self) -> StartedCommand:
         self.cluster.fail("n2")
         self.advance(10)

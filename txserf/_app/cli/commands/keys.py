@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @command("keys", "keys install - <gossip.key")
 @click.argument("action", type=click.Choice(["list", "install", "use", "remove"]), default="list")
 @click.argument("key", required=False)
-@click.option("--yes", is_flag=True, help="Use or remove KEY even if this locks members out.")
+@click.option("--yes", is_flag=True, help="Change the gossip keys even if this locks members out.")
 async def keys(context: CommandContext, action: str, key: str | None, yes: bool) -> None:
     """
     Show or change the gossip keys. If KEY is -, it is read from standard input, so that other users
@@ -63,8 +63,16 @@ async def _list_keys(context: CommandContext) -> None:
 async def _change_keyring(context: CommandContext, action: str, key: str, *, force: bool) -> None:
     from txserf.errors import SerfError
 
+    members = await context.serf.members()
+    if len(members) == 1 and len(context.serf.hosts) > 1 and not force:
+        raise SerfError(
+            f"keys {action} would reach only {members[0].name}, which knows no other member; "
+            "let it join its cluster, or add --yes"
+        )
+
     # Agents count only live members, so they report success even if a failed one misses the change.
-    failed = sorted(member.name for member in await context.serf.members(status="failed"))
+    failed = [member.name for member in members if member.status == "failed"]
+    left = [member.name for member in members if member.status in ("leaving", "left")]
     if failed and action != "install" and not force:
         raise SerfError(
             f"keys {action} could lock out failed members: {short_list(failed)}; "
@@ -93,6 +101,11 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
         if action == "install":
             message += "; repeat it when they are back"
         context.log.write(message)
+    if left and action == "use":
+        context.log.write(
+            f"members that have left missed this change: {short_list(left)}; "
+            "if they come back, repeat 'keys use' before 'keys remove'"
+        )
 
 
 async def _check_installed_everywhere(context: CommandContext, key: str) -> None:
