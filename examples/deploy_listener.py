@@ -31,7 +31,7 @@ async def main(reactor: IReactorProcess, program: str, *arguments: str) -> None:
                 stdout, stderr, code = await getProcessOutputAndValue(
                     program, arguments, env=os.environ, reactor=reactor, stdinBytes=event.payload
                 )
-                output = (stdout + stderr).decode()
+                output = (stdout + stderr).decode(errors="backslashreplace")
                 print(f"deploy {event.ltime}: exit code {code}: {output!r}", flush=True)
 
 

@@ -159,6 +159,18 @@ async def test_the_deploy_listener_runs_its_command_for_each_event(
 
 
 @in_reactor
+async def test_the_deploy_listener_survives_output_that_is_not_utf_8(
+    agent: Agent, programs: list[Program]
+) -> None:
+    listener = Program("deploy_listener.py", "/bin/sh", "-c", r"printf 'caf\351'", agents=[agent])
+    programs.append(listener)
+    await listener.wait_for_output("waiting")
+    agent.serf("event", "-coalesce=false", "deploy")
+    await listener.wait_for_output("exit code 0: 'caf")
+    await listener.interrupt()
+
+
+@in_reactor
 async def test_the_node_handlers_deploy_answer_and_drain(
     two_agents: list[Agent], programs: list[Program], tmp_path: Path
 ) -> None:
@@ -300,6 +312,26 @@ async def test_the_config_push_brings_a_file_to_all_nodes(
     assert "the agent says: user event exceeds" in output
     for program in programs:
         await program.interrupt()
+
+
+@in_reactor
+async def test_the_config_push_keeps_the_mode_and_owner_of_a_file(
+    agent: Agent, programs: list[Program], tmp_path: Path
+) -> None:
+    source, target = tmp_path / "app.conf", tmp_path / "copy.conf"
+    source.write_text("secret")
+    target.touch(0o440)
+    with contextlib.suppress(OSError):  # it needs root
+        os.chown(target, 1, 1)
+    old = target.stat()
+    follower = Program("config_push.py", "follow", str(target), agents=[agent])
+    programs.append(follower)
+    await follower.wait_for_output("following")
+
+    await run_example("config_push.py", "push", str(source), agents=[agent])
+    new = target.stat()
+    assert (new.st_mode, new.st_uid, new.st_gid) == (old.st_mode, old.st_uid, old.st_gid)
+    await follower.interrupt()
 
 
 @in_reactor
