@@ -51,8 +51,9 @@ class ServiceAgent:
     treq and the clients of ``twisted.web.client`` accept a `ServiceAgent` wherever they take an
     ``IAgent``. It supports ``http`` only.
 
-    When a member fails, its connections are aborted, unless the view is `ClusterView.isolated`. On
-    Linux, a connection also ends if the member accepts none of the sent data for 15 seconds.
+    When a member of the view fails, its connections are aborted, unless the view is
+    `ClusterView.isolated`. On Linux, a connection also ends if the member accepts none of the sent
+    data for 15 seconds.
 
     :param view: the view that contains the members. The first request starts it.
     :param tag: the tag that must be equal to the host of the URL.

@@ -32,7 +32,7 @@ class Template(Service):
 
     A template is a service, and starting it also starts its view. It needs ``pip install jinja2``.
 
-    It renders the file when the view is ready, and again when members change. If the content is
+    It renders the file when the view is ready, and again when its members change. If the content is
     different, it writes a new file, checks it, and replaces the old file with it. While the agent
     is unreachable or :ref:`still learning its cluster <partial-lists>`, it writes nothing. If the
     agent reaches no other member, the old file stays until a minute after the last peer was failed.
@@ -53,12 +53,12 @@ class Template(Service):
     :param destination: the name of the file to write. If this is a link, the link stays, and its
         target is replaced. The link must already exist, and belong to root or to the user of the
         process. The name must not end in ``.j2``, ``.jinja`` or ``.jinja2``.
-    :param check: a shell command that tests the new file. It must contain ``%s``, which is replaced
-        with that file's name. If the command fails, or takes longer than
-        ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again after a
-        minute.
+    :param check: a ``/bin/sh`` command that tests the new file. It must contain ``%s``, which is
+        replaced with that file's name. If the command fails, or takes longer than
+        ``constant.HANDLER_TIMEOUT`` seconds, the old file stays, and the check runs again at the
+        next change of a member, or else after a minute.
     :param reload: a shell command that runs when the service starts and after every write. It has
-        the same time limit. If it fails, it runs again after a minute.
+        the same time limit. If it fails, it is repeated like a check.
     :param settle: wait for this many seconds without a change, and then render the file. Raise it
         if a reload is expensive. With 0, the changes of one poll are still rendered together.
     :param at_most: render the file after this many seconds, even if there are further changes.

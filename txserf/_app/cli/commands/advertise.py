@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @click.option(
     "--check",
     metavar="COMMAND",
-    help="Set the tags when this shell command succeeds, "
+    help="Set the tags when this command succeeds in /bin/sh, "
     "and withdraw them when it fails twice in a row.",
 )
 @click.option(

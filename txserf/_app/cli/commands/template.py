@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 @click.option(
     "--check",
     metavar="COMMAND",
-    help="Test the new file with this command before using it. It needs %s for the file's name.",
+    help="Test the new file with this /bin/sh command before using it. "
+    "It needs %s for the file's name.",
 )
 @click.option("--reload", metavar="COMMAND", help="Run this command after the file has changed.")
 @click.option("--mode", metavar="MODE", help="Set the permissions of the file, such as 0640.")
