@@ -10,6 +10,7 @@ from tests.client.client_case import ClientCase
 from tests.fakes import MEMBERS, Endpoint, FakeAgent, Log, body_of, case, header, reply, user_event
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Host
+from txserf._core.connection.protocol import SerfProtocol
 from txserf.errors import (
     AuthenticationError,
     Closed,
@@ -368,6 +369,18 @@ class ConnectedTests(ClientCase):
         self.clock.advance(10.0)
         error = self.error_of(waiting, RequestTimeout)
         self.assertEqual(str(error), "not connected within 10.0 s; call connect() first")
+
+    def test_a_protocol_with_a_length_of_zero_counts_as_connected(self) -> None:
+        class EmptyProtocol(SerfProtocol):
+            def __len__(self) -> int:
+                return 0
+
+        client = self.make_client()
+        client.factory.protocol = EmptyProtocol
+        client.tags(Tags={"role": "web"}).request()
+        self.hosts[0].accept_and_handshake()
+        self.assertIn("a connection is open", repr(client))
+        self.hosts[0].accept_and_handshake().expect_request("tags")
 
     def test_when_connected_fails_after_a_failed_attempt(self) -> None:
         client = self.make_client().connect()

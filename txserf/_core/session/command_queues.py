@@ -129,7 +129,7 @@ class CommandQueues:
     def _start_jobs(self, command: Command) -> None:
         queue = self._queue_of(command)
         limit = 1 if command.ordered_by else _PARALLEL_CONNECTIONS
-        while len(queue.jobs) < limit and (shared := self._factory.open_connection):
+        while len(queue.jobs) < limit and (shared := self._factory.open_connection) is not None:
             job = _Job(command)
             if not self._take_waiting(job):
                 return
