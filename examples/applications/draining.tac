@@ -15,7 +15,8 @@ PAUSE = 3  # seconds
 
 class DrainingService(service.MultiService):
     def stopService(self):
-        # txserf withdraws the tags now. Keep serving until the clients have noticed.
+        # txserf withdraws the tags as soon as the shutdown begins, even if its service still runs.
+        # Keep serving until the clients have noticed.
         return task.deferLater(reactor, PAUSE, super().stopService)
 
 

@@ -163,8 +163,8 @@ class Client(BaseClient):
         To end them, raise `StopReceiveData` in a callback, or call `disconnect` in a callback or a
         signal handler. If `disconnect` keeps a change from being sent, this raises `Closed`.
 
-        :param timeout: seconds for the first reply to every command. By default, there is no limit.
-            It limits neither the streams nor the callbacks.
+        :param timeout: seconds for the first reply to every command. If one is missing, the whole
+            watch fails. After these replies, and by default, there is no limit.
         :returns: the first replies.
         """
         return self.request(timeout, watch=True)

@@ -71,7 +71,8 @@ class Reloader(Service):
         """Restore the previous signal handler, unless SIGHUP would then interrupt the drain."""
         super().stopService()
         if self._previous_handler in (None, signal.SIG_DFL):
-            signal.signal(signal.SIGHUP, lambda *_: None)  # scripts would inherit SIG_IGN
+            # By default, SIGHUP kills us. Do not use SIG_IGN, because scripts would inherit it.
+            signal.signal(signal.SIGHUP, lambda *_: None)
         else:
             signal.signal(signal.SIGHUP, self._previous_handler)
 

@@ -44,7 +44,7 @@ _SYNC_PERIOD = 60.0
 _MEMBERS_TIMEOUT = 2.0
 
 # Takes the place of our own node's checksum after it has left, because it may return under any
-# name. Without this, we would mistake its only peer for a single node that was renamed.
+# name. Without this, ``is_single_node`` would make us forget its only peer.
 _OWN_NODE = 0
 
 

@@ -201,7 +201,7 @@ class Batch:
                     self._slow_time += default_timeout(queued.command, queued.values)
         self._timeout = math.inf if timeout is None else timeout
 
-        if len(self._parts) > 1:  # a later request must not overtake the parts that wait
+        if len(self._parts) > 1:  # later changes of tags or keys must not overtake ours
             session.command_queues.reserve(queue)
         pending_batches.add(self)
         for queued in queue:
@@ -328,7 +328,8 @@ class Batch:
             return
         self._pending_batches.discard(self)
         self.session.deadlines.discard(self)
-        if self.session.open_connection is None:  # a callback may have outlasted ``close()``
+        if self.session.open_connection is None:
+            # If a callback has outlasted ``close()``, nobody else would stop the timer.
             self.session.deadlines.close()
         for queued in list(self._unfinished):
             self._close_command(queued)

@@ -163,8 +163,8 @@ class BaseClient:
         """
         Queue ``leave``: make the agent leave its cluster and exit.
 
-        It :ref:`never follows a failover <client-failover>`, and neither do the ``tags`` and
-        ``join`` of its chain.
+        If txserf :ref:`switches agents <client-failover>` after ``request()``, the request fails
+        with `ConnectionLost`. After an earlier switch, this stops the new agent.
         """
 
     @_command
@@ -365,8 +365,8 @@ class Client(BaseClient):
         With ``auto_reconnect``, streams are opened again after a loss. Events in between are lost,
         and a warning is logged.
 
-        :param timeout: seconds for the first reply to every command. By default, there is no limit.
-            It limits neither the streams nor the callbacks.
+        :param timeout: seconds for the first reply to every command. If one is missing, the whole
+            watch fails. After these replies, and by default, there is no limit.
         :returns: a Deferred of the first replies (`Responses`). It fires when the streams are
             stopped, or when a callback raises `StopReceiveData`. It fails with the errors of
             `request`.

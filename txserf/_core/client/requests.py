@@ -40,8 +40,8 @@ class Response(msgspec.Struct, eq=False):
     :ivar request: the `Request` that it answers.
     :ivar error: the agent's error; empty if there is none.
     :ivar body: the body as the agent sent it, a dict with str keys, or None. Binary values are
-        bytes. Text that is not UTF-8 is decoded with ``surrogateescape``. Only the ``ID`` of a
-        query can differ from the agent's, because it keeps counting after a reconnect.
+        bytes. Text that is not UTF-8 is decoded with ``surrogateescape``. After a reconnect,
+        txserf renumbers the ``ID`` of incoming queries, so that it stays unique.
     """
 
     request: Request

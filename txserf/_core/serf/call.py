@@ -91,5 +91,5 @@ class Ping(Call):
         else:
             self._sent_on = self.connection
             self._sent_at = now
-            self.seq = None  # with the same Seq, the heartbeat would think that it had no reply
+            self.seq = None  # with the same Seq, the heartbeat would miss the first reply
             self._session.submit([self])
