@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 from tests.fakes import FakeAgent, case
 from tests.serf.serf_case import SerfCase
 from tests.serf.test_connections import KEYS
-from txserf import Serf
+from txserf import Serf, blocking
 from txserf._core.rpc.tags import TAGS_TOO_LARGE
 from txserf.errors import Closed, ConnectionLost, RpcError
 
@@ -116,6 +116,19 @@ class OrderTests(SerfCase):
         first.reply(first.expect_request("tags").seq)
         second.reply(second.expect_request("tags").seq)
         other.close()
+
+    def test_the_clients_of_endpoints_without_a_name_take_turns(self) -> None:
+        clients, received = [], []
+        for _ in range(2):
+            unnamed = blocking.Endpoint(lambda _: self.endpoint)
+            self.patch(unnamed, "connect", self.endpoint.connect)  # without the private reactor
+            clients.append(Serf([unnamed], reactor=self.clock))
+            clients[-1].set_tags({"a": "1"}).addErrback(lambda failure: failure.trap(Closed))
+            self.accept_only_attempt()
+            received.append(self.accept_only_attempt().read_commands())
+        for client in clients:
+            client.close()
+        self.assertEqual(received, [["tags"], []])
 
     def test_hundreds_of_clients_that_were_closed_during_their_wait_block_nobody(self) -> None:
         self.serf.set_tags({"a": "1"})

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IProtocol, IProtocolFactory, IStreamClientEndpoint
 from zope.interface import implementer
 
-from txserf._core.connection.hosts import Host
+from txserf._core.connection.hosts import UNNAMED_ENDPOINT, Host
 from txserf._support.reactors import IReactor
 from txserf.blocking._thread import reactor_thread
 from txserf.embedded._memory import MemoryEndpoint
@@ -36,7 +36,7 @@ class Endpoint:
     ) -> None:
         self.auth_key = auth_key
         self._create = create
-        self._name = name or f"a custom endpoint at {id(self):#x}"
+        self._name = name or f"{UNNAMED_ENDPOINT} at {id(self):#x}"
 
     def __repr__(self) -> str:
         return self._name

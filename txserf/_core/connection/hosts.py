@@ -36,6 +36,9 @@ from txserf.errors import ConnectError, InvalidHostURL, InvalidRequest
 
 TWISTED_YEAR = int(twisted.__version__.partition(".")[0])
 
+#: How the label of a ``blocking.Endpoint`` without a name begins.
+UNNAMED_ENDPOINT = "a custom endpoint"
+
 # A host name or IPv4 address: labels of 1 to 63 characters, because Python cannot look up others.
 # It is never only digits, because that is a port in the wrong place.
 _NAME = r"(?!\d+(?![\w.-]))[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"

@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from txserf._core.connection.exchange import Exchange, RawCall
+from txserf._core.connection.hosts import UNNAMED_ENDPOINT
 from txserf._core.connection.protocol import SerfProtocol
 from txserf._core.rpc import codec, commands
 from txserf._core.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
@@ -54,7 +55,10 @@ def change_tags(
         sending = Deferred.fromCoroutine(_send_changes(connection, changes, take_newer, reactor))
         return sending.chainDeferred(sent)
 
-    _turns.setdefault((reactor, connection.host), succeed(None)).addCallback(take_turn)
+    host = connection.host
+    if host.startswith(UNNAMED_ENDPOINT):  # any two of them may lead to the same agent
+        host = UNNAMED_ENDPOINT
+    _turns.setdefault((reactor, host), succeed(None)).addCallback(take_turn)
     return sent
 
 
