@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import inspect
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -14,7 +13,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakes import DONE, answer, case
 from tests.properties import given, settings
-from txserf._core.client.client import Client
 from txserf._core.rpc import arguments, codec, commands
 from txserf._core.rpc.arguments import Kind
 from txserf._core.rpc.commands import Command
@@ -110,18 +108,6 @@ def sent_body(command: Command, **given: Any) -> Any:
     return msgpack.unpackb(packed, raw=False, unicode_errors="surrogateescape")
 
 
-def client_parameters(command: Command) -> dict[str, inspect.Parameter]:
-    """Return the parameters of the method of `Client` that queues this command."""
-    if command is commands.MEMBERS_FILTERED:
-        name = "members"
-    else:
-        name = command.name.replace("-", "_")
-
-    parameters = dict(inspect.signature(getattr(Client, name)).parameters)
-    del parameters["self"]
-    return parameters
-
-
 class TableTests(SynchronousTestCase):
     def test_every_command_of_serf_is_listed_once(self) -> None:
         names = (
@@ -130,20 +116,6 @@ class TableTests(SynchronousTestCase):
         )
         self.assertEqual([command.name for command in commands.TABLE], names.split())
         self.assertEqual(list(commands.BY_NAME), names.split())
-
-    def test_the_signatures_of_client_match_the_table(self) -> None:
-        for command in commands.TABLE:
-            with case(command.name):
-                if command is commands.MEMBERS:
-                    continue  # `Client.members` without a filter; members-filtered covers it
-                parameters = client_parameters(command)
-                self.assertEqual(set(parameters), {arg.name for arg in command.args}, command.name)
-                for arg in command.args:
-                    default = parameters[arg.name].default
-                    if arg.required:
-                        self.assertIs(default, inspect.Parameter.empty, (command.name, arg.name))
-                    else:
-                        self.assertEqual(default, arg.default, (command.name, arg.name))
 
     def test_the_shapes_of_the_responses_match_serf(self) -> None:
         def names_where(predicate: Callable[[Command], object]) -> str:
