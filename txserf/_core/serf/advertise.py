@@ -73,7 +73,7 @@ class Advertisement:
 
     def withdraw(self) -> Deferred[None]:
         """
-        Delete the tags that still have the advertised value.
+        Delete the tags that still have the advertised value, unless another advertisement wants it.
 
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
         If another program advertises the same tag, that program sets it again within two seconds.
@@ -200,8 +200,6 @@ class Advertiser:
         tags = {item for each in advertisements for item in each.tags.items()}
         if not self._advertisements:  # the node may still have a forgotten advertisement's value
             tags.update(*self._own_values.values())
-        for values in self._own_values.values():
-            values -= tags
         deleted = self._delete_tags(tags)
         for other in self._advertisements:
             other.checked = None  # a value that was overridden may apply again
@@ -373,12 +371,21 @@ class Advertiser:
         return next(each for each in reversed(self._advertisements) if tag in each.tags)
 
     def _delete_tags(self, tags: set[tuple[str, str]]) -> Deferred[None]:
-        """Delete the tags that still have these values, even if the Deferred is cancelled."""
+        """
+        Delete the tags that still have these values, even if the Deferred is cancelled.
+
+        A value stays if another advertisement wants it when it is the turn of this change.
+        """
         if not self._session.factory.continueTrying:
             return fail(Closed("this Serf is closed"))  # a request would connect again
 
         def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
-            return {"Tags": {}, "DeleteTags": [tag for tag, _ in tags & node_tags.items()]}
+            unwanted = set(tags)
+            for advertisement in self._advertisements:
+                unwanted -= self._effective_tags(advertisement).items()
+            for values in self._own_values.values():
+                values -= unwanted
+            return {"Tags": {}, "DeleteTags": [tag for tag, _ in unwanted & node_tags.items()]}
 
         def forget(result: object) -> object:
             del self._withdrawals[call]
