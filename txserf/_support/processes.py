@@ -1,4 +1,4 @@
-"""Runs scripts, each in its own process group, so that it can be killed with its children."""
+"""Runs scripts, each in its own session, so that it can be killed with its children."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterable, Mapping
+from glob import glob
 from typing import Any, Literal, NoReturn
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
@@ -128,7 +129,7 @@ def run_shell(
     :param rpc_keys: the keys that ``***`` replaces in the output, which is sent and logged.
     :returns: a Deferred of the last 8,192 bytes of output. It fires when the shell has exited, and
         fails with `ScriptFailed` if the exit code is not 0. Until then, the script is killed with
-        its process group if you cancel the Deferred or if the reactor stops.
+        its children if you cancel the Deferred or if the reactor stops.
     :raises ScriptFailed: immediately, if the script cannot be started.
     """
     # The outer shell merges stderr into stdout, even for a syntax error in the command.
@@ -188,9 +189,31 @@ def kill_all() -> None:
         process.kill()
 
 
+def _kill_session(session: int) -> None:
+    """Kill all process groups of a session. Programs such as ``timeout`` begin their own."""
+    killed: set[int] = set()
+    groups = {session}
+    while groups:
+        for group in sorted(groups):  # older ones first, so that they begin no further step
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(group, signal.SIGKILL)
+        killed |= groups
+        groups = _process_groups(session) - killed
+
+
+def _process_groups(session: int) -> set[int]:
+    """Return the process groups of a session. Without Linux's /proc, none is found."""
+    groups = set()
+    for pid in map(int, glob("[0-9]*", root_dir="/proc")):
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            if os.getsid(pid) == session:
+                groups.add(os.getpgid(pid))
+    return groups
+
+
 @functools.cache
 def _process_group_prefix() -> tuple[str, ...]:
-    """Return a command prefix that starts a command in its own process group."""
+    """Return a command prefix that starts a command in its own session and process group."""
     setsid = shutil.which("setsid")
     if setsid is not None:
         return (setsid,)
@@ -279,7 +302,7 @@ class _ScriptProtocol(ProcessProtocol):
     def _exited(self, reason: Failure) -> None:
         self._reap_timer.cancel()
         if self._background == "kill":
-            self._kill_group()
+            _kill_session(self._pid)
         self._output_timer = self._reactor.callLater(_OUTPUT_TIMEOUT, self._output_is_open, reason)
 
     def _output_is_open(self, reason: Failure) -> None:
@@ -319,19 +342,15 @@ class _ScriptProtocol(ProcessProtocol):
         result.errback(ScriptCancelled(self._interrupted_output()))
 
     def kill(self) -> None:
-        """Kill the script and its process group, unless the shell has exited."""
+        """Kill the script and its session, unless the shell has exited."""
         _running_scripts.discard(self)
         if self.transport.pid is None:
             return
 
-        self._kill_group()
-        # Immediately after the start, there is no group yet.
+        # Immediately after the start, there is no session yet.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(self._pid, signal.SIGKILL)
+        _kill_session(self._pid)
 
-        # A process outside the group may still keep the output open.
+        # A process outside the session may still keep the output open.
         self.transport.loseConnection()
-
-    def _kill_group(self) -> None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._pid, signal.SIGKILL)

@@ -38,7 +38,7 @@ def run_script(
     :param rpc_auth: whether the script may see the RPC key. See `Router.add_script`.
     :returns: a Deferred of the last 8,192 bytes of the output. It fires when the shell has exited,
         and fails with `ScriptFailed` if the exit code is not 0. Cancelling it before that kills the
-        script and its process group.
+        script and its children.
     :raises ScriptFailed: at the call, if the script cannot be started.
     """
     environment = processes.inherited_environment(rpc_auth)
