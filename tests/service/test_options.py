@@ -8,6 +8,7 @@ import os
 import sys
 import traceback
 from typing import Any
+from unittest import mock
 
 from twisted.python import usage
 
@@ -286,6 +287,21 @@ class OptionsTests(OptionsCase):
         self.patch(os, "access", lambda path, mode: False)
         error = self.assertRaises(ConfigError, options.check_access)
         self.assertIn("no permission to create files", str(error))
+
+    def test_a_read_only_file_fails_the_start_unless_it_can_be_replaced(self) -> None:
+        self.write_file("", "t.j2")
+        destination = self.write_file("", "out")
+        self.patch(os, "access", lambda path, mode: mode != os.W_OK or os.path.isdir(path))
+        context = self.load_options("--template", f"t.j2:{destination}", uid=65534)
+        context.check_access()
+
+        # A new file would belong to another user than the old one, and we cannot change that.
+        with (
+            mock.patch("os.fstat", return_value=mock.Mock(st_uid=12345, st_gid=12345)),
+            mock.patch("os.fchown", side_effect=PermissionError),
+        ):
+            error = self.assertRaises(ConfigError, context.check_access)
+        self.assertIn("out: no permission to write it", str(error))
 
     def test_on_windows_scripts_and_commands_are_refused(self) -> None:
         self.write_file("", "t.j2")

@@ -148,6 +148,17 @@ class AtomicWriter:
             os.unlink(self.path)
 
 
+def can_keep_owner(path: str) -> bool:
+    """Return whether a new file in the folder of *path* can get its owner and group."""
+    folder = os.path.dirname(os.path.realpath(path))
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            _copy_owner(os.stat(path), file.fileno())
+    except OSError:
+        return False
+    return True
+
+
 def _copy_owner(old: os.stat_result, fd: int) -> None:
     new = os.fstat(fd)
     if new.st_uid != old.st_uid or new.st_gid != old.st_gid:

@@ -16,6 +16,7 @@ from txserf._app.config.settings import SETTINGS, AccessDenied, ConfigError
 from txserf._cluster.handlers.router import Router, routes_of
 from txserf._core.connection.hosts import Host
 from txserf._core.rpc.codec import as_bytes
+from txserf._support.atomic_file import can_keep_owner
 from txserf._support.files import special_file_type
 from txserf._support.tracebacks import hides_arguments
 from txserf.errors import InvalidRequest
@@ -220,8 +221,12 @@ def _check_output_file(option: str, path: str) -> None:
         raise ConfigError(f"{option} {path}: there is no directory {directory}")
     if os.path.exists(path) and not os.access(path, os.R_OK):
         raise ConfigError(f"{option} {path}: no permission to read it")
-    if not os.access(directory, os.W_OK) and not os.access(path, os.W_OK):
+    if os.access(path, os.W_OK):
+        return
+    if not os.access(directory, os.W_OK):
         raise ConfigError(f"{option} {path}: no permission to create files in {directory}")
+    if os.path.exists(path) and not can_keep_owner(path):
+        raise ConfigError(f"{option} {path}: no permission to write it; change its owner and group")
 
 
 def _rpc_variables() -> dict[str, str]:
