@@ -166,6 +166,14 @@ class ConnectTests(ConnectCase):
                 self.assertEqual(names, ["w1", "w2", "w3"])
                 self.assertEqual(str(error.failures[0][1]), reason)
 
+    def test_a_missing_port_tag_appears_in_the_error_but_not_in_the_log(self) -> None:
+        log = Log(self)
+        endpoint = self.round_robin(port_tag="https")
+        log.events.clear()
+        error = self.failureResultOf(self.start_connecting(endpoint), ConnectError).value
+        self.assertIn("it has no tag 'https'", str(error))
+        self.assertEqual(log.texts, [])
+
     def test_ipv6_works_and_a_missing_address_is_skipped(self) -> None:
         view = self.ready_view()
         members = [Member.new("nowhere"), Member.new("v6", "fd00::1", port=0)]

@@ -232,8 +232,8 @@ class ServiceEndpoint:
             return self._port
 
         value = get_tag(member, self._port_tag)
-        if value is None:
-            _reject(member, f"it has no tag {self._port_tag!r}, which should contain its port")
+        if value is None:  # not logged, because a server withdraws its tag whenever it stops
+            raise ConnectError(f"it has no tag {self._port_tag!r}, which should contain its port")
         port = port_number(value)
         if port is None:
             _reject(member, f"its tag {self._port_tag!r} is not a port number: {value!r}")
