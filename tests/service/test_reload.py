@@ -102,7 +102,7 @@ class SignalTests(ReloadCase):
 
         terminals.clear()
         os.kill(os.getpid(), signal.SIGHUP)
-        self.assert_logged("reloaded: ")
+        self.assert_logged("because the terminal was closed")
         self.assertEqual(received, [signal.SIGTERM])
 
     def test_under_nohup_the_service_outlives_its_terminal(self) -> None:

@@ -78,6 +78,8 @@ class Reloader(Service):
 
     def _signal_received(self, *_: object) -> None:
         if self._had_terminal and not _has_terminal():
+            message = "stopping at SIGHUP, because the terminal was closed; nohup prevents this"
+            self._reactor.callFromThread(_log.warn, message)
             os.kill(os.getpid(), signal.SIGTERM)
         else:
             self._reactor.callFromThread(self.reload)
