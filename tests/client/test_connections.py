@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pickle
+from collections.abc import Callable
 
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.client.client_case import ClientCase
 from tests.fakes import MEMBERS, Endpoint, FakeAgent, Log, body_of, case, header, reply, user_event
+from txserf._core.client.client import Client
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Host
 from txserf._core.connection.protocol import SerfProtocol
@@ -49,6 +51,48 @@ class NextHostTests(ClientCase):
             agent.reply(agent.expect_request("members").seq, MEMBERS)
             agent.finish_closing()
             self.successResultOf(waiting)
+
+    def hosts_tried_next(self, client: Client) -> list[int]:
+        client.connect()
+        return [index for index, host in enumerate(self.hosts) if host.waiting]
+
+    def test_a_host_that_closes_an_idle_connection_is_tried_again(self) -> None:
+        client, agent = self.connect_client()
+        client.members().request()
+        agent.reply(1, MEMBERS)
+        agent.lose()
+        self.assertEqual(self.hosts_tried_next(client), [0])
+
+    def test_a_host_that_fails_any_kind_of_request_is_skipped(self) -> None:
+        requests: dict[str, Callable[[Client], Client]] = {
+            "on a dedicated connection": lambda client: client.tags(Tags={"drain": "yes"}),
+            "an open query": lambda client: client.query(Name="load"),
+            "an open monitor": lambda client: client.monitor(LogLevel="INFO"),
+        }
+        for name, queue in requests.items():
+            with case(name):
+                self.setUp()
+                client, agent = self.connect_client()
+                waiting = queue(client).request()
+                for request in agent.read_requests():
+                    agent.reply(request.seq)
+                agent.lose()
+                self.error_of(waiting, ConnectionLost)
+                self.assertEqual(self.hosts_tried_next(client), [1])
+
+    def test_a_host_that_closes_after_a_timeout_is_skipped(self) -> None:
+        client, agent = self.connect_client()
+        waiting = client.members().request(timeout=1)
+        self.clock.advance(1)
+        self.error_of(waiting, RequestTimeout)
+        agent.lose()
+        self.assertEqual(self.hosts_tried_next(client), [1])
+
+    def test_a_host_that_freezes_on_an_idle_connection_is_skipped(self) -> None:
+        client, agent = self.connect_client()
+        self.clock.pump([0.5] * 20)
+        agent.finish_closing()
+        self.assertEqual(self.hosts_tried_next(client), [1])
 
     def test_an_attempt_that_we_interrupt_is_repeated_with_the_same_host(self) -> None:
         client = self.make_client().connect().disconnect().connect()
@@ -170,6 +214,15 @@ class OneNodeTests(ClientCase):
         self.assertIn("tags: not sent", str(self.error_of(waiting, ConnectionLost)))
         self.assertEqual(self.hosts[1].waiting, 0)
 
+    def test_a_later_part_of_a_chain_stays_with_the_agent_of_its_request(self) -> None:
+        client, agent = self.connect_client(auto_reconnect=True)
+        waiting = client.members().tags(Tags={"drain": "yes"}).request()
+        agent.lose()
+        agent = self.hosts[1].accept_and_handshake()
+        agent.reply(agent.expect_request("members").seq, MEMBERS)
+        self.assertIn("tags: not sent", str(self.error_of(waiting, ConnectionLost)))
+        self.assertEqual(self.hosts[1].waiting, 0)
+
     def lose_second_agent_between_changes(self) -> Deferred[Responses]:
         client = self.make_client(auto_reconnect=True)
         waiting = client.tags(Tags={"state": "joining"}).join(Existing=["c"]).request()
@@ -185,6 +238,17 @@ class OneNodeTests(ClientCase):
         self.hosts[0].accept_and_handshake()
         self.assertEqual(self.error_of(waiting, ConnectionLost).host, repr(self.hosts[1]))
         self.assertEqual(self.hosts[0].waiting, 0)
+
+    def test_an_answer_that_arrives_with_the_loss_also_chooses_the_node(self) -> None:
+        client = self.make_client(auto_reconnect=True)
+        waiting = client.tags(Tags={"state": "joining"}).join(Existing=["c"]).request()
+        shared = self.hosts[0].accept_and_handshake()
+        dedicated = self.hosts[0].accept_and_handshake()
+        shared.send(b"\xc1")  # not msgpack, so the client aborts the connection
+        dedicated.reply(dedicated.expect_request("tags").seq)
+        shared.finish_closing()
+        self.hosts[1].accept_and_handshake()
+        self.assertIn("join: not sent", str(self.error_of(waiting, ConnectionLost)))
 
     def test_a_chain_continues_if_its_agent_comes_back(self) -> None:
         waiting = self.lose_second_agent_between_changes()

@@ -359,6 +359,9 @@ class Scenario:
         queue[number]()
 
     def _request(self, **options: Any) -> None:
+        if self.client.factory.connected_host is not None:
+            self._update_last_host()
+            self._queued_chain.host = self._last_host
         self._queued_chain = Chain()
         waiting = self.client.request(**options)
         self.results.append([])

@@ -96,6 +96,15 @@ class FirstCallTests(DefaultsCase):
         self.advance(0.5)
         self.failureResultOf(members, AuthenticationError)
 
+    def test_a_missing_rpc_key_is_not_reported_as_a_failover(self) -> None:
+        cluster = EmbeddedCluster(self.clock, nodes=2, auth_key="s3cret")
+        serf = self.new_serf(cluster.endpoints())
+        serf.startService()
+        self.advance(0.5)  # agents accept the handshake without a key
+        changed = serf.set_tags({"role": "web"})
+        self.advance(0.5)
+        self.failureResultOf(changed, AuthenticationError)
+
 
 class SilentAgentTests(DefaultsCase):
     """The connected agent goes silent, and the second host is healthy."""
@@ -115,13 +124,27 @@ class SilentAgentTests(DefaultsCase):
         self.failureResultOf(sent, ConnectionLost)
         self.assertEqual(received, [])
 
-    def test_leave_does_not_stop_the_next_agent(self) -> None:
+    def test_a_change_of_the_node_does_not_reach_the_next_agent(self) -> None:
         serf = self.connected_serf()
         self.n1.pause()
-        left = serf.leave()
+        changes: list[Deferred[Any]] = [
+            serf.set_tags({"state": "draining"}),
+            serf.join(["n3"]),
+            serf.leave(),
+        ]
         self.advance(9.5)
-        self.failureResultOf(left, ConnectionLost)
+        for change in changes:
+            self.failureResultOf(change, ConnectionLost)
         self.assertTrue(self.n2.running)
+
+        self.result_within(1, serf.set_tags({"call": "later"}))
+        self.assertEqual(self.n2.tags, {"call": "later"})
+
+    def test_an_advertisement_for_any_node_reaches_the_next_agent(self) -> None:
+        serf = self.connected_serf()
+        self.n1.pause()
+        self.result_within(9.5, serf.advertise({"role": "web"}, any_node=True).when_set())
+        self.assertEqual(self.n2.tags, {"role": "web"})
 
     def test_leave_fails_without_waiting_for_the_next_agent(self) -> None:
         serf = self.connected_serf()

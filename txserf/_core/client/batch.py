@@ -162,8 +162,7 @@ class Batch:
     The commands of a ``request()``.
 
     They are sent in parts, so a failover can come between two of them. But a chain such as
-    ``tags().event().tags()`` must change only one node. So once an agent has answered a change of
-    its node, the other such changes are pinned to it. ``leave`` pins them from the start.
+    ``tags().event().tags()`` must change only one node, so `Session.pin` is called for every part.
 
     :param queue: the commands, in order.
     :param timeout: seconds for all answers; None for the default.
@@ -206,8 +205,7 @@ class Batch:
         pending_batches.add(self)
         for queued in queue:
             queued.batch = self
-            if queued.command is commands.LEAVE:
-                self._pin_node_changes()
+        session.pin(queue)
         if timeout is not None:
             session.deadlines.add(timeout, self)
 
@@ -232,14 +230,8 @@ class Batch:
             return
 
         answered = self._parts.pop(0)
-        if any(queued.command.changes_node and not queued.pinned_host for queued in answered):
-            self._pin_node_changes()
+        self.session.pin([*answered, *self._unfinished])
         self.send()
-
-    def _pin_node_changes(self) -> None:
-        for queued in self._unfinished:
-            if queued.command.changes_node:
-                queued.pinned_host = self.session.last_host
 
     def _is_part_answered(self) -> bool:
         return all(sent.done or sent.opened for sent in self._parts[0])

@@ -462,7 +462,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         """
         Stop connecting. A socket that is already connected stays; otherwise `when_connected` fails.
 
-        The next `start` begins with the same host, unless that host has failed.
+        This does not count as a failure of the host, so the next `start` does not skip that host.
         """
         in_attempt = self._connector_state in (_State.CONNECTING, _State.CONNECTED)
         if in_attempt and not self._attempt.has_failed:
@@ -587,6 +587,16 @@ class SerfClientFactory(ReconnectingClientFactory):
             self._attempt.is_overdue = True
         else:
             self.open_connection._agent_heartbeat.wake_up()
+
+    def _keep_idle_host(self) -> None:
+        """
+        Let the next `start` begin with the same host if it has only closed an idle connection.
+
+        Its agent is probably restarting. A factory that reconnects now would find it still down.
+        """
+        protocol = self._attempt.protocol
+        if self.maxRetries == 0 and protocol is not None and protocol._ended_idle:
+            self._policy.try_next(self._last_host)
 
     def _switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""

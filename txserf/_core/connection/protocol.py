@@ -149,6 +149,7 @@ class SerfProtocol(Protocol):
         self._has_socket = False  # like ``connected``, which subclasses often set themselves
         self._reactor_was_running = False
         self._ended_at_exit = False
+        self._ended_idle = False  # whether the agent has closed it, with every call answered
         self._reports_to: ProtocolOwner | None = None  # the SerfClientFactory that has built it
 
     @property
@@ -407,6 +408,7 @@ class SerfProtocol(Protocol):
 
         if self.close_reason is None:
             self.close_reason = self._explain_loss(reason)
+            self._ended_idle = not self._multiplexer.calls
         self._multiplexer.close()
         self._socket_timer.cancel()
         self._agent_heartbeat.wake_up()  # the heartbeat then ends, so `_serve` returns

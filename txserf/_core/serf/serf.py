@@ -367,7 +367,7 @@ class Serf(Service):
         :param timeout: seconds. If this `Serf` has no *timeout* either, every item adds another
             `constant.SERF_TIMEOUT`. Pass more for a name that has several addresses.
         :returns: a Deferred of the number of joined addresses. It fails with `JoinError` unless all
-            of them were joined.
+            of them were joined, and with `ConnectionLost` as in `set_tags`.
 
         Wire: ``join``.
         """
@@ -422,6 +422,8 @@ class Serf(Service):
 
         :param tags: tags and their values.
         :param delete: tags to delete. A tag that is also in *tags* is set.
+        :returns: a Deferred of None. It fails with `ConnectionLost` if the connected agent is lost,
+            so that the change does not reach another node.
 
         Wire: ``tags``. All tags of a node together can have 512 bytes when encoded. After a
         refusal, an empty ``tags`` removes the oversized ones from the agent's ``-tags-file``.
@@ -592,7 +594,7 @@ class Serf(Service):
             everything.
         :param buffer: how many events may wait for a slow reader before the oldest is discarded.
             The default is ``constant.STREAM_BUFFER``, which is 8,192.
-        :param gaps: whether to deliver a `Gap` where events may be missing.
+        :param gaps: whether to deliver a `Gap` where the stream was interrupted.
         :returns: an `EventStream`, immediately. It is opened again after every loss.
         :raises InvalidRequest: for a bad argument, such as an unknown event type; `Closed`
             after `close`. If the agent refuses the stream, `EventStream.when_active` and the
@@ -755,6 +757,8 @@ class Serf(Service):
             return call
 
         call = call_class(self._session, command, values, timeout)
+        if command.changes_node:
+            self._session.pin([call])
         self._session.submit([call])
         return call
 

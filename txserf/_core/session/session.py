@@ -227,13 +227,24 @@ class Session:
         if limit is not None and pending + number > limit:
             raise Overloaded(f"{limit} calls are pending; the limit is constant.CALLS_LIMIT")
 
+    def pin(self, request: Sequence[Exchange]) -> None:
+        """
+        Keep the changes of a node in one request with `last_host`, if they are meant for its agent.
+
+        They are if that agent is connected, or has answered one of them. ``leave`` cannot be
+        undone, so a request that contains it never follows a failover.
+        """
+        changes = [each for each in request if each.command.changes_node and not each.pinned_host]
+        is_connected = self.open_connection is not None
+        if is_connected or any(each.done or each.command is commands.LEAVE for each in changes):
+            for change in changes:
+                change.pinned_host = self.last_host
+
     def submit(self, exchanges: Sequence[Exchange]) -> None:
         """Send exchanges as soon as there is a connection."""
         for exchange in exchanges:
             if exchange.command is commands.STREAM:
                 self.script_guard.stream_requested()
-            elif exchange.command is commands.LEAVE and exchange.pinned_host is None:
-                exchange.pinned_host = self.last_host
 
         connection = self.factory.open_connection
         if connection is not None:
@@ -333,6 +344,8 @@ class Session:
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
         """Handle the loss of the shared connection."""
+        if not unanswered and not self.command_queues.submitted:
+            self.factory._keep_idle_host()
         self.dedicated_connections.abort(reason)
         self._report_connection()
         self._retry_or_fail([*unanswered, *self.command_queues.shared_connection_lost()], reason)
@@ -360,7 +373,9 @@ class Session:
         if exchange.invalid_reply:
             return False  # the agent would send the same invalid reply again
         if isinstance(reason, AuthenticationError) and not exchange.opened:
-            return True  # without the RPC key, the agent has done nothing
+            # Without the RPC key, the agent has done nothing. A pinned change fails now, because
+            # after a failover, its error would not name the key.
+            return exchange.pinned_host is None
         if exchange.command is commands.LEAVE and len(self.factory.hosts) > 1:
             return False  # it is pinned to the lost host, so do not wait for the failover
         may_have_effect = exchange.connection is not None and exchange.command.mutates
