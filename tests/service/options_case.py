@@ -22,11 +22,13 @@ class OptionsCase(SynchronousTestCase):
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(self.folder)
 
-    def load_options(self, *arguments: str, **twistd: Any) -> ServiceContext:
-        """Parse a command line as ``twistd txserf`` does."""
+    def load_options(
+        self, *arguments: str, plugin: str = "txserf", **twistd: Any
+    ) -> ServiceContext:
+        """Parse a command line as ``twistd`` does for a plugin."""
         options = Options()
         options.parent = ServerOptions()
-        options.parent.subCommand = "txserf"
+        options.parent.subCommand = plugin
         options.parent.update(twistd)
         options.parseOptions(arguments)
         return options.context

@@ -66,9 +66,12 @@ class UsageTests(OptionsCase):
 
     def test_as_a_command_of_another_program_a_mistake_raises(self) -> None:
         class Program(usage.Options):
-            subCommands = [["serf", None, Options, "Follow the cluster."]]
+            subCommands = [["txserf", None, Options, "Follow the cluster."]]
 
-        self.assertRaises(usage.UsageError, Program().parseOptions, ["serf", "--nonsense"])
+        self.assertRaises(usage.UsageError, Program().parseOptions, ["txserf", "--nonsense"])
+
+    def test_in_another_plugin_a_mistake_raises(self) -> None:
+        self.assertRaises(usage.UsageError, self.load_options, "--nonsense", plugin="shop")
 
     def test_every_repeatable_option_collects_its_values(self) -> None:
         self.patch(Options, "postOptions", lambda self: None)
@@ -274,6 +277,14 @@ class OptionsTests(OptionsCase):
                 self.assertIn(
                     f"twistd's --{name} is not supported", self.error_message(**{name: "x"})
                 )
+
+    def test_another_plugin_may_use_all_options_of_twistd(self) -> None:
+        self.load_options(plugin="shop", euid=True, chroot="jail", rundir="/only/in/the/jail")
+
+    def test_in_another_plugin_scripts_are_also_relative_to_the_rundir(self) -> None:
+        (self.folder / "work").mkdir()
+        (self.folder / "work" / "run.sh").touch(mode=0o755)
+        self.load_options("--handler", "./run.sh", plugin="shop", rundir="work")
 
     def test_in_an_application_a_mistake_raises_and_the_log_cannot_be_changed(self) -> None:
         error = self.assertRaises(

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.service.test_service_docs import code_block
+from tests.user_settings import python_path
 
 pytestmark = pytest.mark.subprocess
 
@@ -39,6 +43,30 @@ service.setServiceParent(application)
 reactor.callLater(0, check)
 """
 
+# This follows the plugin of the manual. It lets the service fail, and then stops the reactor.
+PLUGIN_CHECK = """
+import signal, sys
+from twisted.internet import reactor
+
+make_shop = makeService
+
+def makeService(options):
+    shop = make_shop(options)
+    reactor.callLater(0, fail, shop)
+    return shop
+
+def fail(shop):
+    (service,) = shop
+    service.fail(OSError())
+    reactor.callLater(0, check, service)
+
+def check(service):
+    sys.__stdout__.write(f"running: {service.running}, {signal.getsignal(signal.SIGHUP)!r}")
+    reactor.stop()
+
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
+"""
+
 WITHOUT_POSIX = """
 import os, runpy, signal, sys
 import twisted.application.app, twisted.internet.asyncioreactor  # they know about Windows
@@ -68,6 +96,7 @@ def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[
     return subprocess.run(
         [sys.executable, *arguments],
         cwd=directory,
+        env={**os.environ, "PYTHONPATH": python_path(directory)},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -97,6 +126,22 @@ def test_in_an_application_the_service_changes_nothing_global(tmp_path: Path) ->
     assert result.returncode == 0
     assert "unchanged: True" in result.stdout
     assert "own SIGTERM: True" in result.stdout
+
+
+@pytest.mark.parametrize(
+    "runner",
+    [[*TWISTD, "-n", "--logfile=log"], [*TWIST, "--log-file=log"]],
+    ids=["twistd", "twist"],
+)
+def test_another_plugin_keeps_its_process(runner: list[str], tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(code_block("python", "class Options") + PLUGIN_CHECK)
+    plugins = tmp_path / "twisted" / "plugins"
+    plugins.mkdir(parents=True)
+    (plugins / "shop_plugin.py").write_text(code_block("python", "ServiceMaker"))
+
+    result = run_python(tmp_path, *runner, "shop", "--currency", "CHF", "--embedded", "1")
+    assert result.returncode == 0, result.stderr
+    assert result.stdout == "running: 1, <Handlers.SIG_DFL: 0>"
 
 
 def test_the_demo_runs_without_posix(tmp_path: Path) -> None:

@@ -24,7 +24,8 @@ PRODUCTION = (Path(__file__).parents[2] / "docs" / "production.rst").read_text()
 
 def code_block(language: str, containing: str = "") -> str:
     """Return the page's only block of a language that contains this text."""
-    blocks = re.findall(rf"^\.\. code-block:: {language}\n\n((?:    .*\n|\n)+)", PAGE, re.MULTILINE)
+    directive = rf"^\.\. code-block:: {language}\n(?:    :caption: .*\n)?"
+    blocks = re.findall(rf"{directive}\n((?:    .*\n|\n)+)", PAGE, re.MULTILINE)
     (found,) = [text for text in blocks if containing in text]
     return textwrap.dedent(found)
 

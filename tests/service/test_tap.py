@@ -43,6 +43,10 @@ class MakeServiceTests(OptionsCase):
         for line, shows in cases.items():
             self.assertIs("EventPrinter" in self.child_names(*line.split()), shows, line)
 
+    def test_in_an_application_no_events_are_printed(self) -> None:
+        service: Any = tap.make_service(self.load_options("--http", "9100", plugin="shop"))
+        self.assertNotIn(EventPrinter, map(type, service))
+
     def test_reloading_is_available_without_handlers(self) -> None:
         self.assertIn("Reloader", self.child_names())
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from twisted.application.app import ServerOptions
 from twisted.internet.interfaces import IStreamServerEndpoint
+from twisted.python import usage
 
 from txserf._app.config.loader import Config, ConfigLoader
 from txserf._app.config.settings import ConfigError
@@ -27,10 +28,11 @@ _UNSUPPORTED_OPTIONS = {
 }
 
 
-def is_twistd_or_twist(options: Mapping[str, Any] | None) -> bool:
-    """Return whether these are the options of one of the two programs."""
-    # The class of twist's options is private.
-    is_twist = options is not None and "fileLogObserverFactory" in options
+def runs_only_txserf(options: usage.Options | None) -> bool:
+    """Return whether these are the options of ``twistd txserf`` or ``twist txserf``."""
+    if options is None or options.subCommand != "txserf":
+        return False
+    is_twist = "fileLogObserverFactory" in options  # the class of its options is private
     return is_twist or isinstance(options, ServerOptions)
 
 
@@ -43,7 +45,7 @@ class ServiceContext:
     :param is_demo: whether this is ``txserf demo``, which prints its steps instead of all events.
     :raises ConfigError: for a mistake.
     :ivar owns_process: whether the process runs only txserf, and not somebody's application.
-    :ivar twistd: the options of ``twistd`` before the word ``txserf``. They are empty elsewhere.
+    :ivar twistd: the options of ``twistd`` before the plugin's name. They are empty elsewhere.
     :ivar loader: loads the configuration.
     :ivar config: the configuration that is in use. A reload replaces it.
     :ivar http: the endpoint for ``--http``, or None.
@@ -54,19 +56,21 @@ class ServiceContext:
     def __init__(
         self,
         arguments: Mapping[str, Any],
-        parent: Mapping[str, Any] | None = None,
+        parent: usage.Options | None = None,
         *,
         is_demo: bool = False,
     ) -> None:
         self.is_demo = is_demo
         self.has_failed = False
         self.twistd: Mapping[str, Any] = parent if isinstance(parent, ServerOptions) else {}
-        self.owns_process = is_twistd_or_twist(parent)
-        self._check_twistd()
+        self.owns_process = runs_only_txserf(parent)
+        if self.owns_process:
+            self._check_twistd()
 
+        # These two also apply in somebody's plugin, because scripts and templates depend on them.
         rundir = self.twistd.get("rundir", ".")
         self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
-        if self.twistd and not os.access(rundir, os.X_OK):  # as after sudo -u
+        if self.owns_process and self.twistd and not os.access(rundir, os.X_OK):  # as after sudo -u
             directory = os.path.abspath(rundir)
             raise ConfigError(f"cannot enter the working directory {directory}; use another one")
         self.config: Config = self.loader.load()

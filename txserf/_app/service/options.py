@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from twisted.python import usage
 
 from txserf._app.config.settings import ONLY_ONCE, SETTINGS, ConfigError
-from txserf._app.service.context import ServiceContext, is_twistd_or_twist
+from txserf._app.service.context import ServiceContext, runs_only_txserf
 from txserf._support.tracebacks import hides_arguments
 from txserf._version import __version__
 
@@ -87,7 +87,7 @@ class Options(usage.Options):
         """
         Read a command line.
 
-        :raises usage.UsageError: for a mistake. As a plugin, it exits with one line instead,
+        :raises usage.UsageError: for a mistake. The plugin ``txserf`` exits with one line instead,
             because ``twistd`` and ``twist`` would bury that line in the whole help.
         """
         try:
@@ -95,10 +95,9 @@ class Options(usage.Options):
         except usage.UsageError as error:
             # An abbreviation is only ambiguous because `longOpt` contains every option twice.
             reason = re.sub("not a unique prefix.*", "not recognized", str(error))
-            if self.parent is None or not is_twistd_or_twist(self.parent):
-                raise usage.UsageError(reason) from None
-            plugin = self.parent.subCommand
-            raise SystemExit(f"{plugin}: {reason}; see 'twistd {plugin} --help'") from None
+            if runs_only_txserf(self.parent):
+                raise SystemExit(f"txserf: {reason}; see 'twistd txserf --help'") from None
+            raise usage.UsageError(reason) from None
 
     def parseArgs(self, *arguments: str) -> None:
         """Refuse arguments without repeating them, because one may be a host with its RPC key."""
@@ -107,7 +106,7 @@ class Options(usage.Options):
 
     def postOptions(self) -> None:
         """Load the configuration, and check everything."""
-        if is_twistd_or_twist(self.parent):
+        if runs_only_txserf(self.parent):
             # Exit functions run in reverse order, so this one follows those of --app.
             atexit.register(self._exit_if_failed)
 

@@ -61,19 +61,20 @@ def makeService(options: Options) -> IService:
     """
     Return the service for these options. Its children stop in reverse order.
 
-    In your own application, the service changes nothing global. It leaves the signals, the log,
-    the reactor and systemd to you.
+    In your own plugin or ``.tac`` file, the service changes nothing global. It leaves the signals,
+    standard output, the log, the reactor and systemd to you.
     """
     return make_service(options.context)
 
 
 def make_service(context: ServiceContext) -> IService:
     """Return the service, regardless of which parser has read the command line."""
-    stdout = BackgroundWriter(sys.__stdout__)
     service: SequentialMultiService
     if context.owns_process:
+        stdout = BackgroundWriter(sys.__stdout__)
         service = MainService(context, log_observer_factory(context, stdout))
     else:
+        stdout = BackgroundWriter(None)  # discards the greeting of --embedded
         service = SequentialMultiService()
 
     write = partial(_write_line, stdout, service.fail)
@@ -116,7 +117,8 @@ def _make_children(
 
     # Handlers stop first, because a template's reload command may hang.
     children += [templates, router_service]
-    if not (config.handler or config.app or config.template or context.is_demo):
+    prints_events = not (config.handler or config.app or config.template or context.is_demo)
+    if prints_events and context.owns_process:
         children.append(_make_event_printer(config, view_serf, write))
     if cluster is not None:
         children.insert(0, _make_demo(context, cluster, write, on_failure, web))
