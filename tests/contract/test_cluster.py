@@ -268,6 +268,18 @@ async def test_updates_within_a_second_are_coalesced(single: Harness) -> None:
 
 
 @on_agents
+async def test_an_update_is_repeated_with_a_later_event(single: Harness) -> None:
+    newcomer = single.backend.agents[single.backend.add("n9")]
+    client = await single.connect()
+    stream = await client.subscribe("stream", {"Type": "member-update"})
+    await client.check_call("tags", {"Tags": {"a": "1"}})
+    update = await client.next_record(stream)
+
+    await client.check_call("join", {"Existing": [newcomer.bind]})
+    assert await client.next_record(stream) == update
+
+
+@on_agents
 async def test_only_changed_tags_cause_an_event(pair: Harness) -> None:
     client = await pair.connect(0)
     remote = await pair.connect(1)

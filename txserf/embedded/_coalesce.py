@@ -46,6 +46,8 @@ class MemberCoalescer:
     Groups changes of members by kind. Only the latest change of each node counts.
 
     A change is left out if the last event about its node had the same kind, unless it is an update.
+    Serf keeps the changes after it has reported them, so it repeats an update with every later
+    event, until that node has another change.
 
     :param emit: called with each event.
     :param members: the members whose current status counts as reported.
@@ -71,7 +73,6 @@ class MemberCoalescer:
                 continue
             self._last_kinds[member.name] = kind
             members_by_kind.setdefault(kind, []).append(member)
-        self._changes.clear()
 
         for kind, members in members_by_kind.items():
             self._emit(MemberEvent(kind, tuple(members)))
