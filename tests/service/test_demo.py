@@ -83,6 +83,19 @@ class DemoTests(SynchronousTestCase):
         self.assertIn("1 agent.", self.lines[0][1])
         self.assertIn("txserf members -a 127.0.0.1:7373", self.lines[1][1])
 
+    def test_the_agents_run_again_when_the_service_is_restarted(self) -> None:
+        cluster = make_cluster(2, self.clock)
+        demo = Demo(
+            cluster, is_quiet=True, write=self.write, page=lambda: None, on_failure=self.on_failure
+        )
+        demo.stopService()
+        demo.privilegedStartService()
+        demo.startService()
+
+        members = Serf(cluster.endpoints(), reactor=self.clock).members(status="alive")
+        cluster.settle(self.clock)
+        self.assertEqual(len(self.successResultOf(members)), 2)
+
     def test_the_address_stays_on_a_small_terminal_while_the_story_repeats(self) -> None:
         lines: list[str] = []
         demo = Demo(

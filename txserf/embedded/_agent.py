@@ -257,11 +257,5 @@ class EmbeddedAgent:
     def _process_exited(self) -> None:
         self._process = None
         for port in self._ports:
-            Deferred.fromCoroutine(port.close())
-
-    async def _close_ports(self) -> None:
-        """Close all ports forever."""
-        ports = self._ports
-        self._ports = []
-        for port in ports:
-            await port.stopListening()
+            if not port.stopped:
+                Deferred.fromCoroutine(port.close())

@@ -105,6 +105,10 @@ class AgentProcess(Node, MembershipListener):
         members = self.own_membership.members
         reachable = self.own_membership.reachable
 
+        # The pool may have failed this node during a pause, but no node lists itself as failed.
+        members[self.name] = self.record.member
+        reachable[self.name] = None
+
         # A new node does not learn about members that were gone before its start.
         for name in members.keys() - reachable.keys():
             if self.network.failure_detector.failed_before(name, self.started_at):

@@ -7,10 +7,11 @@ import random
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.internet.interfaces import IListeningPort, IStreamClientEndpoint
 from twisted.internet.task import Clock
 
+from txserf._core.rpc.arguments import TEXT_MAP
 from txserf._core.rpc.tags import TAGS_LIMIT, tags_fit
 from txserf._support.reactors import ReactorLike
 from txserf._support.tracebacks import hides_arguments
@@ -22,6 +23,7 @@ from txserf.embedded._membership import MembershipState
 from txserf.embedded._network import Network
 from txserf.embedded._node import SimulatedHost
 from txserf.embedded._scheduler import Scheduler
+from txserf.errors import InvalidRequest
 
 _FIRST_PORT = 7946
 
@@ -34,9 +36,15 @@ _NETWORKS = ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
 _ADDRESSES = [host for network in _NETWORKS for host in ipaddress.IPv4Network(network).hosts()]
 
 
-def _check_tags(name: str, tags: Mapping[str, str]) -> None:
-    if not tags_fit(tags):
+def _check_tags(name: str, tags: Mapping[str, str]) -> dict[str, str]:
+    """Return a copy of the tags; raise ValueError unless an agent can have them."""
+    try:
+        copy: dict[str, str] = TEXT_MAP.convert(tags)
+    except TypeError as error:
+        raise InvalidRequest(f"the tags of {name!r} {error}") from None
+    if not tags_fit(copy):
         raise ValueError(f"the tags of {name!r} are larger than Serf's limit of {TAGS_LIMIT} bytes")
+    return copy
 
 
 class EmbeddedCluster:
@@ -49,7 +57,8 @@ class EmbeddedCluster:
     :param reactor: the source of time. None: the global reactor.
     :param nodes: how many agents to start. Their names are ``n1``, ``n2`` and so on.
     :param auth_key: the RPC key that the agents require. None: they require none.
-    :param seed: makes runs under a `Clock` repeatable, because random values are then the same.
+    :param seed: makes the cluster's random values the same in every run. It does not affect the
+        random backoff of a client that reconnects.
     :param encrypt_key: the gossip key, from ``serf keygen``. None: no encryption, so the commands
         for gossip keys fail.
     :param default_bind: whether the agents behave as if they were started without ``-bind``. Each
@@ -131,12 +140,11 @@ class EmbeddedCluster:
         :param tags: the tags of its node after each start.
         :param join: whether it joins the others. If not, use ``Serf.join()`` with its
             `EmbeddedAgent.bind`.
-        :raises ValueError: if the name is in use, or the tags are too large for Serf.
+        :raises ValueError: if the name is in use, or the tags are not strings or too large.
         """
         if name in self._agents:
             raise ValueError(f"the cluster already has a node {name!r}")
-        tags = tags or {}
-        _check_tags(name, tags)
+        tags = {} if tags is None else _check_tags(name, tags)
 
         if join:
             pool = self._network.default_pool
@@ -150,7 +158,7 @@ class EmbeddedCluster:
         keyring = None
         if self._encrypt_key is not None:
             keyring = Keyring(self._encrypt_key)
-        config = AgentConfig(dict(tags), self._auth_key, keyring)
+        config = AgentConfig(tags, self._auth_key, keyring)
 
         address, port = self._next_address()
         host = SimulatedHost(name, address, port, self._network.rng)
@@ -203,12 +211,11 @@ class EmbeddedCluster:
         their last event about this node was not a join.
 
         :param tags: the tags of its node after this and every later start. None: its first tags.
-        :raises ValueError: if the tags are too large for Serf.
+        :raises ValueError: if the tags are not strings, or too large for Serf.
         """
         agent = self._get_agent(name)
         if tags is not None:
-            _check_tags(name, tags)
-            agent._config.initial_tags = dict(tags)
+            agent._config.initial_tags = _check_tags(name, tags)
         process = agent._current_process
         if process is not None:
             process.broadcast_dead()
@@ -269,15 +276,16 @@ class EmbeddedCluster:
 
     def settle(self, clock: Clock) -> None:
         """
-        Advance a `Clock` until everything has happened.
+        Advance a `Clock` far enough for one step of a test.
 
         Call this after each step of a test. It runs all timers of the next `failure_detection` plus
         four seconds. After that, programs are connected, requests and queries are answered, and all
         streams and views know who has joined, left or failed. In a partition, it continues until
         the small side has failed its last peer.
 
-        A failover after `EmbeddedAgent.pause` needs two calls. A view or router with a longer
-        *resync* notices a change only at its next poll.
+        A failover after `EmbeddedAgent.pause` needs two calls. So does `recover`, because a client
+        waits for a random backoff before it reconnects. A view or router with a longer *resync*
+        notices a change only at its next poll.
 
         :param clock: the reactor of the cluster and of the program that you test.
         :raises ValueError: if the cluster does not use this clock.
@@ -303,16 +311,15 @@ class EmbeddedCluster:
 
     def close(self) -> Deferred[None]:
         """
-        Close all connections and ports. Nothing is left in the reactor.
+        Stop all agents, and close their connections and ports.
 
         :returns: a Deferred that fires when all ports are closed.
         """
-
-        async def close_all() -> None:
-            for agent in self._agents.values():
-                agent.drop_connections()
-                await agent._close_ports()
-            for leaving in self._pending_leaves:
-                leaving.cancel()
-
-        return Deferred.fromCoroutine(close_all())
+        closing = [port.stopListening() for agent in self._agents.values() for port in agent._ports]
+        # Not `fail`, which would also run the failure detection between two agents.
+        for agent in self._agents.values():
+            if agent._process is not None:
+                agent._process.exit(abort=True)
+        for leaving in self._pending_leaves:
+            leaving.cancel()
+        return gatherResults(closing, consumeErrors=True).addCallback(lambda _: None)

@@ -92,7 +92,9 @@ class Demo(Service):
         self._simulation: Deferred[None] = succeed(None)
 
     def privilegedStartService(self) -> None:
-        """Start to listen."""
+        """Start the agents if an earlier stop has closed the cluster, and let them listen."""
+        for name in self._cluster.agents:
+            self._cluster.recover(name)
         if self._port is not None:
             self._cluster.listen(self._port).addCallbacks(self._listening, self._listen_failed)
 
