@@ -11,6 +11,7 @@ import pytest
 from twisted.internet.task import Clock
 
 import txserf
+from tests.agents import HANG_TIMEOUT
 from txserf.embedded import EmbeddedCluster
 
 
@@ -50,6 +51,104 @@ def test_serf_is_connected_to_the_cluster_until_the_test_ends(
     serf.members().addCallback(members.extend)
     serf_cluster.settle(CLOCK)
     assert [member.name for member in members] == ["n1"]
+
+
+LEAVES_MUCH_TO_CLOSE = """
+import pytest, pytest_twisted
+from twisted.internet import reactor
+
+@pytest.fixture
+def clean_reactor():
+    readers = reactor.getReaders()
+    yield
+    assert reactor.getDelayedCalls() == []
+    assert set(reactor.getReaders()) <= set(readers)
+
+def test_that_starts_the_reactor():
+    pass
+
+@pytest_twisted.ensureDeferred
+async def test_tags(clean_reactor, serf):
+    await serf.advertise({"http": "80"}).when_set()
+
+@pytest.mark.serf_cluster(nodes=3)
+@pytest_twisted.ensureDeferred
+async def test_ports(clean_reactor, serf_cluster):
+    await serf_cluster.listen()
+    for _ in range(3):  # the port needs several turns of the reactor for this
+        serf_cluster.restart("n1")
+
+@pytest_twisted.ensureDeferred
+async def test_connections(clean_reactor, serf):
+    await serf.members()
+"""
+
+RUNS_ITS_OWN_LOOP = """
+import asyncio, pytest
+from twisted.trial.unittest import TestCase
+from txserf import aio
+
+class TrialTests(TestCase):
+    @pytest.fixture(autouse=True)
+    def use_serf(self, serf):
+        self.serf = serf
+
+    def test_first(self):
+        return self.serf.members().addCallback(lambda _: self.serf.close())
+
+    test_second = test_first
+
+def test_asyncio(serf_cluster):
+    async def listen():
+        async with aio.Serf(serf_cluster.endpoints()) as serf:
+            await serf.members()
+            await serf_cluster.listen()
+
+    asyncio.run(listen())
+"""
+
+IS_INTERRUPTED = """
+import pytest
+
+@pytest.fixture
+def ctrl_c(serf):
+    raise KeyboardInterrupt
+
+def test_that_starts_the_reactor():
+    pass
+
+def test_interrupted(ctrl_c):
+    pass
+"""
+
+
+def run_pytest(tests: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    (folder / "test_user.py").write_text(tests)
+    return subprocess.run(
+        [sys.executable, "-m", "pytest"],
+        cwd=folder,
+        capture_output=True,
+        text=True,
+        timeout=HANG_TIMEOUT,
+    )
+
+
+@pytest.mark.subprocess
+def test_the_fixtures_leave_nothing_in_the_reactor(tmp_path: Path) -> None:
+    result = run_pytest(LEAVES_MUCH_TO_CLOSE, tmp_path)
+    assert result.returncode == pytest.ExitCode.OK, result.stdout
+
+
+@pytest.mark.subprocess
+def test_the_fixtures_work_if_trial_or_asyncio_runs_the_loop(tmp_path: Path) -> None:
+    result = run_pytest(RUNS_ITS_OWN_LOOP, tmp_path)
+    assert result.returncode == pytest.ExitCode.OK, result.stdout
+
+
+@pytest.mark.subprocess
+def test_the_fixtures_close_after_ctrl_c(tmp_path: Path) -> None:
+    result = run_pytest(IS_INTERRUPTED, tmp_path)
+    assert result.returncode == pytest.ExitCode.INTERRUPTED, result.stdout + result.stderr
 
 
 @pytest.mark.subprocess

@@ -12,11 +12,21 @@ from pathlib import Path
 
 import pytest
 
+from tests.agents import HANG_TIMEOUT
+
 pytestmark = pytest.mark.subprocess
 
 ROOT = Path(__file__).parents[1]
 
 _COMMAND = re.compile(r"Run it with ``(.+?)``")
+
+EMPTY_TRIAL_TEST = """
+from twisted.trial.unittest import TestCase
+
+class UnrelatedTests(TestCase):
+    def test_nothing(self):
+        pass
+"""
 
 
 def run_as_documented(sample: str, folder: Path) -> str:
@@ -48,3 +58,22 @@ def test_a_sample_for_trial_passes(sample: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("sample", ["test_mean_load.py", "test_deploy_handler.py"])
 def test_a_sample_for_pytest_passes(sample: str, tmp_path: Path) -> None:
     assert "1 passed" in run_as_documented(sample, tmp_path)
+
+
+def test_the_samples_leave_nothing_for_a_trial_test(tmp_path: Path) -> None:
+    samples = sorted((ROOT / "examples" / "testing").glob("test_*.py"))
+    files = []
+    for sample in samples:
+        unrelated = tmp_path / f"{sample.stem}_then_trial.py"
+        unrelated.write_text(EMPTY_TRIAL_TEST)
+        files += [shutil.copy(sample, tmp_path), unrelated]
+
+    result = subprocess.run(
+        [sys.executable, "-m", "pytest", *files],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=HANG_TIMEOUT,
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert f"{2 * len(samples)} passed" in result.stdout
