@@ -56,6 +56,7 @@ def test_serf_is_connected_to_the_cluster_until_the_test_ends(
 LEAVES_MUCH_TO_CLOSE = """
 import pytest, pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.protocol import Factory, Protocol
 
 @pytest.fixture
 def clean_reactor():
@@ -79,8 +80,8 @@ async def test_ports(clean_reactor, serf_cluster):
         serf_cluster.restart("n1")
 
 @pytest_twisted.ensureDeferred
-async def test_connections(clean_reactor, serf):
-    await serf.members()
+async def test_connections(clean_reactor, serf_cluster):
+    await serf_cluster.agents["n1"].endpoint().connect(Factory.forProtocol(Protocol))
 """
 
 RUNS_ITS_OWN_LOOP = """
