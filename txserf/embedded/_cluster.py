@@ -316,7 +316,7 @@ class EmbeddedCluster:
         :returns: a Deferred that fires when all ports are closed.
         """
         closing = [port.stopListening() for agent in self._agents.values() for port in agent._ports]
-        # Not `fail`, which would also run the failure detection between two agents.
+        # `fail` would first make the scheduled calls, which takes quadratic time for all agents.
         for agent in self._agents.values():
             if agent._process is not None:
                 agent._process.exit(abort=True)

@@ -67,7 +67,7 @@ class ServiceContext:
         if self.owns_process:
             self._check_twistd()
 
-        # These two also apply in somebody's plugin, because scripts and templates depend on them.
+        # Scripts and templates depend on --rundir and --umask, also in somebody's plugin.
         rundir = self.twistd.get("rundir", ".")
         self.loader = ConfigLoader(arguments, rundir, self.twistd.get("umask"))
         if self.owns_process and self.twistd and not os.access(rundir, os.X_OK):  # as after sudo -u
