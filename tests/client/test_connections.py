@@ -88,6 +88,31 @@ class NextHostTests(ClientCase):
         agent.lose()
         self.assertEqual(self.hosts_tried_next(client), [1])
 
+    def test_a_host_that_only_answers_on_its_shared_connection_is_skipped(self) -> None:
+        for closes in (True, False):
+            with case(closes):
+                self.setUp()
+                client, shared = self.connect_client()
+                waiting = client.tags(Tags={"drain": "yes"}).request(timeout=1)
+                dedicated = self.hosts[0].accept_and_handshake()
+                if closes:
+                    dedicated.lose()
+                else:
+                    self.clock.advance(1)
+                shared.reply(shared.expect_request("stop").seq)
+                self.failureResultOf(waiting, ConnectionLost, RequestTimeout)
+                shared.lose()
+                self.assertEqual(self.hosts_tried_next(client), [1])
+
+    def test_an_answer_to_leave_counts_also_if_it_is_read_after_the_loss(self) -> None:
+        client, shared = self.connect_client()
+        waiting = client.leave().request()
+        dedicated = self.hosts[0].accept_and_handshake()
+        self.clock.callLater(0, dedicated.reply, dedicated.expect_request("leave").seq)
+        shared.lose()
+        self.successResultOf(waiting)
+        self.assertEqual(self.hosts_tried_next(client), [0])
+
     def test_a_host_that_freezes_on_an_idle_connection_is_skipped(self) -> None:
         client, agent = self.connect_client()
         self.clock.pump([0.5] * 20)

@@ -422,8 +422,8 @@ class Serf(Service):
 
         :param tags: tags and their values.
         :param delete: tags to delete. A tag that is also in *tags* is set.
-        :returns: a Deferred of None. It fails with `ConnectionLost` if the connected agent is lost,
-            so that the change does not reach another node.
+        :returns: a Deferred of None. It fails with `ConnectionLost` if the answer is lost, or if
+            txserf has to leave the connected agent for another one first.
 
         Wire: ``tags``. All tags of a node together can have 512 bytes when encoded. After a
         refusal, an empty ``tags`` removes the oversized ones from the agent's ``-tags-file``.

@@ -102,6 +102,7 @@ class Session:
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
         self._burst_detector = BurstDetector()
         self._previous_key: str | None = None  # the RPC key before the latest waiting ``auth``
+        self._has_lost_call = False  # whether the latest agent will never answer one of our calls
 
     @property
     def clock(self) -> IReactor:
@@ -208,6 +209,8 @@ class Session:
     def connect(self) -> None:
         """Begin to connect, unless the session is connected or already trying."""
         self._report_connection()
+        if not self._has_lost_call:
+            self.factory._keep_idle_host()
         self.factory.start()
 
     def _report_connection(self) -> None:
@@ -338,14 +341,13 @@ class Session:
 
     def connection_made(self) -> None:
         """Send the waiting exchanges on the new connection."""
+        self._has_lost_call = False
         self.query_ids.connection_made()
         self._report_connection()
         self._send_waiting()
 
     def connection_lost(self, reason: SerfError, unanswered: Sequence[Exchange]) -> None:
         """Handle the loss of the shared connection."""
-        if not unanswered and not self.command_queues.submitted:
-            self.factory._keep_idle_host()
         self.dedicated_connections.abort(reason)
         self._report_connection()
         self._retry_or_fail([*unanswered, *self.command_queues.shared_connection_lost()], reason)
@@ -422,6 +424,10 @@ class Session:
 
     def abandon(self, exchange: Exchange) -> None:
         """Give up an exchange: ignore late replies, and stop its stream at the agent."""
+        if (
+            exchange in self.command_queues.submitted
+        ):  # its dedicated connection will be closed
+            self._has_lost_call = True
         self.mark_done(exchange)
         if exchange.command is commands.STREAM and self.script_guard.take_over_stop(exchange.seq):
             return
@@ -432,6 +438,7 @@ class Session:
         """End exchanges with *reason*, and give each its own copy."""
         for exchange in exchanges:
             if not exchange.done:
+                self._has_lost_call = True
                 self.mark_done(exchange)
                 exchange.lost(copy.copy(reason))
 
