@@ -49,6 +49,34 @@ _KEY_CODES = {
     "ArrowDown": 40,
 }
 
+# Gives every page a function that moves its clock, and runs the timeouts that are then due.
+_MOVABLE_CLOCK = """{
+    const real = { now: Date.now, setTimeout, clearTimeout };
+    const timeouts = new Map();
+    let offset = 0;
+
+    Date.now = () => real.now() + offset;
+    window.setTimeout = (callback, delay) => {
+        const run = () => {
+            clearTimeout(id);
+            callback();
+        };
+        const id = real.setTimeout.call(window, run, delay);
+        timeouts.set(id, { run, dueAt: Date.now() + delay });
+        return id;
+    };
+    window.clearTimeout = (id) => {
+        timeouts.delete(id);
+        real.clearTimeout.call(window, id);
+    };
+    window.advanceClock = (ms) => {
+        offset += ms;
+        for (const { run, dueAt } of timeouts.values()) {
+            if (dueAt <= Date.now()) run();
+        }
+    };
+}"""
+
 
 def find_chromium() -> str:
     """Return the path of the browser, or skip the test. ``CHROMIUM`` overrides the name."""
@@ -98,6 +126,7 @@ class Browser(ProcessProtocol):
         for domain in ("Page", "Runtime", "Log", "Network"):
             await page.send(f"{domain}.enable")
         await page.emulate(**device)
+        await page.send("Page.addScriptToEvaluateOnNewDocument", source=_MOVABLE_CLOCK)
         await page.send("Page.navigate", url=url)
         await page.wait_until("document.readyState === 'complete'")
         return page
@@ -211,6 +240,16 @@ class Page:
         )
         assert "exceptionDetails" not in response, (script, response["exceptionDetails"])
         return response["result"].get("value")
+
+    async def advance(self, seconds: float) -> None:
+        """Move the page's clock forward, and let the page draw what has changed."""
+        await self.evaluate(f"advanceClock({seconds * 1000})")
+        await self.next_frame()
+
+    async def next_frame(self) -> None:
+        """Wait until the page has drawn a whole frame."""
+        await self.evaluate("new Promise(requestAnimationFrame)")
+        await self.evaluate("new Promise(requestAnimationFrame)")
 
     async def wait_until(self, condition: str) -> Any:
         """Wait until an expression is true, and return its value. Exceptions count as false."""

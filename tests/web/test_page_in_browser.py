@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -396,6 +396,75 @@ async def test_rows_do_not_move_under_the_pointer(serve: Serve, cluster: Embedde
     assert await page.evaluate(top) == before
     await page.send("Input.dispatchMouseEvent", type="mouseMoved", x=300, y=5)
     await page.wait_until(f"{top} > {before}")  # the failed member has gone to the top
+
+
+async def _move_the_mouse(page: Page) -> None:
+    for x in (200, 210):
+        await page.send("Input.dispatchMouseEvent", type="mouseMoved", x=x, y=600)
+
+
+async def _turn_the_wheel(page: Page) -> None:
+    await page.send(
+        "Input.dispatchMouseEvent", type="mouseWheel", x=200, y=600, deltaX=0, deltaY=-100
+    )
+
+
+async def _touch(page: Page) -> None:
+    await page.send(
+        "Input.dispatchTouchEvent", type="touchStart", touchPoints=[{"x": 200, "y": 600}]
+    )
+    await page.send("Input.dispatchTouchEvent", type="touchCancel", touchPoints=[])
+
+
+async def _scroll_the_list(page: Page) -> None:
+    await page.evaluate("document.querySelector('#rows').scrollBy(0, 5)")
+
+
+async def _scroll_the_page(page: Page) -> None:
+    await page.evaluate("scrollBy(0, 5)")
+
+
+async def _press_escape(page: Page) -> None:
+    await page.evaluate("document.querySelector('#rows').focus({ preventScroll: true })")
+    await page.press("Escape")
+
+
+@pytest.mark.parametrize(
+    ("use_the_list", "width"),
+    [
+        (_move_the_mouse, 1280),
+        (_turn_the_wheel, 1280),
+        (_scroll_the_list, 1280),
+        (_press_escape, 1280),
+        (_touch, 390),
+        (_scroll_the_page, 390),
+    ],
+)
+@in_reactor
+async def test_the_order_holds_for_ten_seconds_after_the_last_input(
+    serve: Serve,
+    cluster: EmbeddedCluster,
+    use_the_list: Callable[[Page], Awaitable[None]],
+    width: int,
+) -> None:
+    for number in range(40):
+        cluster.add(f"web-{number}")
+    page = await serve().open(width=width, height=844)
+    await wait_for_status(page, "n3", "alive")
+    has_heading = "document.querySelector('#rows').textContent.includes('Failed')"
+
+    await use_the_list(page)
+    await page.next_frame()
+    cluster.fail("n3")
+    await wait_for_status(page, "n3", "failed")
+    for _ in range(2):
+        await use_the_list(page)
+        await page.next_frame()
+        await page.advance(7)
+        assert not await page.evaluate(has_heading)
+
+    await page.advance(3)
+    assert await page.evaluate(has_heading)
 
 
 @in_reactor

@@ -8,6 +8,7 @@ import { describeStatus, splitIntoSections } from "./model.js";
 
 const OVERSCAN = 8; // rows above and below the visible ones
 const SUFFIX_LENGTH = 8; // the end of a name is never cut, because names often differ only there
+const HOLD_MS = 10_000; // how long the order stays after the user's last input
 const DEFAULT_GOSSIP_PORT = 7946;
 
 export class MemberList {
@@ -19,7 +20,7 @@ export class MemberList {
   #rows = [];
   #filterKey = "";
   #currentName = ""; // the member that the keyboard has selected
-  #isHovered = false;
+  #holdTimer = null; // runs while the order stays, so that no row moves away from the user
   #list = byId("rows");
   #container = byId("row-container");
   #scheduleRender = oncePerFrame(() => this.#render());
@@ -27,17 +28,17 @@ export class MemberList {
   constructor(urlState) {
     this.#urlState = urlState;
     // This handles the list, and also the whole page, which scrolls on a phone.
-    document.addEventListener("scroll", this.#scheduleRender, { capture: true, passive: true });
+    document.addEventListener("scroll", (event) => this.#onScroll(event), { capture: true });
     new ResizeObserver(() => this.#computeOffsets()).observe(this.#list);
 
     this.#container.addEventListener("click", (event) => this.#onClick(event));
     this.#list.addEventListener("keydown", (event) => this.#onKeyDown(event));
-    this.#list.addEventListener("pointerenter", ({ pointerType }) => {
-      this.#isHovered = pointerType === "mouse";
-    });
-    this.#list.addEventListener("pointerleave", () => {
-      this.#isHovered = false;
-      this.#reorder();
+    for (const type of ["pointermove", "pointerdown", "wheel", "keydown"]) {
+      this.#list.addEventListener(type, () => this.#holdOrder(), { passive: true });
+    }
+    this.#list.addEventListener("pointerleave", ({ pointerType }) => {
+      // A finger also leaves when it is lifted, or begins to scroll.
+      if (pointerType === "mouse") this.#releaseOrder();
     });
   }
 
@@ -55,20 +56,29 @@ export class MemberList {
     }
     this.#list.style.setProperty("--name-width", `${longestName + 2}ch`);
 
-    // The order stays while the user is in the list, so that no row moves away.
-    const isInUse = this.#isHovered || this.#list.matches(":focus-visible");
     const filterKey = JSON.stringify(this.#urlState.filter);
     if (filterKey !== this.#filterKey) {
       this.#filterKey = filterKey;
       this.#reorder();
       this.#list.scrollTop = 0;
-    } else if (!isInUse || this.#items.length === 0) {
+    } else if (this.#holdTimer === null || this.#items.length === 0) {
       this.#reorder();
     }
     this.#scheduleRender();
   }
 
   // -- layout
+
+  #holdOrder() {
+    clearTimeout(this.#holdTimer);
+    this.#holdTimer = setTimeout(() => this.#releaseOrder(), HOLD_MS);
+  }
+
+  #releaseOrder() {
+    clearTimeout(this.#holdTimer);
+    this.#holdTimer = null;
+    this.#reorder();
+  }
 
   #reorder() {
     this.#items = [];
@@ -173,6 +183,11 @@ export class MemberList {
   }
 
   // -- mouse and keyboard
+
+  #onScroll({ target }) {
+    if (target.contains(this.#list)) this.#holdOrder();
+    this.#scheduleRender();
+  }
 
   #onClick({ target }) {
     const row = this.#rows.find(({ element }) => element.contains(target));
