@@ -21,6 +21,7 @@ from txserf.embedded import EmbeddedCluster
 
 _SCRIPT = "<script>alert(1)</script>"
 _IMAGE = '"><img src=x onerror=alert(1)>'
+_MAY_HAVE_BEEN_SENT = "It may have been sent"
 
 Serve = Callable[..., PageServer]
 
@@ -544,7 +545,77 @@ async def test_a_query_with_too_many_names_shows_its_error(
     await page.fill("#search", "web")
     await page.click("#send-query")
     await submit_dialog(page, name="load", token=TOKEN.decode())
-    await page.wait_for_text("#action-dialog[open] #action-status", "exceeds limit")
+    assert _MAY_HAVE_BEEN_SENT not in await wait_for_error(page, "exceeds limit")
+
+
+@in_reactor
+async def test_an_event_that_the_agent_refuses_was_not_sent(serve: Serve) -> None:
+    server = serve()
+    server.allow_console_errors()  # the browser logs the status 502
+    page = await server.open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    await page.click("#send-event")
+    await submit_dialog(page, name="deploy", payload="x" * 1000, token=TOKEN.decode())
+    assert _MAY_HAVE_BEEN_SENT not in await wait_for_error(page, "limit")
+
+
+@in_reactor
+async def test_enter_does_not_repeat_a_query_whose_agent_was_lost(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    received: Deferred[QueryEvent] = Deferred()
+    cluster.agents["n2"].handle_query("restart", received.callback)
+    page = await serve().open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    await page.click("#send-query")
+    await submit_dialog(page, name="restart", token=TOKEN.decode())
+    await received
+    cluster.fail("n1")
+    assert _MAY_HAVE_BEEN_SENT in await wait_for_error(page, "lost the connection")
+    assert await page.evaluate("document.activeElement.id") == "action-cancel"
+
+
+@in_reactor
+async def test_an_action_without_a_clear_response_may_have_been_sent(serve: Serve) -> None:
+    page = await serve().open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    broken_stream = "new ReadableStream({ pull: (stream) => stream.error() })"
+    response_by_error = {
+        "no answer": "Response.json({ error: 'no answer' }, { status: 504 })",
+        "HTTP status 502": "new Response('<h1>Bad Gateway</h1>', { status: 502 })",
+        "no network": "Promise.reject(TypeError('no network'))",
+        "Failed to fetch": f"new Response({broken_stream})",
+        "incomplete": "new Response(':')",
+    }
+    await page.click("#send-query")
+    for error, response in response_by_error.items():
+        await delay_next_action(page)
+        await submit_dialog(page, name="restart", token=TOKEN.decode())
+        await page.evaluate(f"respond({response})")
+        assert _MAY_HAVE_BEEN_SENT in await wait_for_error(page, error)
+
+
+@in_reactor
+async def test_a_late_response_leaves_a_later_dialog_alone(serve: Serve) -> None:
+    page = await serve().open()
+    await wait_for_status(page, "n2", "alive")
+    await open_details(page, "n2")
+
+    for status in (200, 504):
+        await delay_next_action(page)
+        await page.click("#details-actions button")
+        await submit_dialog(page, name="restart", token=TOKEN.decode())
+        await page.click("#action-cancel")
+        await page.click("#details-actions button")
+
+        await page.evaluate(f"respond(Response.json({{ error: 'late' }}, {{ status: {status} }}))")
+        await page.next_frame()
+        assert await page.evaluate("document.querySelector('#action-dialog').open"), status
+        assert await page.evaluate("document.querySelector('#action-status').value") == "", status
+        await page.click("#action-cancel")
 
 
 @in_reactor
@@ -577,7 +648,7 @@ async def test_force_leave_works_after_a_wrong_token(
     await open_details(page, "n3")
     await page.click("#details-actions button")
     await submit_dialog(page, token="wrong")
-    await page.wait_for_text("#action-status", "the token of --http-token-file")
+    assert _MAY_HAVE_BEEN_SENT not in await wait_for_error(page, "the token of --http-token-file")
     server.allow_console_errors()  # the browser logs the status 401
     await submit_dialog(page, token=TOKEN.decode())
     await page.wait_for_text("#headline", "All 2 alive")
@@ -623,6 +694,23 @@ async def title_icon_and_headline(page: Page) -> list[str]:
         await page.evaluate("document.querySelector('link[rel=icon]').getAttribute('href')"),
         await page.evaluate("document.querySelector('#headline').textContent.trim()"),
     ]
+
+
+async def wait_for_error(page: Page, part: str) -> str:
+    """Wait until the dialog is open and shows an error, and return all of its text."""
+    return await page.wait_for_text("#action-dialog[open] #action-status", part)
+
+
+async def delay_next_action(page: Page) -> None:
+    """Make the next POST wait until the test calls ``respond()`` in the page."""
+    await page.evaluate("""{
+        const realFetch = fetch;
+        window.fetch = (path, options) => {
+            if (options.method !== "POST") return realFetch(path, options);
+            window.fetch = realFetch;
+            return new Promise((resolve) => (window.respond = resolve));
+        };
+    }""")
 
 
 async def submit_dialog(page: Page, *, clicks: int = 1, **values: str) -> None:

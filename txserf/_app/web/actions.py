@@ -24,7 +24,7 @@ from txserf._core.serf.query import Query
 from txserf._support.log import Logger
 from txserf._support.reactors import time_of_day
 from txserf._support.reasons import reason_text
-from txserf.errors import ConnectionLost, RequestTimeout, SerfError
+from txserf.errors import ConnectionLost, QueryError, RequestTimeout, SerfError
 
 _log = Logger(namespace="txserf.service")
 
@@ -105,7 +105,8 @@ class Actions:
                     subscriber.write(encode_sse({"error": "txserf is stopping"}, "error"))
                     raise
                 except SerfError as error:
-                    subscriber.write(encode_sse({"error": reason_text(error)}, "error"))
+                    fields = {"error": reason_text(error), "refused": isinstance(error, QueryError)}
+                    subscriber.write(encode_sse(fields, "error"))
                     raise
 
     async def _send_answers(self, query: Query, payload: bytes, subscriber: SSESubscriber) -> None:

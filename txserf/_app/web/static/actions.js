@@ -4,6 +4,9 @@ import { byId, createButton, setText } from "./dom.js";
 import * as format from "./format.js";
 import { matchesFilter } from "./model.js";
 
+/** txserf or its agent has refused an action. After any other error, it may have been sent. */
+class Refusal extends Error {}
+
 export class Actions {
   #cluster;
   #members = [];
@@ -47,7 +50,7 @@ export class Actions {
   }
 
   #openDialog(action) {
-    this.#action = action;
+    this.#action = { ...action }; // a copy, because a button can open its dialog again
     this.#form.reset();
     setText(byId("action-title"), action.title);
     setText(byId("action-description"), action.description);
@@ -79,17 +82,25 @@ export class Actions {
     this.#submitButton.disabled = true; // a double click would send it twice
     try {
       const response = await this.#post(path, body);
-      this.#dialog.close();
-      const text = await response.text(); // keep reading, or txserf would end the query
-      const failure = /^event: error\ndata: (.*)$/m.exec(text);
-      if (failure) throw new Error(JSON.parse(failure[1]).error);
+      if (this.#action === action) this.#dialog.close();
       if (path === "query") {
+        await waitForResult(response);
         await this.#cluster.loadAnswers(this.#token);
       }
     } catch (error) {
+      if (this.#action === action) this.#showError(error);
+    }
+  }
+
+  #showError(error) {
+    this.#submitButton.disabled = false;
+    if (!this.#dialog.open) this.#dialog.showModal();
+
+    if (error instanceof Refusal) {
       setText(byId("action-status"), error.message);
-      this.#submitButton.disabled = false;
-      if (this.#action === action && !this.#dialog.open) this.#dialog.showModal();
+    } else {
+      setText(byId("action-status"), `It may have been sent, despite this error: ${error.message}`);
+      byId("action-cancel").focus(); // otherwise Enter would send it again
     }
   }
 
@@ -104,12 +115,30 @@ export class Actions {
     }
     toggleInput(this.#form.elements.token, this.#token === "");
 
-    if (!response.ok) {
-      const { error } = await response.json();
-      throw new Error(error);
-    }
+    if (!response.ok) throw await readError(response);
     return response;
   }
+}
+
+async function readError(response) {
+  const { status } = response;
+  const { error } = await response.json().catch(() => ({})); // a proxy's errors are not JSON
+  const message = error ?? `HTTP status ${status}`;
+  const agentHasRefused = status === 502 && error !== undefined;
+  if (status < 500 || agentHasRefused) return new Refusal(message);
+  return new Error(message);
+}
+
+// Read the events of a query to their end, because txserf ends a query that nobody reads.
+async function waitForResult(response) {
+  const lastEvent = /^event: (result|error)\ndata: (.*)\n/m.exec(await response.text());
+  if (lastEvent === null) throw new Error("the response is incomplete");
+
+  const [, type, data] = lastEvent;
+  if (type === "result") return;
+  const { error, refused } = JSON.parse(data);
+  if (refused) throw new Refusal(error);
+  throw new Error(error);
 }
 
 function toggleInput(input, isVisible) {
