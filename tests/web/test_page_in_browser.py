@@ -16,6 +16,7 @@ from tests.in_reactor import in_reactor, wait_for
 from tests.web.browser import Browser, Page
 from tests.web.served_page import TOKEN, PageServer, row_of, wait_for_status
 from txserf._core.rpc.model import QueryEvent
+from txserf._core.rpc import codec
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 
@@ -517,6 +518,38 @@ async def test_a_query_reaches_only_what_the_search_has_found(
     await page.wait_for_text("#action-description", "Recipients: 1 live member, found by")
     await submit_dialog(page, name="load", token=TOKEN.decode())
     await page.wait_for_text("#feed", "load 1 asked")
+
+
+@pytest.mark.parametrize(
+    ("tag", "value", "expected"),
+    [
+        ("role", "", ["a", "b", "n1", "n2", "n3"]),
+        ("role", "w.b|(", ["a", "b"]),
+        ("role", "w\udcffb", ["a", "b"]),
+        ("", "db", ["a", "b"]),
+    ],
+)
+@in_reactor
+async def test_a_query_from_a_tile_reaches_exactly_its_members(
+    serve: Serve, cluster: EmbeddedCluster, tag: str, value: str, expected: list[str]
+) -> None:
+    for name in ("a", "b"):
+        cluster.add(name, {tag: value})
+    cluster.add("c", {tag: "web"})
+    for agent in cluster.agents.values():
+        agent.handle_query("load", lambda query: "ok")
+    server = serve()
+    page = await server.open()
+    await page.wait_for_text("#headline", "All 6 alive")
+
+    tiles = "[...document.querySelectorAll('.tile')]"
+    shown = codec.readable(value)
+    await page.evaluate(f"{tiles}.find((tile) => tile.dataset.value === {shown!r}).click()")
+    await page.click("#send-query")
+    await submit_dialog(page, name="load", token=TOKEN.decode())
+    await page.wait_for_text("#feed", "all answered")
+    (record,) = server.monitor.history.records
+    assert sorted(record["answers"]["ok"]) == expected
 
 
 @in_reactor

@@ -4,6 +4,8 @@ import { byId, createButton, setText } from "./dom.js";
 import * as format from "./format.js";
 import { matchesFilter } from "./model.js";
 
+const EMPTY_OR_MISSING = "^$"; // a pattern for a tag, because txserf refuses an empty pattern
+
 /** txserf or its agent has refused an action. After any other error, it may have been sent. */
 class Refusal extends Error {}
 
@@ -164,17 +166,24 @@ function filterQueryAction(members, filter) {
   const { tags, search } = filter;
   const alive = members.filter(({ status }) => status === "alive");
   const matching = alive.filter((member) => matchesFilter(member, filter));
-  const labels = Object.entries(tags).map(([tag, value]) => `${tag}=${value}`);
+  const entries = Object.entries(tags);
+  const labels = entries.map(([tag, value]) => (value === "" ? `no ${tag}` : `${tag}=${value}`));
   let recipients = format.count(matching.length, "live member");
   if (labels.length > 0) {
     recipients += ` with ${labels.join(", ")}`;
   }
-
-  const patterns = Object.entries(tags).map(([tag, value]) => [tag, format.escapeRegex(value)]);
-  const fields = { tags: Object.fromEntries(patterns), expect: "all" };
   if (search !== "") {
     recipients += `, found by the search for “${search}”`;
-    fields.nodes = matching.map(({ name }) => name); // Serf cannot search
+  }
+
+  // A query cannot search. It also has no pattern for a tag without a name, or for bytes that are
+  // not UTF-8, which arrive here as "\xff". In these cases, it names the members.
+  const patterns = entries
+    .filter(([tag, value]) => tag !== "" && !`${tag}=${value}`.includes("\\x"))
+    .map(([tag, value]) => [tag, format.escapeRegex(value) || EMPTY_OR_MISSING]);
+  const fields = { tags: Object.fromEntries(patterns), expect: "all" };
+  if (search !== "" || patterns.length < entries.length) {
+    fields.nodes = matching.map(({ name }) => name);
   }
   return {
     title: "Send a query",
