@@ -284,6 +284,27 @@ async def test_a_lost_agent_keeps_the_last_known_members(
 
 
 @in_reactor
+async def test_the_details_say_when_they_are_out_of_date(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    server = serve()
+    page = await server.open(width=390, height=844)
+    await wait_for_status(page, "n2", "alive")
+    await open_details(page, "n2")
+
+    cluster.fail("n1")
+    await page.wait_for_text("#details-status", "Last known: alive")
+    await page.wait_for_text("#details-feed", "No known events")
+
+    cluster.recover("n1")
+    await page.wait_until("document.querySelector('#details-status').textContent === 'alive'")
+
+    await server.stop_listening()
+    await page.wait_for_text("#details-status", "Last known: alive")
+    server.listen()
+
+
+@in_reactor
 async def test_an_isolated_agent_makes_members_unknown(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:

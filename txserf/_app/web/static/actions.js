@@ -2,7 +2,7 @@
 
 import { byId, createButton, setText } from "./dom.js";
 import * as format from "./format.js";
-import { matchesFilter } from "./model.js";
+import { isLive, matchesFilter } from "./model.js";
 
 const EMPTY_OR_MISSING = "^$"; // a pattern for a tag, because txserf refuses an empty pattern
 
@@ -32,11 +32,11 @@ export class Actions {
   }
 
   /** Show and enable the buttons if actions are possible. */
-  update({ members, state, lostSince }) {
-    this.#members = members;
+  update(snapshot) {
+    this.#members = snapshot.members;
     for (const button of document.querySelectorAll(".action")) {
-      button.hidden = !state?.actions;
-      button.disabled = !state?.live || lostSince !== null;
+      button.hidden = !snapshot.state?.actions;
+      button.disabled = !isLive(snapshot);
     }
   }
 

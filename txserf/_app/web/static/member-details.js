@@ -5,7 +5,7 @@ import { byId, createDefinition, setText } from "./dom.js";
 import { groupRecords } from "./event-grouping.js";
 import { EventList } from "./event-list.js";
 import * as format from "./format.js";
-import { changedAt, describeStatus, estimateRoundTrip, isFailed } from "./model.js";
+import { changedAt, describeStatus, estimateRoundTrip, isFailed, isLive } from "./model.js";
 
 export class MemberDetails {
   #urlState;
@@ -34,18 +34,26 @@ export class MemberDetails {
 
     setText(byId("details-name"), member.name);
     byId("details-status").dataset.status = member.status;
-    setText(byId("details-status"), statusText(member, serverTime()));
+    let status = statusText(member, serverTime());
+    if (!isLive(snapshot)) {
+      status = `Last known: ${status}`; // on a phone, the panel covers the headline
+    }
+    setText(byId("details-status"), status);
     this.#renderEvents(member, snapshot);
     this.#renderFacts(member, snapshot.state.node);
   }
 
-  #renderEvents(member, { members, records, isolations, state }) {
+  #renderEvents(member, snapshot) {
+    const { members, records, isolations, state } = snapshot;
     const memberRecords = records.filter((record) => record.members);
     const includesMember = (name) => name === member.name;
     const entries = groupRecords(memberRecords, { includesMember, isolations });
 
     const knownSince = records[0]?.time ?? state.started;
-    const emptyText = `No events in the last ${format.duration(serverTime() - knownSince)}.`;
+    let emptyText = "No known events.";
+    if (isLive(snapshot)) {
+      emptyText = `No events in the last ${format.duration(serverTime() - knownSince)}.`;
+    }
     this.#eventList.update(entries, { members, emptyText });
   }
 

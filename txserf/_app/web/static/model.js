@@ -55,6 +55,11 @@ export function describeStatus({ status, last }, now) {
   return `${verb} ${age} ago`;
 }
 
+/** Return whether a `Cluster.snapshot` is up to date, because txserf and its agent respond. */
+export function isLive({ state, lostSince }) {
+  return lostSince === null && state?.live === true;
+}
+
 /** Return the members as the page shows them: an isolated agent knows nothing about the others. */
 export function maskUnknown(members, state) {
   if (!state?.isolated) return members;
