@@ -5,18 +5,19 @@ from __future__ import annotations
 import itertools
 import json
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from tests.in_reactor import in_reactor, wait_for
 from tests.web.browser import Browser, Page
 from tests.web.served_page import TOKEN, PageServer, row_of, wait_for_status
-from txserf._core.rpc.model import QueryEvent
 from txserf._core.rpc import codec
+from txserf._core.rpc.model import MemberEvent, QueryEvent
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 
@@ -38,11 +39,12 @@ def cluster() -> Iterator[EmbeddedCluster]:
 
 @pytest.fixture
 def serve(cluster: EmbeddedCluster, browser: Browser) -> Iterator[Serve]:
-    """A function that serves the page of the cluster's first agent."""
+    """A function that serves the page of some agents, by default of the first one."""
     servers: list[PageServer] = []
 
-    def start_server(**options: Any) -> PageServer:
-        server = PageServer(browser, [cluster.agents["n1"].endpoint()], **options)
+    def start_server(agents: Iterable[str] = ("n1",), **options: Any) -> PageServer:
+        endpoints = [cluster.agents[name].endpoint() for name in agents]
+        server = PageServer(browser, endpoints, **options)
         servers.append(server)
         return server
 
@@ -302,6 +304,33 @@ async def test_the_details_say_when_they_are_out_of_date(
     await server.stop_listening()
     await page.wait_for_text("#details-status", "Last known: alive")
     server.listen()
+
+
+@in_reactor
+async def test_the_details_follow_the_address_of_a_member(serve: Serve) -> None:
+    server = serve()
+    page = await server.open()
+    await wait_for_status(page, "n2", "alive")
+    await open_details(page, "n2")
+
+    # Embedded agents keep their address, so these events are made up.
+    for kind, port in (("update", 7001), ("join", 7002)):
+        member = replace(server.monitor.view.members["n2"], port=port)
+        server.monitor.history.record_event(MemberEvent(kind, (member,)))
+        await page.wait_for_text("#details-facts", f":{port}")
+
+
+@in_reactor
+async def test_the_details_name_the_new_agent_after_a_failover(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    page = await serve(["n1", "n2"]).open()
+    await wait_for_status(page, "n3", "alive")
+    await open_details(page, "n3")
+    await page.wait_for_text("#details-facts", "from n1")
+
+    cluster.fail("n1")
+    await page.wait_for_text("#details-facts", "from n2")
 
 
 @in_reactor

@@ -267,11 +267,15 @@ export class Cluster {
     // A failure is loaded after /state has counted it, because only then is an isolation known.
     if (type === "member-failed") return;
 
-    const before = this.#members.get(member.name)?.status ?? null;
+    const known = this.#members.get(member.name);
+    const before = known?.status ?? null;
     if (type === "member-reap") {
       this.#members.delete(member.name);
     } else if (type === "member-update" || before !== member.status) {
       this.#members.set(member.name, { ...member, last: { type, time, before } });
+    } else {
+      // If no poll has seen the failure before this join, the address and tags can still be new.
+      this.#members.set(member.name, { ...member, last: known.last });
     }
   }
 }

@@ -58,11 +58,12 @@ export class MemberDetails {
   }
 
   #renderFacts(member, localNode) {
-    const key = JSON.stringify([member.name, member.status, member.tags]);
+    const address = format.address(member);
+    const key = JSON.stringify([member.name, member.status, member.tags, address, localNode]);
     if (key === this.#factsKey) return;
     this.#factsKey = key;
 
-    this.#facts.replaceChildren(createDefinition("Address", format.address(member)));
+    this.#facts.replaceChildren(createDefinition("Address", address));
     for (const tag of Object.keys(member.tags).sort()) {
       this.#facts.append(createDefinition(tag, member.tags[tag]));
     }
