@@ -353,6 +353,23 @@ async def test_an_isolated_agent_makes_members_unknown(
 
 
 @in_reactor
+async def test_an_agent_that_has_not_joined_reaches_nobody(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    cluster.add("restarted", join=False)
+    server = serve(["n1", "restarted"])
+    page = await server.open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    cluster.fail("n1")
+    await page.wait_for_text("#headline", "restarted reaches no other member")
+    await wait_for_status(page, "n2", "unknown")
+
+    await server.serf.join([cluster.agents["n2"].bind])
+    await wait_for_status(page, "n2", "alive")
+
+
+@in_reactor
 async def test_the_page_catches_up_after_losing_txserf(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:

@@ -72,6 +72,12 @@ test("an isolated agent may be cut off itself", () => {
   assert.equal(summary.detail, "Either n1 is cut off, or all 300 others have failed.");
 });
 
+test("the only peer of an isolated agent is not counted", () => {
+  const members = [makeMember("n1"), makeMember("n2")];
+  const summary = summaryOf(members, { state: { ...HEALTHY, node: "n1", isolated: true } });
+  assert.equal(summary.detail, "Either n1 is cut off, or the other member has failed.");
+});
+
 test("a failure is fresh for an hour", () => {
   function isFresh(ago) {
     return summaryOf([makeMember("a", { status: "failed", ago }), makeMember("b")]).isFresh;

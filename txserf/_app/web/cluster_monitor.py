@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from typing import Literal
 
 from twisted.application.service import Service
@@ -10,10 +10,10 @@ from twisted.internet.defer import Deferred
 
 from txserf._app.web.history import History
 from txserf._cluster.membership.coordinates import CoordinateCache
-from txserf._cluster.membership.isolation import enable_isolation_failover
+from txserf._cluster.membership.isolation import IsolationPeriod, enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._cluster.membership.view import ClusterView
-from txserf._core.rpc.model import EVENT_TYPES, Event, Gap
+from txserf._core.rpc.model import EVENT_TYPES, Event, Gap, MemberStatus
 from txserf._core.serf.durable_stream import DurableStream
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Snapshot, Subscriber
@@ -53,6 +53,7 @@ class ClusterMonitor(Service):
         self.gaps = 0
         self._watcher = parts_of(serf).watcher
         self._isolation = enable_isolation_failover(serf)
+        self._standalone_periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._tracker = MemberTracker()
         self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
 
@@ -107,10 +108,15 @@ class ClusterMonitor(Service):
             return None
         return host.label
 
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the agent has forgotten the other members, as after a restart without a join."""
+        return bool(self._standalone_periods) and self._standalone_periods[-1].end is None
+
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""
         periods = []
-        for period in self._isolation.periods:
+        for period in (*self._isolation.periods, *self._standalone_periods):
             # The start is rounded down, so that it is before the sample of the first failure.
             start = int(time_of_day(self.serf.clock, period.start)) * 1000
             end = None
@@ -128,6 +134,7 @@ class ClusterMonitor(Service):
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         self.node = snapshot.stats.get("agent", {}).get("name")
         changes = self._tracker.update(snapshot)
+        self._update_standalone_periods(snapshot)
         self.version += len(changes)
         for change in changes:
             self.history.record_change(change.old, change.new)
@@ -139,6 +146,19 @@ class ClusterMonitor(Service):
             self.has_members = True
             self._since = self.serf.clock.seconds()
             self.history.start()
+
+    def _update_standalone_periods(self, snapshot: Snapshot) -> None:
+        # After a reconnect, the tracker keeps members that the agent does not list.
+        is_standalone = len(snapshot.members) == 1 and any(
+            member.status in (MemberStatus.ALIVE, MemberStatus.FAILED)
+            for member in self._tracker.members.values()
+            if member not in snapshot.members
+        )
+        now = self.serf.clock.seconds()
+        if is_standalone and not self.is_standalone:
+            self._standalone_periods.append(IsolationPeriod(now))
+        elif self.is_standalone and not is_standalone:
+            self._standalone_periods[-1].end = now
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):

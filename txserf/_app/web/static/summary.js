@@ -64,11 +64,14 @@ function describeLostAgent(members, state, now) {
 }
 
 function describeIsolation(members, { node }) {
-  const others = format.number(members.length - 1);
+  let others = `all ${format.number(members.length - 1)} others have`;
+  if (members.length === 2) {
+    others = "the other member has";
+  }
   return {
     health: "agent-lost",
     headline: `${node ?? "The agent"} reaches no other member`,
-    detail: `Either ${node ?? "the agent"} is cut off, or all ${others} others have failed.`,
+    detail: `Either ${node ?? "the agent"} is cut off, or ${others} failed.`,
   };
 }
 
