@@ -386,6 +386,24 @@ async def test_the_page_catches_up_after_losing_txserf(
 
 
 @in_reactor
+async def test_the_time_without_a_response_includes_a_sleep(serve: Serve) -> None:
+    server = serve()
+    page = await server.open()
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    # No poll is pending when the lid closes, and the first one afterwards fails.
+    await page.evaluate("""new Promise((resolve) => {
+        window.fetch = async () => {
+            window.fetch = () => Promise.reject();
+            advanceClock(8 * 3_600_000);
+            resolve();
+            throw TypeError("no network");
+        };
+    })""")
+    assert "for 8 h" in await page.wait_for_text("#health-detail", "From txserf since")
+
+
+@in_reactor
 async def test_markup_from_the_cluster_stays_text(serve: Serve, cluster: EmbeddedCluster) -> None:
     server = serve()
     page = await server.open()

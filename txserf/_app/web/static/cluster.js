@@ -34,6 +34,7 @@ export class Cluster {
   #began = null;
   #samples = [];
   #state = null;
+  #lastResponseAt = null;
   #lostSince = null;
   #eventSource = null;
   #connectionCount = 0; // how often /events was opened
@@ -144,6 +145,7 @@ export class Cluster {
       const { now, ...state } = await fetchJson("state", AbortSignal.timeout(POLL_TIMEOUT_MS));
       clockOffset = now - Date.now();
       this.#state = state;
+      this.#lastResponseAt = now;
       this.#lostSince = null;
       if (this.#hasCounts(state.members)) {
         this.#mismatches = 0;
@@ -151,7 +153,8 @@ export class Cluster {
         this.#mismatches++;
       }
     } catch {
-      this.#lostSince ??= serverTime();
+      // The last response can be hours old, because the computer may have been asleep.
+      this.#lostSince ??= this.#lastResponseAt ?? serverTime();
     }
   }
 
