@@ -37,16 +37,26 @@ class PageServer:
         self.why_not_ready: str | None = None
         self.serf = Serf(hosts)
         self.serf.factory.maxDelay = 0.2  # reconnect quickly
-        app = WebApp(self.serf, why_not_ready=lambda: self.why_not_ready, token=lambda: token)
-        self.monitor = app.monitor
-        self._site = app.site
-        self.broadcaster = app.broadcaster
+        self._token = token
         self._pages: list[Page] = []
         self._console_errors_allowed = False
         self.serf.startService()
-        self.monitor.startService()
+        self._start_app()
         self._port_number = 0
         self.listen()
+
+    def _start_app(self) -> None:
+        app = WebApp(self.serf, why_not_ready=lambda: self.why_not_ready, token=lambda: self._token)
+        self.monitor = app.monitor
+        self._site = app.site
+        self.broadcaster = app.broadcaster
+        self.monitor.startService()
+
+    async def restart(self) -> None:
+        """Start again without a history, as a new process does. Call `listen` afterwards."""
+        await self.stop_listening()
+        await self.monitor.stopService()
+        self._start_app()
 
     def listen(self) -> None:
         """Listen on a free port, or on the same port as before."""

@@ -404,6 +404,26 @@ async def test_the_time_without_a_response_includes_a_sleep(serve: Serve) -> Non
 
 
 @in_reactor
+async def test_a_restart_of_txserf_hides_no_event_and_invents_no_gap(serve: Serve) -> None:
+    server = serve()
+    page = await server.open()
+    await page.wait_for_text("#headline", "All 3 alive")
+    await server.serf.event("deploy", "v1")
+    await page.wait_for_text("#feed", "deploy v1")
+
+    await server.restart()
+    await server.monitor.view.when_ready()
+    await server.serf.event("deploy", "v2")
+    server.listen()
+    await page.advance(3)
+    await page.wait_until("!document.querySelector('#feed').textContent.includes('v1')")
+    await server.serf.event("deploy", "v3")
+    feed = await page.wait_for_text("#feed", "deploy v3")
+    assert "deploy v2" in feed
+    assert "No contact" not in feed
+
+
+@in_reactor
 async def test_markup_from_the_cluster_stays_text(serve: Serve, cluster: EmbeddedCluster) -> None:
     server = serve()
     page = await server.open()

@@ -5,7 +5,7 @@ import { compareText, maskUnknown } from "./model.js";
 
 const POLL_INTERVAL_MS = 1000;
 const POLL_TIMEOUT_MS = 5000;
-const RECONNECT_DELAY_MS = 3000; // after the browser has given up on the event stream
+const RECONNECT_DELAY_MS = 3000; // after the event stream has ended
 const MAX_MISMATCHES = 3; // polls in a row that contradict the page, before it reconnects
 const RECORDS_PER_TYPE = 300; // the same as in history.py
 const DAY_MS = 24 * 60 * 60_000;
@@ -221,7 +221,9 @@ export class Cluster {
   }
 
   #connectionLost(source) {
-    if (source.readyState !== EventSource.CLOSED) return; // the browser reconnects by itself
+    // The browser would reconnect with Last-Event-ID, and could receive a gap that begins at the
+    // last event, however long ago. The page needs no replay, because it loads the history again.
+    source.close();
     setTimeout(() => {
       if (source === this.#eventSource) {
         this.#reconnect();
