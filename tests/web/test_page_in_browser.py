@@ -558,7 +558,6 @@ async def test_the_order_holds_for_ten_seconds_after_the_last_input(
         cluster.add(f"web-{number}")
     page = await serve().open(width=width, height=844)
     await wait_for_status(page, "n3", "alive")
-    has_heading = "document.querySelector('#rows').textContent.includes('Failed')"
 
     await use_the_list(page)
     await page.next_frame()
@@ -568,10 +567,30 @@ async def test_the_order_holds_for_ten_seconds_after_the_last_input(
         await use_the_list(page)
         await page.next_frame()
         await page.advance(7)
-        assert not await page.evaluate(has_heading)
+        assert not await has_failed_section(page)
 
     await page.advance(3)
-    assert await page.evaluate(has_heading)
+    assert await has_failed_section(page)
+
+
+@in_reactor
+async def test_a_growing_headline_does_not_hold_the_order(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in range(40):
+        cluster.add(f"web-{number}")
+    page = await serve().open(width=390, height=844)
+    await wait_for_status(page, "n3", "alive")
+    await page.evaluate("scrollTo(0, 400)")
+    await page.next_frame()
+    await page.advance(5)
+
+    await page.evaluate("document.querySelector('#headline').style.height = '200px'")
+    await page.wait_until("scrollY > 400")
+    cluster.fail("n3")
+    await wait_for_status(page, "n3", "failed")
+    await page.advance(5)
+    assert await has_failed_section(page)
 
 
 @in_reactor
@@ -824,6 +843,10 @@ async def open_details(page: Page, name: str) -> None:
     """Click on a member."""
     await page.evaluate(f"{row_of(name)}.click()")
     await page.wait_for_text("#details-name", name)
+
+
+async def has_failed_section(page: Page) -> bool:
+    return "Failed · " in await page.evaluate("document.querySelector('#rows').textContent")
 
 
 async def title_icon_and_headline(page: Page) -> list[str]:

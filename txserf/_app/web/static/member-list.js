@@ -18,6 +18,7 @@ export class MemberList {
   #items = []; // { name } for a member and { title } for a section, in their order on the page
   #offsets = [0]; // px above each item, and finally the total height
   #rows = [];
+  #renderedTop = 0; // px from the top of the window to the first item
   #filterKey = "";
   #currentName = ""; // the member that the keyboard has selected
   #holdTimer = null; // runs while the order stays, so that no row moves away from the user
@@ -28,7 +29,7 @@ export class MemberList {
   constructor(urlState) {
     this.#urlState = urlState;
     // This handles the list, and also the whole page, which scrolls on a phone.
-    document.addEventListener("scroll", (event) => this.#onScroll(event), { capture: true });
+    document.addEventListener("scroll", () => this.#onScroll(), { capture: true });
     new ResizeObserver(() => this.#computeOffsets()).observe(this.#list);
 
     this.#container.addEventListener("click", (event) => this.#onClick(event));
@@ -143,6 +144,7 @@ export class MemberList {
   #render() {
     if (this.#list.hidden) return;
     this.#container.style.height = `${this.#offsets.at(-1)}px`;
+    this.#renderedTop = this.#container.getBoundingClientRect().top;
     this.#list.removeAttribute("aria-activedescendant");
 
     const { start, end } = this.#visibleRange();
@@ -184,8 +186,10 @@ export class MemberList {
 
   // -- mouse and keyboard
 
-  #onScroll({ target }) {
-    if (target.contains(this.#list)) this.#holdOrder();
+  #onScroll() {
+    // The browser also scrolls by itself, to keep the rows in place when the headline grows.
+    const distance = this.#container.getBoundingClientRect().top - this.#renderedTop;
+    if (Math.abs(distance) >= 1) this.#holdOrder();
     this.#scheduleRender();
   }
 
