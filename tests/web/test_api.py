@@ -12,6 +12,7 @@ from tests.fakes import case
 from tests.web.web_case import WebCase
 from txserf._app.web.app import WebApp
 from txserf._core.rpc.model import Coordinate
+from txserf.embedded._membership import MembershipState
 
 
 class MembersTests(WebCase):
@@ -286,6 +287,34 @@ class StateTests(WebCase):
         self.assertEqual({name: state[name] for name in expected}, expected)
 
         self.assertEqual(state["events"]["user"], 1)
+
+    def restart_without_a_join(self) -> None:
+        self.nodes.fail("n1")
+        self.nodes.agents["n1"]._start(MembershipState(), self.clock.seconds())
+        self.run_for(5.0)
+
+    def test_a_standalone_agent_is_isolated_until_its_old_peers_are_dropped(self) -> None:
+        for name in ("n2", "n3"):
+            self.nodes.fail(name)
+        self.run_for(120.0)
+        self.restart_without_a_join()
+        state = self.get("/state").json
+        self.assertTrue(state["isolated"])
+        self.assertIsNone(state["isolations"][-1][1])
+
+        self.run_for(60.0)
+        state = self.get("/state").json
+        self.assertFalse(state["isolated"])
+        self.assertIsNotNone(state["isolations"][-1][1])
+
+    def test_an_agent_whose_peers_have_left_is_not_isolated_after_a_restart(self) -> None:
+        for name in ("n2", "n3"):
+            self.nodes.leave(name)
+        self.run_for(10.0)
+        self.restart_without_a_join()
+        state = self.get("/state").json
+        self.assertEqual(state["members"], {"alive": 1, "left": 2})
+        self.assertFalse(state["isolated"])
 
     def test_metrics_follow_the_accept_header(self) -> None:
         response = self.get("/metrics", Accept="x/\xff")
