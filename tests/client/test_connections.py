@@ -108,6 +108,7 @@ class NextHostTests(ClientCase):
         client, shared = self.connect_client()
         waiting = client.leave().request()
         dedicated = self.hosts[0].accept_and_handshake()
+        # An agent exits directly after this answer, and the reactor may see the other socket first.
         self.clock.callLater(0, dedicated.reply, dedicated.expect_request("leave").seq)
         shared.lose()
         self.successResultOf(waiting)

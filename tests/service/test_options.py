@@ -278,7 +278,7 @@ class OptionsTests(OptionsCase):
                     f"twistd's --{name} is not supported", self.error_message(**{name: "x"})
                 )
 
-    def test_another_plugin_may_use_all_options_of_twistd(self) -> None:
+    def test_in_another_plugin_the_options_of_twistd_are_not_checked(self) -> None:
         self.load_options(plugin="shop", euid=True, chroot="jail", rundir="/only/in/the/jail")
 
     def test_in_another_plugin_scripts_are_also_relative_to_the_rundir(self) -> None:

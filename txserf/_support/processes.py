@@ -193,8 +193,8 @@ def _kill_session(session: int) -> None:
     """Kill all process groups of a session. Programs such as ``timeout`` begin their own."""
     killed: set[int] = set()
     groups = {session}
-    while groups:
-        for group in sorted(groups):  # older ones first, so that they begin no further step
+    while groups:  # a new group can appear while we kill the others
+        for group in sorted(groups):  # parents first, so that they cannot start their next command
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(group, signal.SIGKILL)
         killed |= groups

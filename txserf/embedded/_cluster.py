@@ -316,7 +316,7 @@ class EmbeddedCluster:
         :returns: a Deferred that fires when all ports are closed.
         """
         closing = [port.stopListening() for agent in self._agents.values() for port in agent._ports]
-        # `fail` would first make the scheduled calls, which takes quadratic time for all agents.
+        # Do not call `fail`: it first runs the scheduled calls, which would take quadratic time.
         for agent in self._agents.values():
             if agent._process is not None:
                 agent._process.exit(abort=True)

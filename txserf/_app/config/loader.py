@@ -226,7 +226,8 @@ def _check_output_file(option: str, path: str) -> None:
     if not os.access(directory, os.W_OK):
         raise ConfigError(f"{option} {path}: no permission to create files in {directory}")
     if os.path.exists(path) and not can_keep_owner(path):
-        raise ConfigError(f"{option} {path}: no permission to write it; change its owner and group")
+        advice = "give it to the user and group of the service"
+        raise ConfigError(f"{option} {path}: no permission to write it; {advice}")
 
 
 def _rpc_variables() -> dict[str, str]:

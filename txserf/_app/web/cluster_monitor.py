@@ -53,7 +53,7 @@ class ClusterMonitor(Service):
         self.gaps = 0
         self._watcher = parts_of(serf).watcher
         self._isolation = enable_isolation_failover(serf)
-        self._standalone_periods: deque[IsolationPeriod] = deque(maxlen=20)
+        self._periods_without_peers: deque[IsolationPeriod] = deque(maxlen=20)
         self._tracker = MemberTracker()
         self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
 
@@ -109,14 +109,14 @@ class ClusterMonitor(Service):
         return host.label
 
     @property
-    def is_standalone(self) -> bool:
+    def has_forgotten_peers(self) -> bool:
         """Whether the agent has forgotten the other members, as after a restart without a join."""
-        return bool(self._standalone_periods) and self._standalone_periods[-1].end is None
+        return bool(self._periods_without_peers) and self._periods_without_peers[-1].end is None
 
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""
         periods = []
-        for period in (*self._isolation.periods, *self._standalone_periods):
+        for period in (*self._isolation.periods, *self._periods_without_peers):
             # The start is rounded down, so that it is before the sample of the first failure.
             start = int(time_of_day(self.serf.clock, period.start)) * 1000
             end = None
@@ -134,7 +134,7 @@ class ClusterMonitor(Service):
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         self.node = snapshot.stats.get("agent", {}).get("name")
         changes = self._tracker.update(snapshot)
-        self._update_standalone_periods(snapshot)
+        self._update_periods_without_peers(snapshot)
         self.version += len(changes)
         for change in changes:
             self.history.record_change(change.old, change.new)
@@ -147,18 +147,18 @@ class ClusterMonitor(Service):
             self._since = self.serf.clock.seconds()
             self.history.start()
 
-    def _update_standalone_periods(self, snapshot: Snapshot) -> None:
+    def _update_periods_without_peers(self, snapshot: Snapshot) -> None:
         # After a reconnect, the tracker keeps members that the agent does not list.
-        is_standalone = len(snapshot.members) == 1 and any(
+        has_forgotten_peers = len(snapshot.members) == 1 and any(
             member.status in (MemberStatus.ALIVE, MemberStatus.FAILED)
             for member in self._tracker.members.values()
             if member not in snapshot.members
         )
         now = self.serf.clock.seconds()
-        if is_standalone and not self.is_standalone:
-            self._standalone_periods.append(IsolationPeriod(now))
-        elif self.is_standalone and not is_standalone:
-            self._standalone_periods[-1].end = now
+        if has_forgotten_peers and not self.has_forgotten_peers:
+            self._periods_without_peers.append(IsolationPeriod(now))
+        elif self.has_forgotten_peers and not has_forgotten_peers:
+            self._periods_without_peers[-1].end = now
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):

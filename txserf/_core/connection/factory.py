@@ -588,16 +588,6 @@ class SerfClientFactory(ReconnectingClientFactory):
         else:
             self.open_connection._agent_heartbeat.wake_up()
 
-    def _keep_idle_host(self) -> None:
-        """
-        Let the next `start` begin with the same host if it has only closed an idle connection.
-
-        Its agent is probably restarting. A factory that reconnects now would find it still down.
-        """
-        protocol = self._attempt.protocol
-        if self.maxRetries == 0 and protocol is not None and protocol._ended_idle:
-            self._policy.try_next(self._last_host)
-
     def _switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""
         if host not in self.hosts:

@@ -73,8 +73,9 @@ class Advertisement:
 
     def withdraw(self) -> Deferred[None]:
         """
-        Delete the tags that still have the advertised value, unless another advertisement wants it.
+        Delete the tags that still have the advertised value.
 
+        A tag stays if another advertisement of this `Serf` wants the same value.
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
         If another program advertises the same tag, that program sets it again within two seconds.
         The withdrawal continues if you stop waiting, and `Serf.close` gives the agent a second.
@@ -374,7 +375,7 @@ class Advertiser:
         """
         Delete the tags that still have these values, even if the Deferred is cancelled.
 
-        A value stays if another advertisement wants it when it is the turn of this change.
+        Values that other advertisements want are left out just before the change is sent.
         """
         if not self._session.factory.continueTrying:
             return fail(Closed("this Serf is closed"))  # a request would connect again
@@ -383,7 +384,7 @@ class Advertiser:
             unwanted = set(tags)
             for advertisement in self._advertisements:
                 unwanted -= self._effective_tags(advertisement).items()
-            for values in self._own_values.values():
+            for values in self._own_values.values():  # `close` must still delete those that stay
                 values -= unwanted
             return {"Tags": {}, "DeleteTags": [tag for tag, _ in unwanted & node_tags.items()]}
 

@@ -423,7 +423,7 @@ class Serf(Service):
         :param tags: tags and their values.
         :param delete: tags to delete. A tag that is also in *tags* is set.
         :returns: a Deferred of None. It fails with `ConnectionLost` if the answer is lost, or if
-            txserf has to leave the connected agent for another one first.
+            txserf switches from the connected agent to another one before it can send the change.
 
         Wire: ``tags``. All tags of a node together can have 512 bytes when encoded. After a
         refusal, an empty ``tags`` removes the oversized ones from the agent's ``-tags-file``.

@@ -102,7 +102,7 @@ class Session:
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
         self._burst_detector = BurstDetector()
         self._previous_key: str | None = None  # the RPC key before the latest waiting ``auth``
-        self._has_lost_call = False  # whether the latest agent will never answer one of our calls
+        self._has_failed_call = False  # whether a call got no answer since the latest handshake
 
     @property
     def clock(self) -> IReactor:
@@ -209,9 +209,23 @@ class Session:
     def connect(self) -> None:
         """Begin to connect, unless the session is connected or already trying."""
         self._report_connection()
-        if not self._has_lost_call:
-            self.factory._keep_idle_host()
+        self._return_to_idle_host()
         self.factory.start()
+
+    def _return_to_idle_host(self) -> None:
+        """
+        Begin with `last_host` again if it has closed the connection with every call answered.
+
+        Its agent has probably restarted. A session that reconnects immediately would still find it
+        down, so that one continues with the next host.
+        """
+        reconnects = self.factory.maxRetries != 0
+        shared = self.factory._attempt.protocol
+        if reconnects or shared is None:
+            return
+        # The protocol knows about late answers and the heartbeat, but not about other connections.
+        if shared._ended_idle and not self._has_failed_call:
+            self.factory._policy.try_next(self.last_host)
 
     def _report_connection(self) -> None:
         if self.open_connection is None:
@@ -230,14 +244,14 @@ class Session:
         if limit is not None and pending + number > limit:
             raise Overloaded(f"{limit} calls are pending; the limit is constant.CALLS_LIMIT")
 
-    def pin(self, request: Sequence[Exchange]) -> None:
+    def pin(self, chain: Sequence[Exchange]) -> None:
         """
-        Keep the changes of a node in one request with `last_host`, if they are meant for its agent.
+        Tie ``tags``, ``join`` and ``leave`` to `last_host`, so that they reach no other agent.
 
-        They are if that agent is connected, or has answered one of them. ``leave`` cannot be
-        undone, so a request that contains it never follows a failover.
+        Without a connection, they may go to any agent, unless one of them was already answered or
+        is ``leave``.
         """
-        changes = [each for each in request if each.command.changes_node and not each.pinned_host]
+        changes = [each for each in chain if each.command.changes_node and not each.pinned_host]
         is_connected = self.open_connection is not None
         if is_connected or any(each.done or each.command is commands.LEAVE for each in changes):
             for change in changes:
@@ -341,7 +355,7 @@ class Session:
 
     def connection_made(self) -> None:
         """Send the waiting exchanges on the new connection."""
-        self._has_lost_call = False
+        self._has_failed_call = False
         self.query_ids.connection_made()
         self._report_connection()
         self._send_waiting()
@@ -375,8 +389,8 @@ class Session:
         if exchange.invalid_reply:
             return False  # the agent would send the same invalid reply again
         if isinstance(reason, AuthenticationError) and not exchange.opened:
-            # Without the RPC key, the agent has done nothing. A pinned change fails now, because
-            # after a failover, its error would not name the key.
+            # Without the RPC key, the agent has done nothing. But a pinned change would get
+            # ConnectionLost after the failover, which would hide the missing key.
             return exchange.pinned_host is None
         if exchange.command is commands.LEAVE and len(self.factory.hosts) > 1:
             return False  # it is pinned to the lost host, so do not wait for the failover
@@ -424,10 +438,8 @@ class Session:
 
     def abandon(self, exchange: Exchange) -> None:
         """Give up an exchange: ignore late replies, and stop its stream at the agent."""
-        if (
-            exchange in self.command_queues.submitted
-        ):  # its dedicated connection will be closed
-            self._has_lost_call = True
+        if exchange in self.command_queues.submitted:  # its dedicated connection will be closed
+            self._has_failed_call = True
         self.mark_done(exchange)
         if exchange.command is commands.STREAM and self.script_guard.take_over_stop(exchange.seq):
             return
@@ -438,7 +450,7 @@ class Session:
         """End exchanges with *reason*, and give each its own copy."""
         for exchange in exchanges:
             if not exchange.done:
-                self._has_lost_call = True
+                self._has_failed_call = True
                 self.mark_done(exchange)
                 exchange.lost(copy.copy(reason))
 

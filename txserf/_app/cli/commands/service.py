@@ -93,7 +93,7 @@ def _run_service(values: dict[str, Any]) -> int:
     reactor.addSystemEventTrigger("during", "shutdown", limit_wait_for_threads)
 
     twistd_options = ServerOptions()
-    twistd_options.subCommand = "txserf"
+    twistd_options.subCommand = "txserf"  # only this plugin owns the process
     twistd_options["nodaemon"] = True
     try:
         _apply_cluster_profile(values)

@@ -52,7 +52,7 @@ export class Actions {
   }
 
   #openDialog(action) {
-    this.#action = { ...action }; // a copy, because a button can open its dialog again
+    this.#action = { ...action }; // a copy, so that #submit can tell two openings apart
     this.#form.reset();
     setText(byId("action-title"), action.title);
     setText(byId("action-description"), action.description);

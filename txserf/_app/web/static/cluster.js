@@ -279,7 +279,7 @@ export class Cluster {
     } else if (type === "member-update" || before !== member.status) {
       this.#members.set(member.name, { ...member, last: { type, time, before } });
     } else {
-      // If no poll has seen the failure before this join, the address and tags can still be new.
+      // The member has failed and joined between two polls, so its address and tags may be new.
       this.#members.set(member.name, { ...member, last: known.last });
     }
   }
