@@ -108,6 +108,24 @@ def test_asyncio(serf_cluster):
     asyncio.run(listen())
 """
 
+CONTROLS_THE_TIME = """
+import pytest, pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.task import Clock
+
+@pytest.fixture
+def frozen_time(monkeypatch):
+    now = reactor.seconds()
+    monkeypatch.setattr(reactor, "seconds", lambda: now)
+
+@pytest_twisted.ensureDeferred
+async def test_frozen(frozen_time, serf):
+    await serf.advertise({"http": "80"}).when_set()
+
+def test_patched(monkeypatch, serf_cluster):
+    monkeypatch.setattr(reactor, "callLater", Clock().callLater)
+"""
+
 IS_INTERRUPTED = """
 import pytest
 
@@ -143,6 +161,12 @@ def test_the_fixtures_leave_nothing_in_the_reactor(tmp_path: Path) -> None:
 @pytest.mark.subprocess
 def test_the_fixtures_work_if_trial_or_asyncio_runs_the_loop(tmp_path: Path) -> None:
     result = run_pytest(RUNS_ITS_OWN_LOOP, tmp_path)
+    assert result.returncode == pytest.ExitCode.OK, result.stdout
+
+
+@pytest.mark.subprocess
+def test_the_fixtures_do_not_wait_if_the_time_stands_still(tmp_path: Path) -> None:
+    result = run_pytest(CONTROLS_THE_TIME, tmp_path)
     assert result.returncode == pytest.ExitCode.OK, result.stdout
 
 
