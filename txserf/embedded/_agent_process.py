@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Protocol
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 
 from txserf._core.rpc.codec import as_bytes
 from txserf._core.rpc.model import Member, MemberEvent, UserEvent
@@ -220,7 +220,12 @@ class AgentProcess(Node, MembershipListener):
             for connection in tuple(self.connections):
                 connection.send_event(event)
             if isinstance(event, IncomingQuery):
-                Deferred.fromCoroutine(self._handle_query(event))
+                self._start_handler(event)
+
+    def _start_handler(self, query: IncomingQuery) -> None:
+        running = Deferred.fromCoroutine(self._handle_query(query))
+        self.network.running_handlers.add(running)
+        running.addCallback(lambda _: self.network.running_handlers.remove(running))
 
     async def _handle_query(self, query: IncomingQuery) -> None:
         handler = self.config.query_handlers.get(query.name)
@@ -230,10 +235,11 @@ class AgentProcess(Node, MembershipListener):
             await query.call_handler(handler)
         except CommandError as error:
             self.log("WARN", f"agent: Failed to respond to query '{_describe(query)}': {error}")
-        except Exception:
-            _log.failure(
-                "{node}: the handler of query {name} failed", name=query.name, node=self.name
-            )
+        except Exception as error:
+            was_closed = isinstance(error, CancelledError) and not self.running
+            if not was_closed:
+                message = "{node}: the handler of query {name} failed"
+                _log.failure(message, name=query.name, node=self.name)
 
     # -- the agent's log
 

@@ -77,6 +77,8 @@ class EmbeddedCluster:
         encrypt_key: str | None = None,
         default_bind: bool = False,
     ) -> None:
+        if not isinstance(auth_key, str | None):
+            raise InvalidRequest(f"auth_key must be str, not {type(auth_key).__name__}")
         self._auth_key = auth_key or ""
         self._encrypt_key = encrypt_key
         self._default_bind = default_bind
@@ -140,8 +142,11 @@ class EmbeddedCluster:
         :param tags: the tags of its node after each start.
         :param join: whether it joins the others. If not, use ``Serf.join()`` with its
             `EmbeddedAgent.bind`.
-        :raises ValueError: if the name is in use, or the tags are not strings or too large.
+        :raises ValueError: if the name is in use, name or tags are not strings, or the tags are too
+            large for Serf.
         """
+        if not isinstance(name, str):
+            raise InvalidRequest(f"the name of a node must be str, not {name!r}")
         if name in self._agents:
             raise ValueError(f"the cluster already has a node {name!r}")
         tags = {} if tags is None else _check_tags(name, tags)
@@ -311,7 +316,7 @@ class EmbeddedCluster:
 
     def close(self) -> Deferred[None]:
         """
-        Stop all agents, and close their connections and ports.
+        Stop all agents, cancel their query handlers, and close their connections and ports.
 
         :returns: a Deferred that fires when all ports are closed.
         """
@@ -320,6 +325,6 @@ class EmbeddedCluster:
         for agent in self._agents.values():
             if agent._process is not None:
                 agent._process.exit(abort=True)
-        for leaving in self._pending_leaves:
-            leaving.cancel()
+        for pending in (*self._pending_leaves, *self._network.running_handlers):
+            pending.cancel()
         return gatherResults(closing, consumeErrors=True).addCallback(lambda _: None)

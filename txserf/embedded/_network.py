@@ -6,6 +6,8 @@ import random
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from twisted.internet.defer import Deferred
+
 from txserf._core.rpc.model import Coordinate
 from txserf.embedded._failure_detector import PROBE_INTERVAL, FailureDetector
 from txserf.embedded._membership import MembershipState
@@ -26,6 +28,7 @@ class Network:
 
     :param rng: the source of all random values of the cluster.
     :ivar default_pool: the gossip pool that new nodes join.
+    :ivar running_handlers: the query handlers that have not returned yet.
     """
 
     def __init__(self, scheduler: Scheduler, rng: random.Random) -> None:
@@ -34,6 +37,7 @@ class Network:
         self.topology = Topology()
         self.failure_detector = FailureDetector(scheduler, self.topology)
         self.default_pool = MembershipState()
+        self.running_handlers: set[Deferred[None]] = set()
 
     # -- nodes
 
