@@ -438,7 +438,7 @@ class Session:
 
     def abandon(self, exchange: Exchange) -> None:
         """Give up an exchange: ignore late replies, and stop its stream at the agent."""
-        if exchange in self.command_queues.submitted:  # its dedicated connection will be closed
+        if exchange in self.command_queues.submitted:  # we will not see a late reply to it
             self._has_failed_call = True
         self.mark_done(exchange)
         if exchange.command is commands.STREAM and self.script_guard.take_over_stop(exchange.seq):
