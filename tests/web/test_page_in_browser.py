@@ -594,6 +594,23 @@ async def test_a_growing_headline_does_not_hold_the_order(
 
 
 @in_reactor
+async def test_a_new_filter_does_not_hold_the_order(serve: Serve, cluster: EmbeddedCluster) -> None:
+    for number in range(40):
+        cluster.add(f"web-{number}")
+    page = await serve().open()
+    await wait_for_status(page, "n3", "alive")
+    await _scroll_the_list(page)
+    await page.next_frame()
+    await page.advance(10)
+
+    await page.fill("#search", "web")  # this scrolls the list back to its top
+    await page.wait_until("document.querySelector('#rows').scrollTop === 0")
+    cluster.fail("web-0")
+    await wait_for_status(page, "web-0", "failed")
+    assert await has_failed_section(page)
+
+
+@in_reactor
 async def test_the_list_works_with_the_keyboard(serve: Serve) -> None:
     page = await serve().open()
     await wait_for_status(page, "n3", "alive")
@@ -731,7 +748,7 @@ async def test_enter_does_not_repeat_a_query_whose_agent_was_lost(
     await received
     cluster.fail("n1")
     assert _MAY_HAVE_BEEN_SENT in await wait_for_error(page, "lost the connection")
-    assert await page.evaluate("document.activeElement.id") == "action-cancel"
+    assert await page.evaluate("document.activeElement.id") == "action-status"
 
 
 @in_reactor

@@ -102,7 +102,7 @@ export class Actions {
       setText(byId("action-status"), error.message);
     } else {
       setText(byId("action-status"), `It may have been sent, despite this error: ${error.message}`);
-      byId("action-cancel").focus(); // otherwise Enter would send it again
+      byId("action-status").focus(); // so that a key neither sends it again nor hides the warning
     }
   }
 
@@ -143,6 +143,11 @@ async function waitForResult(response) {
   throw new Error(error);
 }
 
+// A query cannot filter by a tag without a name, or by bytes that are not UTF-8, such as "\xff".
+function hasPattern(tag, value) {
+  return tag !== "" && !/\\x[89a-f][0-9a-f]/.test(`${tag}=${value}`);
+}
+
 function toggleInput(input, isVisible) {
   input.parentElement.hidden = !isVisible;
   input.disabled = !isVisible; // otherwise the form would still require it
@@ -176,10 +181,9 @@ function filterQueryAction(members, filter) {
     recipients += `, found by the search for “${search}”`;
   }
 
-  // A query cannot search. It also has no pattern for a tag without a name, or for bytes that are
-  // not UTF-8, which arrive here as "\xff". In these cases, it names the members.
+  // Name the members if patterns cannot select them. Serf cannot search either.
   const patterns = entries
-    .filter(([tag, value]) => tag !== "" && !`${tag}=${value}`.includes("\\x"))
+    .filter(([tag, value]) => hasPattern(tag, value))
     .map(([tag, value]) => [tag, format.escapeRegex(value) || EMPTY_OR_MISSING]);
   const fields = { tags: Object.fromEntries(patterns), expect: "all" };
   if (search !== "" || patterns.length < entries.length) {

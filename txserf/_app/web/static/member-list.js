@@ -62,6 +62,7 @@ export class MemberList {
       this.#filterKey = filterKey;
       this.#reorder();
       this.#list.scrollTop = 0;
+      this.#render(); // now, or #onScroll would take this for the user's scrolling
     } else if (this.#holdTimer === null || this.#items.length === 0) {
       this.#reorder();
     }
