@@ -293,7 +293,7 @@ class StateTests(WebCase):
         self.nodes.agents["n1"]._start(MembershipState(), self.clock.seconds())
         self.run_for(5.0)
 
-    def test_a_standalone_agent_is_isolated_until_its_old_peers_are_dropped(self) -> None:
+    def test_an_agent_that_has_forgotten_its_peers_is_isolated_until_they_are_dropped(self) -> None:
         for name in ("n2", "n3"):
             self.nodes.fail(name)
         self.run_for(120.0)

@@ -347,7 +347,7 @@ class _ScriptProtocol(ProcessProtocol):
         if self.transport.pid is None:
             return
 
-        # Immediately after the start, there is no session yet.
+        # Immediately after the start, the script does not have its own session yet.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(self._pid, signal.SIGKILL)
         _kill_session(self._pid)

@@ -36,7 +36,7 @@ _NETWORKS = ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
 _ADDRESSES = [host for network in _NETWORKS for host in ipaddress.IPv4Network(network).hosts()]
 
 
-def _check_tags(name: str, tags: Mapping[str, str]) -> dict[str, str]:
+def _checked_tags(name: str, tags: Mapping[str, str]) -> dict[str, str]:
     """Return a copy of the tags; raise ValueError unless an agent can have them."""
     try:
         copy: dict[str, str] = TEXT_MAP.convert(tags)
@@ -149,7 +149,7 @@ class EmbeddedCluster:
             raise InvalidRequest(f"the name of a node must be str, not {name!r}")
         if name in self._agents:
             raise ValueError(f"the cluster already has a node {name!r}")
-        tags = {} if tags is None else _check_tags(name, tags)
+        tags = {} if tags is None else _checked_tags(name, tags)
 
         if join:
             pool = self._network.default_pool
@@ -220,7 +220,7 @@ class EmbeddedCluster:
         """
         agent = self._get_agent(name)
         if tags is not None:
-            agent._config.initial_tags = _check_tags(name, tags)
+            agent._config.initial_tags = _checked_tags(name, tags)
         process = agent._current_process
         if process is not None:
             process.broadcast_dead()
