@@ -91,6 +91,19 @@ def stop_after_writing():
 stop_after_writing()
 """
 
+# This gives up root as ``twistd --euid`` does.
+WITH_EUID = """
+from twisted.internet.task import react
+from twisted.python.util import switchUID
+from txserf._support.processes import run_shell
+
+async def main(reactor):
+    switchUID(65534, 65534, euid=True)
+    print((await run_shell(reactor, "id -u; id -ru; id -G", b"", {})).decode())
+
+react(main)
+"""
+
 
 def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
@@ -142,6 +155,12 @@ def test_another_plugin_keeps_its_process(runner: list[str], tmp_path: Path) -> 
     result = run_python(tmp_path, *runner, "shop", "--currency", "CHF", "--embedded", "1")
     assert result.returncode == 0, result.stderr
     assert result.stdout == "running: 1, <Handlers.SIG_DFL: 0>"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
+def test_a_script_does_not_get_root_back_after_euid(tmp_path: Path) -> None:
+    result = run_python(tmp_path, "-c", WITH_EUID)
+    assert result.stdout.split() == ["65534"] * 3, result.stderr
 
 
 def test_the_demo_runs_without_posix(tmp_path: Path) -> None:

@@ -120,7 +120,7 @@ def run_shell(
     rpc_keys: Iterable[str | None] = (),
 ) -> Deferred[bytes]:
     """
-    Run a script.
+    Run a script as the effective user.
 
     :param command: a command line for the shell.
     :param stdin: the standard input.
@@ -137,10 +137,21 @@ def run_shell(
     secrets = {key.encode("utf-8", "surrogateescape") for key in rpc_keys if key}
     protocol = _ScriptProtocol(reactor, stdin, background, secrets)
     try:
-        reactor.spawnProcess(protocol, argv[0], argv, environment)
+        reactor.spawnProcess(protocol, argv[0], argv, environment, **_effective_user())
     except OSError as error:
         raise ScriptFailed(f"not started: {error}") from None
     return protocol.result
+
+
+def _effective_user() -> dict[str, Any]:
+    """
+    Return the arguments of ``spawnProcess`` that let a script run as our effective user and group.
+
+    After ``twistd --euid``, the real user is still root, and a shell switches back to that user.
+    """
+    if os.getuid() == 0 and os.geteuid() != 0:
+        return {"uid": os.geteuid(), "gid": os.getegid()}
+    return {}
 
 
 async def run_command(
