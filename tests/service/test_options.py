@@ -20,6 +20,7 @@ from txserf._app.config.settings import SETTINGS, ConfigError
 from txserf._app.service.options import Options
 from txserf._cluster.handlers.router import routes_of
 from txserf._core.rpc.model import UserEvent
+from txserf._support import processes
 
 
 class UsageTests(OptionsCase):
@@ -320,3 +321,10 @@ class OptionsTests(OptionsCase):
         self.patch(sys, "platform", "win32")
         self.assertIn("need a POSIX system", self.error_message("--handler", "true"))
         self.assertIn("need a POSIX system", self.error_message("--template", "t.j2:out:true"))
+
+    def test_without_a_shell_scripts_and_commands_are_refused(self) -> None:
+        self.write_file("", "t.j2")
+        self.patch(processes, "_SHELL", "/no/sh")
+        self.load_options("--template", "t.j2:out")
+        self.assertIn("need /no/sh", self.error_message("--handler", "true"))
+        self.assertIn("need /no/sh", self.error_message("--template", "t.j2:out:true"))

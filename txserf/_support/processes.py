@@ -93,6 +93,8 @@ def require_posix() -> None:
     """Raise `InvalidRequest` on a system without /bin/sh and process groups."""
     if sys.platform == "win32":
         raise InvalidRequest("scripts and shell commands need a POSIX system such as Linux")
+    if not os.path.exists(_SHELL):
+        raise InvalidRequest(f"scripts and shell commands need {_SHELL}, which does not exist")
 
 
 def inherited_environment(rpc_auth: bool) -> dict[bytes, bytes]:
