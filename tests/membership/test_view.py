@@ -8,7 +8,7 @@ from twisted.logger import capturedLogs
 
 from tests.fakes import case
 from tests.membership.view_case import EVENT_DELAY, ViewCase, names_of
-from txserf import Router
+from txserf import Router, ServiceEndpoint
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member, UserEvent
 from txserf.errors import Disconnected, InvalidRequest, RequestTimeout
@@ -152,6 +152,23 @@ class SnapshotTests(ViewCase):
         self.run_for(EVENT_DELAY)
         self.assertEqual(self.statuses_of(view), {"n5": "failed"})
 
+    def test_name_is_a_tag_only_in_tags(self) -> None:
+        self.nodes.add("n4", {"name": "shop"})
+        view = self.ready_view()
+        self.run_for(EVENT_DELAY)
+        self.assertEqual(names_of(view.select(tags={"name": "shop"})), ["n4"])
+
+        calls = (
+            lambda: view.select(name="n2"),
+            lambda: view.ring(name="n2"),
+            lambda: view.wait_for(1, name="n2"),
+            lambda: view.nearest(name="n2"),
+            lambda: ServiceEndpoint(view, port=80, name="n2"),
+        )
+        for index, call in enumerate(calls):
+            with case(index):
+                self.assertIn("members[NAME]", str(self.assertRaises(InvalidRequest, call)))
+
     def test_invalid_arguments_are_rejected(self) -> None:
         async def never(members: list[Member]) -> bool:
             return False
@@ -247,3 +264,36 @@ class ServiceTests(ViewCase):
                     stopped = parent.stopService()
                     self.run_for(0.5)
                     self.successResultOf(stopped)
+
+    def view_in_application(self) -> tuple[ClusterView, MultiService, MultiService]:
+        """Return a ready view, its parent, and the application that contains this parent."""
+        view = self.new_view()
+        part = MultiService()
+        application = MultiService()
+        self.serf.setServiceParent(application)
+        part.setServiceParent(application)
+        view.setServiceParent(part)
+        application.startService()
+        return self.wait_until_ready(view), part, application
+
+    def test_the_last_members_stay_readable_after_the_application_has_stopped(self) -> None:
+        view, _, application = self.view_in_application()
+        application.stopService()
+        self.run_for(0.5)
+        self.assertEqual(names_of(view.select()), ["n1", "n2", "n3"])
+        self.assertTrue(view.stale)
+
+        application.startService()
+        view.close()
+        self.assertRaises(Disconnected, view.select)
+
+    def test_a_view_whose_parent_is_removed_from_the_application_has_no_members(self) -> None:
+        view, part, _ = self.view_in_application()
+        part.disownServiceParent()
+        self.assertRaises(Disconnected, view.select)
+
+    def test_a_closed_view_does_not_get_its_members_back_when_the_application_stops(self) -> None:
+        view, _, application = self.view_in_application()
+        view.close()
+        application.stopService()
+        self.assertRaises(Disconnected, view.select)

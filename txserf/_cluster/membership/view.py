@@ -98,6 +98,7 @@ class ClusterView(Service):
         self.serf = serf
         self._parts = parts_of(serf)
         self._stopped = False
+        self._stopped_with_application = False
         self._ready = False  # whether the members were read since the last start or error
         self._predicate_error_logged = False
         self._isolation = enable_isolation_failover(serf)
@@ -120,6 +121,7 @@ class ClusterView(Service):
         if not self._ready and not self.serf.running:
             self.serf.startService()
         self._stopped = False
+        self._stopped_with_application = False
         self._ensure_started()
 
     def stopService(self) -> Deferred[None]:
@@ -130,12 +132,15 @@ class ClusterView(Service):
         `on_change` remain. If you start the view again, they are called with the differences.
 
         When its parent service stops, the view keeps working until the routers of the same `Serf`
-        have drained.
+        have drained. If the whole application stops, the view keeps its last members and is
+        `stale`. So you can still read it in ``connectionLost``, which Twisted calls later.
 
         :returns: a Deferred that fires when all of these have ended.
         """
         if self.parent is None or self.parent.running:
             return self._stop()
+        if self.running:  # a view that was closed earlier has missed changes
+            self._stopped_with_application = not _root_of(self).running
         return shield(Deferred.fromCoroutine(self._stop_after_routers(self.parent)))
 
     async def _stop_after_routers(self, parent: Service) -> None:
@@ -178,7 +183,7 @@ class ClusterView(Service):
         The snapshot never changes, so read this property again for newer members. It is empty until
         the view is ready (`when_ready`).
 
-        :raises Disconnected: if the view was never started, or is stopped.
+        :raises Disconnected: if the view was never started, or is stopped; see `stopService`.
         """
         self._check_started()
         return self._members
@@ -200,9 +205,10 @@ class ClusterView(Service):
             ``alive|failed``. None: any.
         :param tags: for each tag, a regular expression that must match the whole value, or a
             predicate. A predicate receives the value, or None if the member does not have the tag.
-            *more_tags* works in the same way.
+            *more_tags* works in the same way, but refuses ``name=``. To find a member by its name,
+            use `members`.
         :raises InvalidRequest: for an invalid argument.
-        :raises Disconnected: if the view was never started, or is stopped.
+        :raises Disconnected: if the view was never started, or is stopped; see `stopService`.
         """
         self._check_started()
         return self._members.select(MemberMatcher("select", status, tags, more_tags))
@@ -221,7 +227,7 @@ class ClusterView(Service):
 
         :param status: as for `select`, like the tags.
         :raises InvalidRequest: for an invalid argument.
-        :raises Disconnected: if the view was never started, or is stopped.
+        :raises Disconnected: if the view was never started, or is stopped; see `stopService`.
         """
         self._check_started()
         return Ring(self._members.select(MemberMatcher("ring", status, tags, more_tags)))
@@ -448,6 +454,8 @@ class ClusterView(Service):
             raise ViewClosed("the Serf of this ClusterView is closed")
 
     def _check_started(self) -> None:
+        if self._stopped_with_application:
+            return
         self._check_open()
         if not self.running:
             raise NotStarted("this ClusterView is not started; use 'await view.when_ready()' first")
@@ -499,6 +507,11 @@ class ClusterView(Service):
                     "{view!r}: a predicate failed for member {name}", view=self, name=member.name
                 )
             return False
+
+
+def _root_of(service: Service) -> Service:
+    """Return the topmost parent of a service."""
+    return service if service.parent is None else _root_of(service.parent)
 
 
 def check_view(view: object, caller: str) -> None:
