@@ -17,9 +17,11 @@ from tests.service.options_case import OptionsCase
 from txserf._app.service import tap
 from txserf._app.service.event_printer import EventPrinter
 from txserf._app.service.lifecycle import MainService
+from txserf._app.service.options import Options
 from txserf._core.rpc.model import UserEvent
 from txserf._core.serf.serf import Serf
 from txserf._support import output
+from txserf.errors import InvalidRequest
 
 
 class MakeServiceTests(OptionsCase):
@@ -46,6 +48,15 @@ class MakeServiceTests(OptionsCase):
     def test_in_an_application_no_events_are_printed(self) -> None:
         service: Any = tap.make_service(self.load_options("--http", "9100", plugin="shop"))
         self.assertNotIn(EventPrinter, map(type, service))
+
+    def test_a_subclass_that_omits_super_in_post_options_is_told_so(self) -> None:
+        class ShopOptions(Options):
+            def postOptions(self) -> None: ...
+
+        options = ShopOptions()
+        options.parseOptions([])
+        error = self.assertRaises(InvalidRequest, tap.makeService, options)
+        self.assertIn("super().postOptions()", str(error))
 
     def test_reloading_is_available_without_handlers(self) -> None:
         self.assertIn("Reloader", self.child_names())

@@ -32,6 +32,7 @@ from txserf._support.output import BackgroundWriter
 from txserf._support.reactors import time_of_day
 from txserf._support.reasons import reason_text
 from txserf._support.tracebacks import hides_arguments
+from txserf.errors import InvalidRequest
 
 # These modules are imported late, because only --embedded and --http need them.
 if TYPE_CHECKING:
@@ -63,7 +64,14 @@ def makeService(options: Options) -> IService:
 
     In your own plugin or ``.tac`` file, the service changes nothing global. It leaves the signals,
     standard output, the log, the reactor and systemd to you.
+
+    :raises InvalidRequest: if ``Options.postOptions()`` has not run.
     """
+    if not hasattr(options, "context"):
+        raise InvalidRequest(
+            "makeService: the options were not loaded; call options.parseOptions() first, "
+            "and super().postOptions() in your own postOptions()"
+        )
     return make_service(options.context)
 
 

@@ -33,7 +33,10 @@ def parse_endpoint(reactor: object, text: str) -> IStreamServerEndpoint:
     try:
         endpoint: IStreamServerEndpoint = serverFromString(reactor, text)
     except Exception as error:  # a plugin can raise anything
-        raise ConfigError(f"--http: {text!r} is not a server endpoint: {error}") from None
+        message = f"--http: {text!r} is not a server endpoint: {error}"
+        if "Unknown endpoint type" in message:  # such as HOST:PORT
+            message += "; write only PORT for 127.0.0.1, or tcp:PORT:interface=ADDRESS"
+        raise ConfigError(message) from None
     return endpoint
 
 
