@@ -631,6 +631,24 @@ async def test_the_list_works_with_the_keyboard(serve: Serve) -> None:
 
 
 @in_reactor
+async def test_a_held_key_changes_the_url_only_once(serve: Serve) -> None:
+    page = await serve().open()
+    await wait_for_status(page, "n1", "alive")
+    await open_details(page, "n1")
+    await page.evaluate("""{
+        window.changes = 0;
+        navigation.addEventListener("currententrychange", () => changes++);
+        for (let count = 0; count < 101; count++) {
+            const event = new KeyboardEvent("keydown", { key: "ArrowDown", repeat: count > 0 });
+            document.querySelector("#rows").dispatchEvent(event);
+        }
+    }""")
+    await page.wait_for_text("#details-name", "n3")
+    await page.wait_until("location.search === '?member=n3'")
+    assert await page.evaluate("changes") == 1
+
+
+@in_reactor
 async def test_the_answers_to_a_query_are_one_line(serve: Serve, cluster: EmbeddedCluster) -> None:
     for number, agent in enumerate(cluster.agents.values()):
         agent.handle_query("load", partial(_answer_load, number))
@@ -686,6 +704,7 @@ async def test_a_query_from_a_tile_reaches_exactly_its_members(
     tiles = "[...document.querySelectorAll('.tile')]"
     shown = codec.readable(value)
     await page.evaluate(f"{tiles}.find((tile) => tile.dataset.value === {shown!r}).click()")
+    await page.wait_for_text("#tag-filters", f"{tag}={shown}" if value else f"no {tag}")
     await page.click("#send-query")
     await submit_dialog(page, name="load", token=TOKEN.decode())
     await page.wait_for_text("#feed", "all answered")
@@ -829,6 +848,31 @@ async def test_force_leave_works_after_a_wrong_token(
 
     storage = "[{...localStorage}, {...sessionStorage}, document.cookie, location.href]"
     assert TOKEN.decode() not in await page.evaluate(f"JSON.stringify({storage})")
+
+
+@in_reactor
+async def test_a_token_from_another_keyboard_layout_can_be_corrected(serve: Serve) -> None:
+    page = await serve().open()
+    await page.wait_for_text("#headline", "All 3 alive")
+    await page.click("#send-event")
+    await submit_dialog(page, name="deploy", token="\N{CYRILLIC SMALL LETTER ZHE}")
+    assert await page.evaluate("document.querySelector('#action-status').textContent") == ""
+    await submit_dialog(page, token=TOKEN.decode())
+    await page.wait_for_text("#feed", "deploy")
+
+
+@in_reactor
+async def test_the_open_footer_leaves_room_for_the_members(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    for number in range(30):
+        cluster.add(f"web-{number}")
+    page = await serve(cluster.agents).open()
+    await page.wait_for_text("#service-line", "Live from agent")
+    height = "document.querySelector('main').clientHeight"
+    before = await page.evaluate(height)
+    await page.click("#service-line")
+    assert before / 2 < await page.evaluate(height) < before
 
 
 @in_reactor

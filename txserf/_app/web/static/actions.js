@@ -172,7 +172,7 @@ function filterQueryAction(members, filter) {
   const alive = members.filter(({ status }) => status === "alive");
   const matching = alive.filter((member) => matchesFilter(member, filter));
   const entries = Object.entries(tags);
-  const labels = entries.map(([tag, value]) => (value === "" ? `no ${tag}` : `${tag}=${value}`));
+  const labels = entries.map(([tag, value]) => format.tagFilter(tag, value));
   let recipients = format.count(matching.length, "live member");
   if (labels.length > 0) {
     recipients += ` with ${labels.join(", ")}`;

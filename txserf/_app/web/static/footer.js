@@ -39,7 +39,7 @@ function listWarnings(state) {
 
 function renderStatistics(state) {
   byId("state").replaceChildren(
-    createDefinition("Agents", state.agents.join(", ")),
+    createDefinition("Agents", format.nameList(state.agents)),
     createDefinition("Connections", state.connections),
     createDefinition("Failovers", state.failovers),
     createDefinition("Gaps", state.gaps),

@@ -68,6 +68,11 @@ export function sortTagNames(names, first = "role") {
   return sorted;
 }
 
+/** Return the filter for a value of a tag: "role=web", or "no role" for an empty value. */
+export function tagFilter(tag, value) {
+  return value === "" ? `no ${tag}` : `${tag}=${value}`;
+}
+
 /** Return a member's tags: "role=web, rack=r1, zone=a". */
 export function tags(member, first = "role") {
   const names = sortTagNames(Object.keys(member.tags), first);

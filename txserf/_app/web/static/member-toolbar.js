@@ -62,10 +62,11 @@ export class MemberToolbar {
   }
 
   #createTagChip(tag, value) {
-    const chip = createButton("button.chip.removable", `${tag}=${value}`, () => {
+    const label = format.tagFilter(tag, value);
+    const chip = createButton("button.chip.removable", label, () => {
       this.#urlState.toggleTag(tag, value);
     });
-    chip.setAttribute("aria-label", `Remove the filter ${tag}=${value}`);
+    chip.setAttribute("aria-label", `Remove the filter ${label}`);
     return chip;
   }
 }

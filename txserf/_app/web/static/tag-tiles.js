@@ -96,7 +96,7 @@ export class TagTiles {
     const { value, total, failed } = group;
     tile.dataset.tag = this.tag;
     tile.dataset.value = value;
-    tile.title = `${this.tag}=${value}: ${this.#describeGroup(group)}`;
+    tile.title = `${format.tagFilter(this.tag, value)}: ${this.#describeGroup(group)}`;
     setPressed(tile, this.#urlState.tags[this.tag] === value);
 
     const [label, failedCount, bar] = tile.children;
