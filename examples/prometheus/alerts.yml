@@ -23,6 +23,13 @@ groups:
           summary: "txserf on {{ $labels.instance }} is unhealthy"
           description: A template may have failed. See /health or systemctl status txserf.
 
+      - alert: TxserfReloadFailed
+        expr: txserf_config_last_reload_successful == 0
+        for: 5m
+        annotations:
+          summary: "txserf on {{ $labels.instance }} has refused its new configuration"
+          description: It still uses the old one. Its log names a mistake, or asks for a restart.
+
       # While one of the next two fires, Prometheus does not learn about further failures.
       - alert: SerfAgentUnreachable
         expr: serf_agent_up{job="txserf"} == 0

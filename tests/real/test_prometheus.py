@@ -168,7 +168,7 @@ async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
 
 
 @in_reactor
-async def test_an_alert_fires_while_a_template_fails(
+async def test_alerts_fire_while_a_template_or_the_reload_fails(
     agent: Agent,
     start_service: ServiceLauncher,
     prometheus: Callable[[str], Prometheus],
@@ -178,7 +178,13 @@ async def test_an_alert_fires_while_a_template_fails(
     service = start_service("--agent", agent.rpc, "--http", ANY_PORT, "--template", "t.j2:out")
     site = await wait_for_base_url(service)
     server = prometheus(site)
-    await server.wait_for_alerts(f"txserf on {urlsplit(site).netloc} is unhealthy")
+    txserf = f"txserf on {urlsplit(site).netloc}"
+    unhealthy = f"{txserf} is unhealthy"
+    await server.wait_for_alerts(unhealthy)
+
+    (tmp_path / "t.j2").write_text("{{ agent.address }")
+    service.process.signalProcess("HUP")
+    await server.wait_for_alerts(unhealthy, f"{txserf} has refused its new configuration")
 
     (tmp_path / "t.j2").write_text("{{ agent.address }}")
     service.process.signalProcess("HUP")

@@ -29,13 +29,16 @@ class NotifierTests(SynchronousTestCase):
         self.endpoint = Endpoint()
         self.serf = Serf([self.endpoint], reactor=self.clock)
         self.reason: str | None = "not connected"
+        self.reload_failed = False
         self.path = str(new_folder(self) / "notify")
         self.receiver = listen(self.path)
         self.addCleanup(self.receiver.close)
 
     def start_notifier(self, **environ: str) -> SystemdNotifier:
         self.patch(os, "environ", environ)
-        notifier = SystemdNotifier(self.serf, lambda: self.reason is None, lambda: self.reason)
+        notifier = SystemdNotifier(
+            self.serf, lambda: self.reason is None, lambda: self.reason, lambda: self.reload_failed
+        )
         notifier.startService()
         self.addCleanup(notifier.stopService)
         return notifier
@@ -90,6 +93,7 @@ class NotifierTests(SynchronousTestCase):
         notifier = self.start_notifier(NOTIFY_SOCKET=self.path)
         self.read_messages()
         with self.assertRaises(ValueError), notifier.reloading():
+            self.reload_failed = True
             raise ValueError
         note = "the last reload failed and changed nothing, see the log"
         self.assertEqual(self.read_messages(), [f"STATUS=not connected; {note}"])
@@ -99,7 +103,7 @@ class NotifierTests(SynchronousTestCase):
         self.assertEqual(self.read_messages(), [f"STATUS=not subscribed; {note}"])
 
         with notifier.reloading():
-            pass
+            self.reload_failed = False
         self.assertEqual(self.read_messages(), ["STATUS=not subscribed"])
 
     def test_the_watchdog_is_notified_twice_per_timeout(self) -> None:

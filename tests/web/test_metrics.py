@@ -30,12 +30,15 @@ class MetricsCase(RouterCase):
         self.metrics = self.metrics_without_handlers(self.serf)
 
     def metrics_without_handlers(self, serf: Serf) -> Metrics:
-        return Metrics(serf, Router().bind(serf), HandlerMetrics(), self.monitor, lambda: None)
+        service = Router().bind(serf)
+        return Metrics(serf, service, HandlerMetrics(), lambda: False, self.monitor, lambda: None)
 
     def start_router(self, **options: Any) -> RouterService:
         handler_metrics = HandlerMetrics()
         service = self.bind(observer=handler_metrics, **options)
-        self.metrics = Metrics(self.serf, service, handler_metrics, self.monitor, lambda: None)
+        self.metrics = Metrics(
+            self.serf, service, handler_metrics, lambda: False, self.monitor, lambda: None
+        )
         return service
 
     def start_monitor(self) -> None:

@@ -53,7 +53,8 @@ class OpenAPITests(ActionCase):
 
     def make_app(self, **options: Any) -> WebApp:
         service = Router().bind(self.serf)
-        return super().make_app(make_metrics=partial(Metrics, self.serf, service, HandlerMetrics()))
+        make_metrics = partial(Metrics, self.serf, service, HandlerMetrics(), lambda: False)
+        return super().make_app(make_metrics=make_metrics)
 
     def send_and_validate(self, case: Any, token: str | None) -> int:
         """Send a generated request, validate the response, and return its status."""

@@ -50,6 +50,7 @@ class ServiceContext:
     :ivar config: the configuration that is in use. A reload replaces it.
     :ivar http: the endpoint for ``--http``, or None.
     :ivar has_failed: whether the service has stopped the reactor, because a part cannot work.
+    :ivar reload_failed: whether the latest reload was refused.
     """
 
     @hides_arguments
@@ -62,6 +63,7 @@ class ServiceContext:
     ) -> None:
         self.is_demo = is_demo
         self.has_failed = False
+        self.reload_failed = False
         self.twistd: Mapping[str, Any] = parent if isinstance(parent, ServerOptions) else {}
         self.owns_process = runs_only_txserf(parent)
         if self.owns_process:

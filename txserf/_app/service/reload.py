@@ -33,12 +33,12 @@ class Reloader(Service):
     If the service was started on a terminal, SIGHUP can also mean that this terminal was closed.
     The service then stops.
 
-    :param context: receives the new configuration. Its command line stays as it is.
+    :param context: receives the new configuration, and whether the reload has failed. Its command
+        line stays as it is.
     :param serf: receives the new hosts.
     :param service: receives the new handlers and limits.
     :param templates: receives the new templates.
-    :param reporting: returns a context manager in which a reload runs. It sees the exception of a
-        reload that fails.
+    :param reporting: returns a context manager in which a reload runs.
     :param reactor: the reactor, or None for the global one.
     """
 
@@ -88,9 +88,11 @@ class Reloader(Service):
         """Use the new options. If they contain a mistake, log it and keep the old ones."""
         try:
             with self._reporting():
+                self._context.reload_failed = True  # until every step has succeeded
                 config = self._context.loader.reload(self._context.config)
                 self._templates.replace(config.template)  # fails if a source has just changed
                 self._apply(config)
+                self._context.reload_failed = False
         except (ConfigError, InvalidRequest) as error:
             _log.error("the reload failed and changed nothing: {reason}", reason=str(error))
 

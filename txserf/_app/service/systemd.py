@@ -24,18 +24,23 @@ class SystemdNotifier(MultiService):
     :param serf: the connection.
     :param is_ready: returns whether the start is complete. systemd waits for that.
     :param why_unhealthy: returns what is wrong with the service, or None. This is the status.
+    :param reload_failed: returns whether the latest reload was refused. The status mentions that.
     """
 
     def __init__(
-        self, serf: Serf, is_ready: Callable[[], bool], why_unhealthy: Callable[[], str | None]
+        self,
+        serf: Serf,
+        is_ready: Callable[[], bool],
+        why_unhealthy: Callable[[], str | None],
+        reload_failed: Callable[[], bool],
     ) -> None:
         super().__init__()
         self._serf = serf
         self._is_ready = is_ready
         self._why_unhealthy = why_unhealthy
+        self._reload_failed = reload_failed
         self._last_report = ""
         self._was_ready = False
-        self._reload_failed = False
 
         # Remove these variables, so that scripts cannot send reports for this process.
         address = os.environ.pop("NOTIFY_SOCKET", "")
@@ -65,24 +70,13 @@ class SystemdNotifier(MultiService):
 
     @contextmanager
     def reloading(self) -> Iterator[None]:
-        """
-        Report the start and the end of a reload, unless the service has never been ready.
-
-        After an exception, the status says that the reload has failed, until another one succeeds.
-        """
+        """Report the start and the end of a reload, unless the service has never been ready."""
         if self._was_ready:
             self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
         try:
             yield
-        except Exception:
-            self._reload_failed = True
-            self._report()
-            raise
-        else:
-            if self._reload_failed:
-                self._reload_failed = False
-                self._report()
         finally:
+            self._report()
             if self._was_ready:
                 self._send("READY=1")
 
@@ -91,7 +85,7 @@ class SystemdNotifier(MultiService):
         host = self._serf.connected_host
         if status is None:
             status = "not connected" if host is None else f"connected to {host.label}"
-        if self._reload_failed:
+        if self._reload_failed():
             # Without the reason, because every user of the machine can read the status.
             status += "; the last reload failed and changed nothing, see the log"
 

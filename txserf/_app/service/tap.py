@@ -133,7 +133,12 @@ def _make_children(
 
     if context.owns_process:
         # A template must not fail the start, because systemd would then end the handlers, too.
-        notifier = SystemdNotifier(serf, lambda: not router_service.why_not_ready, why_unhealthy)
+        notifier = SystemdNotifier(
+            serf,
+            is_ready=lambda: not router_service.why_not_ready,
+            why_unhealthy=why_unhealthy,
+            reload_failed=lambda: context.reload_failed,
+        )
         if hasattr(signal, "SIGHUP"):
             children.append(Reloader(context, serf, router_service, templates, notifier.reloading))
         children.append(notifier)
@@ -217,7 +222,9 @@ def _make_web_app(
     if handler_metrics is not None:
         from txserf._app.web.metrics import Metrics
 
-        make_metrics = partial(Metrics, serf, router_service, handler_metrics)
+        make_metrics = partial(
+            Metrics, serf, router_service, handler_metrics, lambda: context.reload_failed
+        )
     return WebApp(
         view_serf,
         resync=context.config.resync or "auto",

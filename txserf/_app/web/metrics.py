@@ -33,6 +33,11 @@ class MetricSpec:
 
 
 HEALTHY = MetricSpec("txserf_healthy", "gauge", "Whether /health returns 200.")
+RELOADED = MetricSpec(
+    "txserf_config_last_reload_successful",
+    "gauge",
+    "0 if the latest reload was refused, so that the old configuration is still in use.",
+)
 CONNECTIONS = MetricSpec(
     "txserf_connections_total",
     "counter",
@@ -104,6 +109,7 @@ METRICS = (
     MEMBERS,
     SERF_EVENTS,
     HEALTHY,
+    RELOADED,
     CONNECTIONS,
     FAILOVERS,
     GAPS,
@@ -167,6 +173,7 @@ class Metrics(Collector):
     :param serf: the connection of the router.
     :param service: the router's service.
     :param handler_metrics: the observer of that service.
+    :param reload_failed: returns whether the latest reload was refused.
     :param monitor: the members and events of the cluster.
     :param why_unhealthy: returns what is wrong with the service, or None.
     """
@@ -176,11 +183,13 @@ class Metrics(Collector):
         serf: Serf,
         service: RouterService,
         handler_metrics: HandlerMetrics,
+        reload_failed: Callable[[], bool],
         monitor: ClusterMonitor,
         why_unhealthy: Callable[[], str | None],
     ) -> None:
         self._serf = serf
         self._service = service
+        self._reload_failed = reload_failed
         self._monitor = monitor
         self._why_unhealthy = why_unhealthy
         self._registry = handler_metrics.registry
@@ -207,6 +216,7 @@ class Metrics(Collector):
 
         serf = self._serf
         yield _gauge_family(HEALTHY, self._why_unhealthy() is None)
+        yield _gauge_family(RELOADED, not self._reload_failed())
         yield _counter_family(CONNECTIONS, serf.connections)
         yield _counter_family(FAILOVERS, serf.failovers)
 
