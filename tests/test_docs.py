@@ -325,10 +325,14 @@ def test_txserf_is_never_installed_by_name() -> None:
     assert [file for file in files if by_name.search(file.read_text())] == []
 
 
-def readme_program(containing: str) -> str:
-    programs = [block.code for block in blocks() if block.location.startswith("README.rst:")]
+def documented_program(page: str, containing: str) -> str:
+    programs = [block.code for block in blocks() if block.location.startswith(f"{page}:")]
     (program,) = [program for program in programs if containing in program]
     return program
+
+
+def readme_program(containing: str) -> str:
+    return documented_program("README.rst", containing)
 
 
 @pytest.mark.real
@@ -370,7 +374,7 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
     ("page", "containing"),
     [
         ("README.rst", "SerfProtocol"),
-        ("docs/protocol.rst", "EventPrinter"),
+        ("docs/protocol.rst", "class EventPrinter"),
         ("docs/protocol.rst", "LoadReporter"),
     ],
 )
@@ -426,6 +430,34 @@ def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
     command = ["python3", "-m", "twisted.trial", "test_failover"]
     output = run_command(command, tmp_path, environment())
     assert "PASSED (successes=1)" in output
+
+
+@pytest.mark.subprocess
+def test_the_documented_tests_of_a_protocol_pass_with_trial(tmp_path: Path) -> None:
+    failover = documented_program("docs/testing.rst", "class Recorder")
+    transport = documented_program("docs/testing.rst", "StringTransport")
+    (tmp_path / "test_recorder.py").write_text(failover + transport)
+    command = ["python3", "-m", "twisted.trial", "test_recorder"]
+    environ = environment() | {"SERF_RPC_AUTH": "s3cret"}  # as the README advises
+    assert "PASSED (successes=2)" in run_command(command, tmp_path, environ)
+
+
+def test_the_documented_service_of_a_factory_waits_for_its_agent(
+    tmp_path: Path, agent: Agent
+) -> None:
+    classes, _, _ = documented_program("docs/protocol.rst", "class EventPrinter").partition("async")
+    code = PRELUDE + classes + documented_program("docs/protocol.rst", "FactoryService")
+    (tmp_path / "printer.tac").write_text(code.replace("127.0.0.1:7373,127.0.0.1:7374", agent.rpc))
+
+    agent.kill()
+    with run_program("twistd", "-ny", "printer.tac", folder=tmp_path, agents=[]) as service:
+        service.wait_for_output("cannot connect")
+        agent.start()
+        service.wait_for_output("subscribed")
+        agent.serf("event", "-coalesce=false", "deploy")
+        service.wait_for_output("event 'deploy'")
+        service.terminate()
+        assert "this program closed the connection" in service.output
 
 
 @pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))

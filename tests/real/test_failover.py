@@ -132,7 +132,7 @@ def test_the_documented_subclasses_survive_the_death_of_their_agent(
     two_agents: list[Agent], tmp_path: Path
 ) -> None:
     page = [block for block in blocks() if block.location.startswith("docs/protocol.rst:")]
-    (block,) = [block for block in page if "EventPrinter" in block.code]
+    (block,) = [block for block in page if "class EventPrinter" in block.code]
     code = with_addresses(two_agents, block.code)
     with run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[]) as program:
         for agent in two_agents:

@@ -295,6 +295,7 @@ class SerfProtocol(Protocol):
         :param arguments: the arguments, with Serf's own names.
         :param timeout: seconds to wait for the reply. By default, there is no limit.
         :param on_record: called with every record (a dict) of ``stream``, ``monitor`` or ``query``.
+            See :ref:`the fields of events <stream-records>`.
             If it returns a Deferred or is a coroutine function, the next record waits. Beyond
             `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a
             warning. `StopReceiveData` stops the stream, or ends the records of a query. Other
