@@ -97,8 +97,8 @@ class Router(Generic[T]):
         If you bind a router to several connections, a handler gets the one of its event. Read it in
         the handler itself: in a Deferred's callback or in another thread, it may be another one.
 
-        It has the style of the `Serf` that runs the router. To tell a type checker which one that
-        is, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
+        It is the kind of `Serf` that runs the router: Twisted, asyncio or blocking. To tell a type
+        checker which kind, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
         """
         current = current_serf.get()
         if current in self._serfs:  # otherwise, the caller is not a handler of this router

@@ -64,10 +64,12 @@ class ClusterView(Service):
     :param status: include only members with this status. None: any.
     :param tags: include only members with these tags, as for `select`. An exception in a predicate
         leaves the member out. The first exception is logged.
-    :param resync: seconds after which all members are read again. ``"auto"``: one second, or one
-        for every 1,000 members in larger clusters, including those that have failed or left. A
-        join, failure or leave is then read sooner, but a change of tags is not. The views and
-        routers of a `Serf` share these requests, and the shortest interval counts.
+    :param resync: seconds after which all members are read again. ``"auto"`` is one second for up
+        to 1,000 members, including those that have failed or left, and grows to ten seconds at
+        10,000. With ``"auto"``, txserf also checks the number of members in each status every
+        second, and reads the members early if a number changes. A change of tags waits for the
+        regular read. The views and routers of a `Serf` share these requests, and the shortest
+        interval counts.
     :param grace: for this many seconds after a reconnect, the view keeps members that the agent
         does not list. An agent that was restarted knows only itself until it has rejoined its
         cluster.
@@ -217,9 +219,10 @@ class ClusterView(Service):
         """
         Return a `Ring` of the members that match. It decides which one owns a key.
 
-        The ring does not change with the view. It is not a lock.
+        The ring does not change with the view. For a few seconds after a member has joined or
+        failed, two nodes may both believe that they own a key.
 
-        :param status: as for `select`, like the tags.
+        :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :raises InvalidRequest: for an invalid argument.
         :raises Disconnected: if the view was never started, or is stopped.
         """
@@ -335,7 +338,7 @@ class ClusterView(Service):
 
         :param count: how many members must match, or a predicate that receives the list of those
             that match.
-        :param status: as for `select`, like the tags.
+        :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :param timeout: seconds. By default, there is no limit once the view is ready; see
             `when_ready`.
         :returns: a Deferred of the list of members that match, which you can cancel. It fails with
@@ -416,7 +419,7 @@ class ClusterView(Service):
         :param node: the name of the node. None: the agent's own.
         :param count: return at most this many members. None: all.
         :param within: the longest round trip, in seconds. None: no limit.
-        :param status: as for `select`, like the tags.
+        :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :returns: a Deferred of a list of pairs, the nearest first, which you can cancel. Each pair
             is a `Member` and the estimated round trip in seconds. It fails with `RpcError` if the
             agent has no coordinate of *node*, and with the errors of `when_ready` and of any call

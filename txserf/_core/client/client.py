@@ -103,8 +103,9 @@ class BaseClient:
         """
         Queue ``auth``: use this RPC key from now on, for all hosts.
 
-        The first two responses are then a handshake and this command. If the agent refuses the RPC
-        key, the request fails with `AuthenticationError`.
+        If this is the first command of a chain, ``request()`` returns one extra response in front,
+        which belongs to the handshake. If the agent refuses the RPC key, the request fails with
+        `AuthenticationError`.
         """
 
     @_command
@@ -259,10 +260,12 @@ class Client(BaseClient):
         every loss. Otherwise, a loss ends all pending requests, and the next request connects
         again.
     :param reactor: makes connections and measures time; the default is the global reactor.
-    :param connect_timeout: seconds to connect, and again for the handshake. Several hosts
-        :ref:`get less at first <silent-hosts>`. The default is `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
-        after a timeout. The default is `constant.HEARTBEAT`, or a tenth of it with several hosts.
+    :param connect_timeout: seconds to connect, and again for the handshake. The default is
+        `constant.CONNECT_TIMEOUT`. With several hosts, :ref:`the first round of attempts
+        <silent-hosts>` gives each host except the last a quarter of this time.
+    :param heartbeat: seconds between two checks of the connection. The default is
+        `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
+        checks off, but the connection is still checked when a call times out.
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 

@@ -127,8 +127,11 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     When all hosts have failed, the factory waits before the next round. ``initialDelay``,
     ``maxDelay``, ``factor`` and ``jitter`` control the delay. ``maxRetries`` is the number of
-    rounds after a failed first round or a loss; None means no limit. A round does not count if a
-    host has run out of its :ref:`shortened time <silent-hosts>`.
+    rounds after a failed first round or a loss; None means no limit.
+
+    The :ref:`first round <silent-hosts>` gives each host except the last a quarter of
+    `connect_timeout`. If one of these times out and no host answers, the round is repeated with the
+    full time. This repetition does not count toward ``maxRetries``.
 
     :param hosts: a host list, see :doc:`/connecting`.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
@@ -139,11 +142,12 @@ class SerfClientFactory(ReconnectingClientFactory):
     """
 
     #: Seconds to look up a name, and again to connect, for the handshake, and for the answer to a
-    #: heartbeat. Several hosts :ref:`get less at first <silent-hosts>`. If None,
-    #: `constant.CONNECT_TIMEOUT`.
+    #: heartbeat. If None, `constant.CONNECT_TIMEOUT`. With several hosts, :ref:`the first round of
+    #: attempts <silent-hosts>` gives each host except the last a quarter of this time.
     connect_timeout: float | None = None
-    #: Seconds between two checks of the connection; ``math.inf`` to check it only after a timeout.
-    #: If None, `constant.HEARTBEAT`, or a tenth of it with several hosts.
+    #: Seconds between two checks of the connection. If None, `constant.HEARTBEAT`, or a tenth of it
+    #: with several hosts. ``math.inf`` turns the regular checks off, but the connection is still
+    #: checked when a call times out.
     heartbeat: float | None = None
 
     # Twisted's own attributes

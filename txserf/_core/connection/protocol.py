@@ -105,8 +105,9 @@ class SerfProtocol(Protocol):
     :param reactor: measures time; the default is the global reactor.
     :param connect_timeout: seconds for the handshake, and for the answer to a heartbeat. The
         default is `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
-        after a timeout. The default is `constant.HEARTBEAT`, or a tenth of it with several hosts.
+    :param heartbeat: seconds between two checks of the connection. The default is
+        `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
+        checks off, but the connection is still checked when a call times out.
     """
 
     transport: Any

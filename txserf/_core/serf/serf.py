@@ -94,14 +94,16 @@ class Serf(Service):
     ``async with`` closes the connection at the end of the block. Without it, the first call
     connects. In a Twisted application, add the `Serf` as a service.
 
-    Most methods return a Deferred, which you can cancel, and take a ``timeout`` in seconds. It
-    includes the time to connect. Bad arguments raise `InvalidRequest` immediately. Every other
-    error fails the Deferred.
+    Most methods return a Deferred, which you can cancel, and take a ``timeout`` in seconds. The
+    timeout includes the time to connect. Bad arguments raise `InvalidRequest` immediately. Every
+    other error fails the Deferred.
 
     The Deferred fails with `RpcError` if the agent refuses the command, and with `RequestTimeout`
-    if it does not answer in time. If a connection is lost, only commands that change something
-    fail, with `ConnectionLost`. Other errors are `AuthenticationError`, `Overloaded` if too many
-    calls are pending, and `Closed` after `close`.
+    if it does not answer in time. If the connection is lost, a command that only reads is sent
+    again, and a command that changes something fails with `ConnectionLost`. Other errors are
+    `AuthenticationError`, `Overloaded` if too many calls are pending, and `Closed` after `close`.
+
+    In the description of a method, "Wire" names the commands of Serf's RPC that the method sends.
 
     :param hosts: a host list, see :doc:`/connecting`; the default is ``$SERF_RPC_ADDR`` or
         ``127.0.0.1:7373``.
@@ -109,10 +111,12 @@ class Serf(Service):
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
         `constant.SERF_TIMEOUT`.
-    :param connect_timeout: seconds to connect, and again for the handshake. Several hosts
-        :ref:`get less at first <silent-hosts>`. The default is `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
-        after a timeout. The default is `constant.HEARTBEAT`, or a tenth of it with several hosts.
+    :param connect_timeout: seconds to connect, and again for the handshake. The default is
+        `constant.CONNECT_TIMEOUT`. With several hosts, :ref:`the first round of attempts
+        <silent-hosts>` gives each host except the last a quarter of this time.
+    :param heartbeat: seconds between two checks of the connection. The default is
+        `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
+        checks off, but the connection is still checked when a call times out.
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 
@@ -178,11 +182,14 @@ class Serf(Service):
         """
         Close the connection. Pending calls fail with `Closed`, and streams end.
 
-        Routers that are being stopped finish their handlers before that.
-        Advertised tags are deleted first. The agent has a second for this and for pending
-        withdrawals. If your program blocks the reactor, the agent gets more time.
-        Streams wait 50 ms after your last event or query, and up to ten seconds for the agent's own
-        scripts, :ref:`so that the agent does not crash <agent-handlers>`.
+        Before the connection is closed:
+
+        - Routers that are being stopped finish their handlers.
+        - Advertised tags are deleted. If the agent has not deleted them within a second, txserf
+          stops waiting, and the tags may stay on the node.
+        - Open streams can delay the closing, because :ref:`their end could crash the agent
+          <agent-handlers>`. txserf waits until 50 ms have passed since your last event or query.
+          It also waits for up to ten seconds while the agent runs a script for a stream's event.
 
         If you start this `Serf` again, its views and routers continue. Streams do not, so open new
         ones.
@@ -363,9 +370,10 @@ class Serf(Service):
         :param addresses: gossip addresses of members, as ``HOST:PORT``. An address that does not
             answer takes 10 seconds, or 30 with the profile ``wan``. Other calls do not have to
             wait, but an agent carries out one join after another.
-        :param replay: whether streams also receive past user events.
-        :param timeout: seconds. If this `Serf` has no *timeout* either, every item adds another
-            `constant.SERF_TIMEOUT`. Pass more for a name that has several addresses.
+        :param replay: whether the agent also delivers user events that were sent before the join.
+        :param timeout: seconds. If you pass no timeout here or to `Serf`, the limit is 10 seconds
+            (`constant.SERF_TIMEOUT`), plus 10 for each item of *addresses*. Pass a longer timeout
+            if a host name resolves to several addresses.
         :returns: a Deferred of the number of joined addresses. It fails with `JoinError` unless all
             of them were joined, and with `ConnectionLost` as in `set_tags`.
 
@@ -425,8 +433,10 @@ class Serf(Service):
         :returns: a Deferred of None. It fails with `ConnectionLost` if the answer is lost, or if
             txserf switches from the connected agent to another one before it can send the change.
 
-        Wire: ``tags``. All tags of a node together can have 512 bytes when encoded. After a
-        refusal, an empty ``tags`` removes the oversized ones from the agent's ``-tags-file``.
+        Wire: ``tags``. All tags of a node together can have 512 bytes when encoded. The agent
+        refuses larger tags, but has already written them to its ``-tags-file``. So txserf then
+        sends an empty ``tags``, which repairs that file.
+
         A busy agent answers "timeout waiting for update broadcast" after five seconds. It has set
         the tags and continues to gossip them, so the call succeeds.
         """
@@ -441,10 +451,12 @@ class Serf(Service):
         does not change it back. `Advertisement.withdraw` and `close` delete the tags that still
         have the advertised value.
 
-        If several programs advertise a tag, it remains until the last of them ends, with
-        interruptions of a second or two. If you advertise a tag twice, the later value counts
-        until it is withdrawn. So you can call this method for every new value. Do not collect the
-        results, because every `Advertisement` that you store makes later calls slower.
+        If several programs advertise the same tag and one of them ends, the tag is missing for a
+        second or two, until another program sets it again.
+
+        If you advertise a tag twice, the later value counts until it is withdrawn. So you can call
+        this method for every new value. Keep at most the newest `Advertisement`, because every one
+        to which you hold a reference makes later calls slower.
 
         :param tags: tags and their values.
         :param any_node: allow several hosts. Every node that is used then gets the tags, and only
@@ -482,7 +494,7 @@ class Serf(Service):
         :param payload: the payload; str is sent as UTF-8. Name and payload together can have 512
             bytes by default.
         :param coalesce: whether agents may deliver only one of several events with this name that
-            are sent within a second: the last, if one agent has sent them all.
+            are sent within a second. If you send them all through the same agent, that is the last.
         :returns: a Deferred of None, which fires when the agent has accepted the event. It fails
             with `RpcError` if the event is too large.
 
@@ -516,12 +528,16 @@ class Serf(Service):
         :param timeout: seconds for the answers, at least 0.001. The default is the agent's own
             timeout, which grows with the cluster and is about 3 s for up to nine nodes.
         :param relay_factor: how many other nodes also carry each answer back, from 0 to 255.
-        :param expect: when to end before the timeout: after this many answers, or with ``"all"``
-            when all live members that the query selects have answered, and all nodes that have sent
-            an ack. ``QueryResult.missing`` then names the others. If you name no *nodes* and the
-            agent knows no member with the *tags*, the query lasts until its timeout. A reported
-            failure ends the wait for its node, but does not count toward a number.
-            ``QueryResult.complete`` says whether the expected answers have arrived.
+        :param expect: lets the query end before its timeout. ``QueryResult.complete`` says whether
+            the expected answers have arrived.
+
+            With a number, the query ends after this many answers. An answer that :ref:`reports a
+            failure <report-status>` (``txserf-error: ...``) does not count.
+
+            With ``"all"``, the query waits for every live member that it selects, and for every
+            node that has sent an ack. A node that reports a failure has answered, too.
+            ``QueryResult.missing`` names the nodes that have not. If you pass no *nodes* and the
+            agent knows no member with the *tags*, the query lasts until its timeout.
         :returns: a `Query`, which is a Deferred of the `QueryResult`. You can also iterate over its
             `Ack` and `Answer` items.
         :raises InvalidRequest: immediately, for a bad argument.
@@ -568,7 +584,8 @@ class Serf(Service):
         """
         Run the handlers of a `Router` during an ``async with`` block.
 
-        The block begins when they receive the agent's events, and its end waits for them.
+        The block begins once the router receives the agent's events. At its end, the block waits
+        for the handlers to finish.
 
         :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
         :returns: the service of the router.
@@ -595,7 +612,7 @@ class Serf(Service):
         :param buffer: how many events may wait for a slow reader before the oldest is discarded.
             The default is ``constant.STREAM_BUFFER``, which is 8,192.
         :param gaps: whether to deliver a `Gap` where the stream was interrupted.
-        :returns: an `EventStream`, immediately. It is opened again after every loss.
+        :returns: an `EventStream`, immediately. It is opened again after every reconnect.
         :raises InvalidRequest: for a bad argument, such as an unknown event type; `Closed`
             after `close`. If the agent refuses the stream, `EventStream.when_active` and the
             iteration fail with `RpcError`.
@@ -627,8 +644,8 @@ class Serf(Service):
         :returns: a `LogStream` of `LogLine`, immediately.
         :raises InvalidRequest: for a bad argument; `Closed` after `close`.
 
-        Wire: ``monitor``. An agent allows one for each connection, so a second stream needs another
-        `Serf`.
+        Wire: ``monitor``. An agent allows one monitor for each connection, so a second `LogStream`
+        needs another `Serf`.
         """
         values = commands.MONITOR.typed_arguments({"level": level})
         log_level = values["LogLevel"].upper()
