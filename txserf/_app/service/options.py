@@ -23,8 +23,8 @@ class Options(usage.Options):
     """
     The options of the service, from `txserf._app.config.settings.SETTINGS`.
 
-    The items are only what the command line says, as text. Defaults would hide the values in the
-    configuration file.
+    The items are only what the command line says: a string, or a list of strings if the option can
+    be repeated. Defaults would hide the values in the configuration file.
 
     :ivar context: what `postOptions` has loaded, for ``makeService``.
     """

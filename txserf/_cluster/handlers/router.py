@@ -254,7 +254,7 @@ class Router(Generic[T]):
             handled as they arrive. Queries do not wait for events. For each handler of queries,
             this is the number of queries at the same time.
         :param handler_timeout: seconds for each handler. After that it is cancelled, and a script
-            is killed. The default is `constant.HANDLER_TIMEOUT`.
+            is killed with SIGKILL. The default is `constant.HANDLER_TIMEOUT`.
         :param drain_timeout: seconds in which ``stopService()`` may finish the events that have
             arrived. The default is `constant.DRAIN_TIMEOUT`.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in

@@ -459,8 +459,10 @@ class Serf(Service):
         to which you hold a reference makes later calls slower.
 
         :param tags: tags and their values.
-        :param any_node: allow several hosts. Every node that is used then gets the tags, and only
-            the last one loses them at the end. See :ref:`any-node`.
+        :param any_node: allow several hosts. After a failover, the next node gets the tags, but the
+            previous node keeps them too. They are deleted only on the node that is connected at the
+            end. If txserf returns to a node that still has an older value, that value stays. See
+            :ref:`any-node`.
         :returns: an `Advertisement`, immediately. Failures are logged, and txserf tries again
             later.
         :raises InvalidRequest: for a bad argument, or for several hosts without *any_node*;
