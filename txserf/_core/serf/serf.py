@@ -337,7 +337,7 @@ class Serf(Service):
 
     def me(self, *, timeout: float | None = None) -> Deferred[Member]:
         """
-        Return the agent's own member.
+        Return the member that is the agent's own node.
 
         :returns: a Deferred of a `Member`.
 
@@ -368,9 +368,9 @@ class Serf(Service):
         Make the agent join a cluster.
 
         :param addresses: gossip addresses of members, as ``HOST:PORT``. An address that does not
-            answer takes 10 seconds, or 30 with the profile ``wan``. Other calls do not have to
-            wait, but an agent carries out one join after another.
-        :param replay: whether the agent also delivers user events that were sent before the join.
+            answer takes 10 seconds, or 30 with the profile ``wan``. This delays further joins, but
+            no other calls.
+        :param replay: whether the agent also delivers recent user events from before the join.
         :param timeout: seconds. If you pass no timeout here or to `Serf`, the limit is 10 seconds
             (`constant.SERF_TIMEOUT`), plus 10 for each item of *addresses*. Pass a longer timeout
             if a host name resolves to several addresses.
@@ -496,7 +496,8 @@ class Serf(Service):
         :param payload: the payload; str is sent as UTF-8. Name and payload together can have 512
             bytes by default.
         :param coalesce: whether agents may deliver only one of several events with this name that
-            are sent within a second. If you send them all through the same agent, that is the last.
+            are sent within a second. If you send them all through the same agent, the last one is
+            delivered.
         :returns: a Deferred of None, which fires when the agent has accepted the event. It fails
             with `RpcError` if the event is too large.
 
@@ -524,8 +525,8 @@ class Serf(Service):
         :param payload: the payload; str is sent as UTF-8.
         :param nodes: the names of the nodes to ask. None asks all; an empty list is refused.
         :param tags: regular expressions by tag, as for `members`. If one of them is not valid, no
-            node answers. An empty pattern is refused, because it would reach every node without the
-            tag.
+            node answers. An empty pattern is refused, because it would select every node that does
+            not have the tag.
         :param acks: whether nodes confirm that they have received the query.
         :param timeout: seconds for the answers, at least 0.001. The default is the agent's own
             timeout, which grows with the cluster and is about 3 s for up to nine nodes.
@@ -705,7 +706,7 @@ class Serf(Service):
 
     def coordinate(self, node: str, *, timeout: float | None = None) -> Deferred[Coordinate | None]:
         """
-        Return the coordinate of a node.
+        Return the network coordinate of a node, from which `rtt` estimates round trips.
 
         :param node: the name of the node, not an address.
         :returns: a Deferred of a `Coordinate`, or None if the agent does not know it yet.
@@ -737,7 +738,7 @@ class Serf(Service):
 
         :returns: a Deferred of the seconds, without the time to connect.
 
-        Wire: ``stop`` for a stream that does not exist.
+        Wire: ``stop`` for a stream that does not exist, because Serf's RPC has no ping.
         """
         seq = self._session.next_seq()
         return self._call(commands.STOP, timeout, Ping, seq=seq).result
