@@ -97,8 +97,8 @@ class Router(Generic[T]):
         If you bind a router to several connections, a handler gets the one of its event. Read it in
         the handler itself: in a Deferred's callback or in another thread, it may be another one.
 
-        It has the style of the `Serf` that runs the router. To tell a type checker which one that
-        is, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
+        It is the kind of `Serf` that runs the router: Twisted, asyncio or blocking. To tell a type
+        checker which kind, write for example ``router = txserf.Router[txserf.aio.Serf]()``.
         """
         current = current_serf.get()
         if current in self._serfs:  # otherwise, the caller is not a handler of this router
@@ -254,7 +254,7 @@ class Router(Generic[T]):
             handled as they arrive. Queries do not wait for events. For each handler of queries,
             this is the number of queries at the same time.
         :param handler_timeout: seconds for each handler. After that it is cancelled, and a script
-            is killed. The default is `constant.HANDLER_TIMEOUT`.
+            is killed with SIGKILL. The default is `constant.HANDLER_TIMEOUT`.
         :param drain_timeout: seconds in which ``stopService()`` may finish the events that have
             arrived. The default is `constant.DRAIN_TIMEOUT`.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in

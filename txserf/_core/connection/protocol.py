@@ -105,8 +105,9 @@ class SerfProtocol(Protocol):
     :param reactor: measures time; the default is the global reactor.
     :param connect_timeout: seconds for the handshake, and for the answer to a heartbeat. The
         default is `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection; ``math.inf`` to check it only
-        after a timeout. The default is `constant.HEARTBEAT`, or a tenth of it with several hosts.
+    :param heartbeat: seconds between two checks of the connection. The default is
+        `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
+        checks off, but the connection is still checked when a call times out.
     """
 
     transport: Any
@@ -295,6 +296,7 @@ class SerfProtocol(Protocol):
         :param arguments: the arguments, with Serf's own names.
         :param timeout: seconds to wait for the reply. By default, there is no limit.
         :param on_record: called with every record (a dict) of ``stream``, ``monitor`` or ``query``.
+            See :ref:`the fields of events <stream-records>`.
             If it returns a Deferred or is a coroutine function, the next record waits. Beyond
             `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a
             warning. `StopReceiveData` stops the stream, or ends the records of a query. Other
