@@ -84,19 +84,19 @@ class SerfParts:
 
 class Serf(Service):
     """
-    A client that is always connected to one of your Serf agents.
+    A client that connects to one of your Serf agents, and reconnects by itself.
 
     ::
 
         async with txserf.Serf("10.0.0.1,10.0.0.2") as serf:
             print(await serf.members(status="alive"))
 
-    ``async with`` closes the connection at the end of the block. Without it, the first call
-    connects. In a Twisted application, add the `Serf` as a service.
+    ``async with`` closes the connection at the end of the block. Without such a block, the first
+    call connects. In a Twisted application, add the `Serf` as a service.
 
     Most methods return a Deferred, which you can cancel, and take a ``timeout`` in seconds. The
-    timeout includes the time to connect. Bad arguments raise `InvalidRequest` immediately. Every
-    other error fails the Deferred.
+    timeout includes the time to connect, except in `query`. If txserf can see that an argument is
+    wrong, it raises `InvalidRequest` immediately. Every other error fails the Deferred.
 
     The Deferred fails with `RpcError` if the agent refuses the command, and with `RequestTimeout`
     if it does not answer in time. If the connection is lost, a command that only reads is sent
@@ -113,7 +113,8 @@ class Serf(Service):
         `constant.SERF_TIMEOUT`.
     :param connect_timeout: seconds to connect, and again for the handshake. The default is
         `constant.CONNECT_TIMEOUT`. With several hosts, :ref:`the first round of attempts
-        <silent-hosts>` gives each host except the last a quarter of this time.
+        <silent-hosts>` gives each host except the last a quarter of this time, so that a silent
+        host does not hold up the next one.
     :param heartbeat: seconds between two checks of the connection. The default is
         `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
         checks off, but the connection is still checked when a call times out.
@@ -184,15 +185,15 @@ class Serf(Service):
 
         Before the connection is closed:
 
-        - Routers that are being stopped finish their handlers.
+        - If you have called ``stopService()`` of a router, that router finishes its handlers.
         - Advertised tags are deleted. If the agent has not deleted them within a second, txserf
           stops waiting, and the tags may stay on the node.
         - Open streams can delay the closing, because :ref:`their end could crash the agent
           <agent-handlers>`. txserf waits until 50 ms have passed since your last event or query.
           It also waits for up to ten seconds while the agent runs a script for a stream's event.
 
-        If you start this `Serf` again, its views and routers continue. Streams do not, so open new
-        ones.
+        After another ``startService()`` or ``async with``, the views and routers of this `Serf`
+        continue. Streams do not, so open new ones.
 
         :returns: a Deferred of None, which fires when all sockets are closed.
         """
@@ -367,13 +368,13 @@ class Serf(Service):
         """
         Make the agent join a cluster.
 
-        :param addresses: gossip addresses of members, as ``HOST:PORT``. An address that does not
-            answer takes 10 seconds, or 30 with the profile ``wan``. This delays further joins, but
-            no other calls.
+        :param addresses: the ``-bind`` addresses of other agents, as ``HOST:PORT``. An address that
+            does not answer takes 10 seconds, or 30 if your agent runs with ``-profile wan``. This
+            delays further joins, but no other calls.
         :param replay: whether the agent also delivers recent user events from before the join.
         :param timeout: seconds. If you pass no timeout here or to `Serf`, the limit is 10 seconds
             (`constant.SERF_TIMEOUT`), plus 10 for each item of *addresses*. Pass a longer timeout
-            if a host name resolves to several addresses.
+            with ``-profile wan``, or if a host name resolves to several addresses.
         :returns: a Deferred of the number of joined addresses. It fails with `JoinError` unless all
             of them were joined, and with `ConnectionLost` as in `set_tags`.
 
@@ -395,7 +396,7 @@ class Serf(Service):
         Make the agent leave its cluster and exit.
 
         :returns: a Deferred of None. It fails with `ConnectionLost` if the agent exits before it
-            has answered, or if txserf has to switch to another host first.
+            has answered. It also fails instead of going to another agent, as in `set_tags`.
 
         Wire: ``leave``. The agent answers after a second or more, then closes all connections.
         """
@@ -430,12 +431,13 @@ class Serf(Service):
 
         :param tags: tags and their values.
         :param delete: tags to delete. A tag that is also in *tags* is set.
-        :returns: a Deferred of None. It fails with `ConnectionLost` if the answer is lost, or if
-            txserf switches from the connected agent to another one before it can send the change.
+        :returns: a Deferred of None. It fails with `ConnectionLost` if the answer is lost. It also
+            fails if there is a failover while it waits to be sent, because it would then change the
+            wrong node. A call that you make after the failover does go to the new agent.
 
         Wire: ``tags``. All tags of a node together can have 512 bytes when encoded. The agent
-        refuses larger tags, but has already written them to its ``-tags-file``. So txserf then
-        sends an empty ``tags``, which repairs that file.
+        refuses larger tags, but has already written them to its ``-tags-file``. The call then
+        fails, and txserf sends a ``tags`` without changes, so that the agent saves its old tags.
 
         A busy agent answers "timeout waiting for update broadcast" after five seconds. It has set
         the tags and continues to gossip them, so the call succeeds.
@@ -454,15 +456,18 @@ class Serf(Service):
         If several programs advertise the same tag and one of them ends, the tag is missing for a
         second or two, until another program sets it again.
 
-        If you advertise a tag twice, the later value counts until it is withdrawn. So you can call
-        this method for every new value. Keep at most the newest `Advertisement`, because every one
-        to which you hold a reference makes later calls slower.
+        If you advertise a tag twice, the node gets the later value. If you withdraw that value, the
+        earlier one returns.
+
+        You can call this method for every new value. You need the `Advertisement` only to wait for
+        it or to withdraw it; the tags stay without it. Do not store the old ones, because each of
+        them makes later calls slower.
 
         :param tags: tags and their values.
         :param any_node: allow several hosts. After a failover, the next node gets the tags, but the
-            previous node keeps them too. They are deleted only on the node that is connected at the
-            end. If txserf returns to a node that still has an older value, that value stays. See
-            :ref:`any-node`.
+            previous node keeps them too. ``withdraw()`` and `close` delete them only on the node
+            that is connected then. If you advertise a new value and txserf later returns to the
+            previous node, that node keeps the old value. See :ref:`any-node`.
         :returns: an `Advertisement`, immediately. Failures are logged, and txserf tries again
             later.
         :raises InvalidRequest: for a bad argument, or for several hosts without *any_node*;
@@ -525,11 +530,12 @@ class Serf(Service):
         :param payload: the payload; str is sent as UTF-8.
         :param nodes: the names of the nodes to ask. None asks all; an empty list is refused.
         :param tags: regular expressions by tag, as for `members`. If one of them is not valid, no
-            node answers. An empty pattern is refused, because it would select every node that does
-            not have the tag.
+            node answers. Unlike in `members`, a missing tag counts as an empty value, so ``.*``
+            also selects nodes without the tag. An empty pattern is refused.
         :param acks: whether nodes confirm that they have received the query.
         :param timeout: seconds for the answers, at least 0.001. The default is the agent's own
-            timeout, which grows with the cluster and is about 3 s for up to nine nodes.
+            timeout, which grows with the cluster and is about 3 s for up to nine nodes. The time to
+            connect is limited by the timeout of the `Serf` instead.
         :param relay_factor: how many other nodes also carry each answer back, from 0 to 255.
         :param expect: lets the query end before its timeout. ``QueryResult.complete`` says whether
             the expected answers have arrived.
@@ -538,9 +544,9 @@ class Serf(Service):
             failure <report-status>` (``txserf-error: ...``) does not count.
 
             With ``"all"``, the query waits for every live member that it selects, and for every
-            node that has sent an ack. A node that reports a failure has answered, too.
-            ``QueryResult.missing`` names the nodes that have not. If you pass no *nodes* and the
-            agent knows no member with the *tags*, the query lasts until its timeout.
+            node that has sent an ack. Here, a reported failure counts as an answer.
+            ``QueryResult.missing`` names the nodes without an answer. If you pass no *nodes* and
+            the agent knows no member with the *tags*, the query lasts until its timeout.
         :returns: a `Query`, which is a Deferred of the `QueryResult`. You can also iterate over its
             `Ack` and `Answer` items.
         :raises InvalidRequest: immediately, for a bad argument.
@@ -585,9 +591,9 @@ class Serf(Service):
 
     def handling(self, router: _Router[_Service], **options: Any) -> _Service:
         """
-        Run the handlers of a `Router` during an ``async with`` block.
+        Run the handlers of a `Router` in the block ``async with serf.handling(router):``.
 
-        The block begins once the router receives the agent's events. At its end, the block waits
+        The block begins once the router has subscribed to its events. At its end, the block waits
         for the handlers to finish.
 
         :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
