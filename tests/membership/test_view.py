@@ -284,7 +284,7 @@ class ServiceTests(ViewCase):
         self.assertTrue(view.stale)
 
         application.startService()
-        view.close()
+        view.stopService()
         self.assertRaises(Disconnected, view.select)
 
     def test_a_view_whose_parent_is_removed_from_the_application_has_no_members(self) -> None:
@@ -296,4 +296,10 @@ class ServiceTests(ViewCase):
         view, _, application = self.view_in_application()
         view.close()
         application.stopService()
+        self.assertRaises(Disconnected, view.select)
+
+    def test_a_closed_view_has_no_members_even_if_its_application_never_ran(self) -> None:
+        view = self.ready_view()
+        view.setServiceParent(MultiService())
+        view.close()
         self.assertRaises(Disconnected, view.select)

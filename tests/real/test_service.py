@@ -326,9 +326,10 @@ async def wait_for_notification(systemd: socket.socket, part: str) -> str:
 
 @in_reactor
 async def test_systemd_is_notified_of_start_reload_and_stop(
-    start_service: ServiceLauncher, systemd: socket.socket
+    start_service: ServiceLauncher, systemd: socket.socket, tmp_path: Path
 ) -> None:
-    service = start_service("--embedded", "1", "--handler", "true")
+    (tmp_path / "c.toml").write_text('handler = ["true"]')
+    service = start_service("--embedded", "1", "--config", "c.toml")
     assert "STATUS=connected to " in await wait_for_notification(systemd, "READY=1")
     await service.wait_for_log("ready: ")
     service.process.signalProcess("HUP")
@@ -337,6 +338,10 @@ async def test_systemd_is_notified_of_start_reload_and_stop(
     )
     await wait_for_notification(systemd, "READY=1")
     await service.wait_for_log("reloaded: ")
+
+    (tmp_path / "c.toml").write_text("unknown = 1")
+    service.process.signalProcess("HUP")
+    await wait_for_notification(systemd, "the last reload failed")
 
     service.process.signalProcess("TERM")
     await wait_for_notification(systemd, "STOPPING=1")

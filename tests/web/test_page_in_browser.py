@@ -649,6 +649,19 @@ async def test_a_held_key_changes_the_url_only_once(serve: Serve) -> None:
 
 
 @in_reactor
+async def test_back_returns_to_a_search_that_was_typed_just_before_a_click(serve: Serve) -> None:
+    page = await serve().open()
+    await wait_for_status(page, "n1", "alive")
+    await page.evaluate("""{
+        document.querySelector("#search").value = "n2";
+        document.querySelector("#search").dispatchEvent(new Event("input"));
+        document.querySelector(".chip[data-status=alive]").click();
+        history.back();
+    }""")
+    await page.wait_until("location.search === '?q=n2'")
+
+
+@in_reactor
 async def test_the_answers_to_a_query_are_one_line(serve: Serve, cluster: EmbeddedCluster) -> None:
     for number, agent in enumerate(cluster.agents.values()):
         agent.handle_query("load", partial(_answer_load, number))

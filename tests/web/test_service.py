@@ -55,7 +55,7 @@ class EndpointTests(SynchronousTestCase):
                 self.assertIn(text, message)
 
     def test_the_error_for_a_host_and_port_says_what_to_write(self) -> None:
-        for text in ("0.0.0.0:9100", ":9100", "[::]:9100", "localhost:9100"):
+        for text in ("0.0.0.0:9100", ":9100", "[::]:9100", "localhost:9100", "tcp:0.0.0.0:9100"):
             with case(text):
                 error = self.assertRaises(ConfigError, parse_endpoint, MemoryReactorClock(), text)
                 self.assertIn("tcp:PORT:interface=ADDRESS", str(error))

@@ -21,7 +21,7 @@ _IGNORED = "twistd would ignore it; add txserf to your application instead"
 # The options of twistd that cannot work, and why.
 _UNSUPPORTED_OPTIONS = {
     "chroot": "it hides the shell, modules and files; use a container or systemd's RootDirectory=",
-    "euid": "txserf never needs root again; use --uid alone",
+    "euid": "the service could become root again; use --uid alone",
     "python": _IGNORED,
     "source": _IGNORED,
     "encrypted": _IGNORED,

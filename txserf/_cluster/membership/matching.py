@@ -40,7 +40,7 @@ class MemberMatcher:
         if tags is not None and not isinstance(tags, Mapping):
             raise InvalidRequest(f"{caller}: tags must be a mapping, not {tags!r}")
         if more_tags and "name" in more_tags:  # in `Serf.members`, it is the name of a member
-            advice = "for a member, use the view's members[NAME]; for a tag, tags={'name': ...}"
+            advice = "for a member, use members[NAME]; for a tag, tags={'name': ...}"
             raise InvalidRequest(f"{caller}: name= is ambiguous; {advice}")
 
         self.patterns: dict[str | None, re.Pattern[str]] = {}

@@ -141,7 +141,7 @@ class ClusterView(Service):
         """
         if self.parent is None or self.parent.running:
             return self._stop()
-        if self.running:  # a view that was closed earlier has missed changes
+        if self.running:  # otherwise, it was closed earlier and has missed changes
             self._stopped_with_application = not _root_of(self).running
         return shield(Deferred.fromCoroutine(self._stop_after_routers(self.parent)))
 
@@ -161,8 +161,10 @@ class ClusterView(Service):
         return self._interrupted(Closed("this ClusterView was stopped"))
 
     def close(self) -> Deferred[None]:
-        """Stop following the cluster, like `stopService`. The `Serf` stays open."""
-        return self.stopService()
+        """Stop like `stopService`, but never keep the members. The `Serf` stays open."""
+        stopped = self.stopService()
+        self._stopped_with_application = False
+        return stopped
 
     async def __aenter__(self) -> ClusterView:
         self.startService()  # also after `close`
@@ -185,7 +187,7 @@ class ClusterView(Service):
         The snapshot never changes, so read this property again for newer members. It is empty until
         the view is ready (`when_ready`).
 
-        :raises Disconnected: if the view was never started, or is stopped; see `stopService`.
+        :raises Disconnected: if the view was never started, or is closed.
         """
         self._check_started()
         return self._members
@@ -210,7 +212,7 @@ class ClusterView(Service):
             *more_tags* works in the same way, but refuses ``name=``. To find a member by its name,
             use `members`.
         :raises InvalidRequest: for an invalid argument.
-        :raises Disconnected: if the view was never started, or is stopped; see `stopService`.
+        :raises Disconnected: if the view was never started, or is closed.
         """
         self._check_started()
         return self._members.select(MemberMatcher("select", status, tags, more_tags))
@@ -230,7 +232,7 @@ class ClusterView(Service):
 
         :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :raises InvalidRequest: for an invalid argument.
-        :raises Disconnected: if the view was never started, or is stopped; see `stopService`.
+        :raises Disconnected: if the view was never started, or is closed.
         """
         self._check_started()
         return Ring(self._members.select(MemberMatcher("ring", status, tags, more_tags)))
