@@ -3,6 +3,11 @@ global:
   scrape_interval: 15s
   evaluation_interval: 15s
 
+alerting:
+  alertmanagers:
+    - static_configs:
+        - targets: ["localhost:9093"]
+
 rule_files:
   - alerts.yml
 
@@ -12,8 +17,8 @@ scrape_configs:
     static_configs:
       - targets: ["localhost:9100"]
 
-  # Every member that has a tag "metrics", which is the port of its exporter:
-  #     txserf tags set metrics=9100
+  # Every member that has a tag "metrics", which is the port of its exporter. Set it in the
+  # agent's configuration, so that it survives a restart: "tags": {"metrics": "9100"}
   # With ?port=9100 instead, every member has that port.
   # Without "status", a failed member would disappear, and `up == 0` would not fire.
   - job_name: members
@@ -21,13 +26,11 @@ scrape_configs:
       - url: http://localhost:9100/sd?port_tag=metrics&status=alive&status=failed
         refresh_interval: 15s
     relabel_configs:
-      # Every tag becomes a label, such as role="web", but cannot replace the next two.
+      # These tags become labels. List no tag that changes, because a change resets the alerts.
       - action: labelmap
-        regex: __meta_serf_tag_([a-zA-Z].*)
+        regex: __meta_serf_tag_(role|zone)
       - target_label: instance
         source_labels: [__meta_serf_name]
-      - target_label: job
-        replacement: members
 
   # One series up{job="failed-members"} for every failed member, even without an exporter.
   # Only the name matters, so nothing has to listen on this port.

@@ -60,12 +60,11 @@ class DocumentationTests(SynchronousTestCase):
         for name in ("haproxy.cfg.j2", "deploy", "page-someone"):
             self.write_file(name, "", 0o755)
 
-        text = re.sub(
-            r"/(etc/txserf|etc/haproxy|usr/local/bin)/", f"{self.folder}/", code_block("toml")
-        )
+        folders = "/(etc/txserf|etc/haproxy|usr/local/bin|var/lib/txserf)/"
+        text = re.sub(folders, f"{self.folder}/", code_block("toml"))
         options = self.parse(["txserf", "--config", self.write_file("txserf.toml", text)])
         self.assertEqual(len(options.config.handler), 2)
-        self.assertEqual(options.config.concurrency, 4)
+        self.assertEqual(options.config.concurrency, 1, "a deploy could overtake another")
 
         (template,) = options.config.template
         self.assertTrue(template.check and template.reload)

@@ -71,7 +71,7 @@ class SectionedGroup(click.Group):
             commands=list(chain.from_iterable(sections.values())),
             params=common_options(ALL_FORMATS),
             help="Show, follow and control a Serf cluster through one of its agents.",
-            epilog=format_examples(["members role=web", "query deploy role=web", "query --help"]),
+            epilog=format_examples(["members role=web", "query load role=web", "query --help"]),
             context_settings={"help_option_names": ["-h", "--help"]},
         )
         self._sections = sections

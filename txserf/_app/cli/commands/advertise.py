@@ -14,7 +14,10 @@ if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
 
 
-@command("advertise role=web", "advertise http=8080 --check 'curl -fs localhost:8080/health'")
+@command(
+    "advertise role=web",
+    "advertise http=8080 --check 'curl -fs --noproxy localhost localhost:8080/health'",
+)
 @click.argument("items", metavar="TAG=VALUE...", nargs=-1, required=True)
 @click.option(
     "--check",

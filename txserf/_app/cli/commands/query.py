@@ -26,7 +26,7 @@ _RELAY_FACTOR = 2
 
 @command(
     "query load",
-    "query deploy role=web --payload v2 --batch 2 --timeout 90",
+    "query deploy role=web --payload v2 --batch 1 --timeout 90",
     formats=(*BASIC_FORMATS, "names"),
 )
 @click.argument("name")
