@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -132,11 +133,50 @@ def test_the_recipes_work_when_something_goes_wrong(fleet: list[Machine]) -> Non
 
     a_rolling_deploy_drains_and_stops_at_a_bad_node(fleet)
     a_killed_backend_leaves_the_load_balancer(fleet, backends[0], address)
+    a_deploy_refuses_to_drain_the_last_server(fleet)
     a_key_rotation_refuses_while_a_node_is_down(fleet)
 
 
 @pytest.mark.subprocess
-def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machine]) -> None:
+@pytest.mark.ci
+def test_an_agent_that_leaves_when_it_stops_replays_no_old_deploy(tmp_path: Path) -> None:
+    config = json.loads("{" + documented('"leave_on_terminate"').rstrip(",\n") + "}")
+    agent = Agent("n2", tmp_path, snapshot_path=str(tmp_path / "snapshot"), **config)
+    with cluster(1) as (peer,), ExitStack() as cleanup:
+        cleanup.callback(agent.kill)
+        agent.start(join=[peer])
+        agent.wait_for_member("n1", "alive")
+        machine = Machine(agent, tmp_path / "n2", cleanup)
+
+        agent.serf("event", "-coalesce=false", "deploy", "v1")  # txserf misses it
+        machine.start("txserf run --state state --handler 'user:deploy=sed s/^/ran-/'")
+        machine.wait_for_log("ready: handling")
+        agent.serf("event", "-coalesce=false", "deploy", "v2")
+        machine.wait_for_log("ran-v2")
+
+        assert agent.process is not None
+        agent.process.terminate()
+        agent.process.wait(HANG_TIMEOUT)
+        peer.wait_for_member("n2", "left")
+
+        # The peer replays its events at a join, which has to wait until txserf is back.
+        peer.pause()
+        agent.start()
+
+        def handles(version: str) -> bool:
+            agent.serf("event", "-coalesce=false", "deploy", version)
+            return f"ran-{version}" in machine.log.read_text()
+
+        assert holds_in_time(lambda: handles("v3"))
+        peer.resume()
+        peer.serf("join", agent.bind)
+        agent.wait_for_member("n1", "alive")
+        assert holds_in_time(lambda: handles("v4"))
+        assert "ran-v1" not in machine.log.read_text()
+
+
+@pytest.mark.subprocess
+def test_the_alert_pages_once_unless_its_agent_knows_only_itself(fleet: list[Machine]) -> None:
     watcher, other, database = fleet
     program = documented_file("/etc/txserf/alert.py")
     program = program.replace('["n3"]', '["n2", "n3"]').replace("reactor, 1)", "reactor, 0.02)")
@@ -145,7 +185,8 @@ def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machi
     for machine in (other, database):
         machine.agent.serf("tags", "-set", "postgres=5432")
     assert holds_in_time(lambda: watcher.agent.serf("members").count("postgres=5432") == 2)
-    watcher.start(watcher.adapt(unit_command("database-alert")))
+    command = watcher.adapt(unit_command("database-alert"))
+    alert = watcher.start(command)
 
     database.agent.serf("tags", "-delete", "postgres")
     watcher.wait_for_log("n3 is down")
@@ -153,8 +194,13 @@ def test_the_alert_pages_once_and_not_while_its_agent_is_alone(fleet: list[Machi
     database.agent.stop()
     watcher.agent.wait_for_member("n3", "left")  # if gossip has missed n1, only n2 can tell it
     other.agent.stop()
+    watcher.wait_for_log("n2 is down")
+
+    alert.terminate()
+    watcher.agent.restart()
+    watcher.start(command)
     watcher.wait_for_log("skipped\n" * 31)  # a page takes 30 rounds
-    assert re.findall("on (.*) is down", watcher.log.read_text()) == ["n3"]
+    assert re.findall("on (.*) is down", watcher.log.read_text()) == ["n3", "n2"]
 
 
 @pytest.mark.subprocess
@@ -226,8 +272,8 @@ def a_rolling_deploy_drains_and_stops_at_a_bad_node(fleet: list[Machine]) -> Non
     assert (good.folder / "drained").read_text() == "n1\n"
 
     good.write("deploy.py", good.adapt(documented_file("deploy.py")))
-    output = good.run("python deploy.py", exit_code=3)
-    assert output == "n1 succeeded\nn2 failed: exit code 1: disk full\n"
+    output = good.run("python deploy.py", exit_code=1)
+    assert output == "'n1' succeeded\nstopped at 'n2': 'exit code 1: disk full'\n"
     assert not (last.folder / "version").exists()
 
 
@@ -248,6 +294,17 @@ def a_killed_backend_leaves_the_load_balancer(
     backend.kill()
     backend.wait()
     assert holds_in_time(has_left_the_file)
+
+
+def a_deploy_refuses_to_drain_the_last_server(fleet: list[Machine]) -> None:
+    # n1 has lost its backend, and n2 is still drained.
+    last = fleet[-1]
+    assert holds_in_time(lambda: last.run("txserf members 'http=.+' -o names") == "n2\nn3\n")
+    assert holds_in_time(lambda: last.run("txserf members drain=yes -o names") == "n2\n")
+
+    output = last.run(documented("txserf query deploy").replace("role=web", "n3"), exit_code=3)
+    assert "error n3 exit code 1: no other server is in the load balancer\n" in output
+    assert last.run("txserf members drain=yes -o names") == "n2\n"
 
 
 def a_key_rotation_refuses_while_a_node_is_down(fleet: list[Machine]) -> None:

@@ -1,5 +1,5 @@
 """
-A real Prometheus reads ``/sd``, scrapes ``/metrics``, and evaluates dashboard and alerts.
+A real Prometheus reads ``/sd``, scrapes ``/metrics``, evaluates the dashboard, and sends alerts.
 
 The test needs ``prometheus`` in ``$PROMETHEUS_BINARY`` or on PATH. Debian has a package for it.
 """
@@ -21,10 +21,12 @@ from urllib.request import urlopen
 import pytest
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
+from twisted.web.resource import Resource
+from twisted.web.server import Site
 
 from tests.agents import HANG_TIMEOUT, Agent
 from tests.fakes import case
-from tests.in_reactor import in_reactor, reactor
+from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.real.service_process import ROOT, ServiceLauncher
 from tests.real.test_service import ANY_PORT, wait_for_base_url
 from txserf import Serf
@@ -38,6 +40,20 @@ pytestmark = [
 ]
 
 
+class FakeAlertmanager(Resource):
+    """Collects the summaries of the alerts that Prometheus sends."""
+
+    isLeaf = True
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.summaries: set[str] = set()
+
+    def render_POST(self, request: Any) -> bytes:
+        self.summaries |= {alert["annotations"]["summary"] for alert in json.load(request.content)}
+        return b""
+
+
 class Prometheus:
     """A running Prometheus with the configuration of the example, but shorter intervals."""
 
@@ -46,7 +62,12 @@ class Prometheus:
             free.bind(("127.0.0.1", 0))
             port = free.getsockname()[1]
 
+        self._alertmanager = FakeAlertmanager()
+        receiver = Site(self._alertmanager, timeout=None)
+        self._port: Any = reactor.listenTCP(0, receiver, interface="127.0.0.1")
+
         text = (EXAMPLE / "prometheus.yml").read_text()
+        text = text.replace("localhost:9093", f"127.0.0.1:{self._port.getHost().port}")
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text(text)
         alerts = (EXAMPLE / "alerts.yml").read_text()
@@ -60,6 +81,7 @@ class Prometheus:
                 f"--config.file={folder / 'prometheus.yml'}",
                 f"--storage.tsdb.path={folder / 'data'}",
                 f"--web.listen-address=127.0.0.1:{port}",
+                "--rules.alert.resend-delay=1s",
             ],
             stdout=self._log,
             stderr=self._log,
@@ -83,17 +105,20 @@ class Prometheus:
             await deferLater(reactor, 0.2)
 
     async def wait_for_alerts(self, *summaries: str) -> None:
-        """Wait until there are exactly these alerts."""
+        """Wait until there are exactly these alerts, and until they have been sent."""
 
         def has_alerts(data: Any) -> bool:
             return {alert["annotations"]["summary"] for alert in data["alerts"]} == set(summaries)
 
         await self.poll_until("alerts", has_alerts)
+        while not self._alertmanager.summaries.issuperset(summaries):
+            await deferLater(reactor, 0.2)
 
     def kill(self) -> None:
         self._process.kill()
         self._process.wait()
         self._log.close()
+        wait_for(self._port.stopListening())
 
 
 @pytest.fixture
@@ -130,7 +155,7 @@ async def test_members_become_targets_and_the_dashboard_has_data(
         server = prometheus(site)
         data = await server.poll_until("targets", member_targets)
         (target,) = member_targets(data)
-        assert (target["labels"]["instance"], target["labels"]["role"]) == ("n1", "web")
+        assert target["labels"] == {"job": "members", "instance": "n1", "role": "web"}
         await server.poll_until("query", has_result, query='up{job="members",instance="n1"} == 1')
 
         dashboard = json.loads((EXAMPLE / "dashboard.json").read_text())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import urllib.request
@@ -95,6 +96,7 @@ async def test_haproxy_serves_the_members_that_are_alive(
 
     source = (ROOT / "examples" / "haproxy.cfg.j2").read_text()
     source = source.replace("maxconn 4096", "maxconn 50")  # to stay below a low "ulimit -n"
+    source = re.sub(" *(user|group) haproxy.*\n", "", source)  # only root can change its user
     (tmp_path / "haproxy.cfg.j2").write_text(source.replace(":8080", f":{port}"))
     pids = tmp_path / "pids"
     (tmp_path / "txserf.toml").write_text(

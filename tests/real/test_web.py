@@ -8,6 +8,8 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -171,9 +173,10 @@ async def test_a_dead_agent_causes_bad_health_and_then_a_gap(agent: Agent, serve
 
 
 @pytest.mark.ci
+@pytest.mark.linux  # other systems lack the address 127.0.0.2
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="no nginx on PATH")
 @in_reactor
-async def test_the_documented_nginx_configuration_works(
+async def test_the_documented_nginx_configuration_serves_only_the_operators(
     agent: Agent, serve: Any, tmp_path: Path
 ) -> None:
     server = serve(agent.rpc)
@@ -189,7 +192,7 @@ async def test_the_documented_nginx_configuration_works(
     (tmp_path / "nginx.conf").write_text(
         f"daemon off; master_process off; pid {tmp_path}/pid; events {{}}\n"
         f"http {{ access_log off; {paths} server {{ listen 127.0.0.1:{port};\n"
-        + block.replace("9100", str(server.port))
+        + block.replace("9100", str(server.port)).replace("192.0.2.0/24", "127.0.0.1")
         + "}}"
     )
 
@@ -210,6 +213,15 @@ async def test_the_documented_nginx_configuration_works(
         agent.serf("event", "deploy")
         await reader.wait_for_text('"name": "deploy"')
         await reader.disconnect()
+
+        def get_status(source: str, host: str) -> int:
+            connection = HTTPConnection("127.0.0.1", port, HANG_TIMEOUT, (source, 0))
+            with closing(connection):
+                connection.request("GET", "/serf/members", headers={"Host": host})
+                return connection.getresponse().status
+
+        assert await deferToThread(get_status, "127.0.0.2", "localhost") == 403
+        assert await deferToThread(get_status, "127.0.0.1", "rebinding.example") == 403
     finally:
         nginx.terminate()
         nginx.wait()
