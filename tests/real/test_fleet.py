@@ -299,6 +299,7 @@ def a_killed_backend_leaves_the_load_balancer(
 def a_deploy_refuses_to_drain_the_last_server(fleet: list[Machine]) -> None:
     # n1 has lost its backend, and n2 is still drained.
     last = fleet[-1]
+    last.write("systemctl", "true")
     assert holds_in_time(lambda: last.run("txserf members 'http=.+' -o names") == "n2\nn3\n")
     assert holds_in_time(lambda: last.run("txserf members drain=yes -o names") == "n2\n")
 
