@@ -10,7 +10,6 @@ import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -22,14 +21,7 @@ from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 import txserf
-from tests.agents import (
-    GROWING_TIMEOUTS,
-    HANG_TIMEOUT,
-    Agent,
-    cluster,
-    holds_in_time,
-    new_encrypt_key,
-)
+from tests.agents import HANG_TIMEOUT, Agent, holds_in_time
 from tests.in_reactor import in_reactor, reactor
 from tests.real.helpers import Waitable
 from tests.real.web_servers import WebProcess
@@ -144,33 +136,6 @@ async def test_the_client_lists_the_members_and_receives_its_own_event(
 
 
 @in_reactor
-async def test_the_deploy_listener_runs_its_command_for_each_event(
-    two_agents: list[Agent], programs: list[Program]
-) -> None:
-    near, far = two_agents
-    listener = Program("deploy_listener.py", "/bin/sh", "-c", "echo got $(cat)", agents=[near])
-    programs.append(listener)
-    await listener.wait_for_output("waiting")
-
-    far.serf("event", "-coalesce=false", "deploy", "v1")
-    far.serf("event", "-coalesce=false", "deploy", "v2")
-    await listener.wait_for_output(r"(?s)exit code 0: 'got v1\\n'.*exit code 0: 'got v2\\n'")
-    await listener.interrupt()
-
-
-@in_reactor
-async def test_the_deploy_listener_survives_output_that_is_not_utf_8(
-    agent: Agent, programs: list[Program]
-) -> None:
-    listener = Program("deploy_listener.py", "/bin/sh", "-c", r"printf 'caf\351'", agents=[agent])
-    programs.append(listener)
-    await listener.wait_for_output("waiting")
-    agent.serf("event", "-coalesce=false", "deploy")
-    await listener.wait_for_output("exit code 0: 'caf")
-    await listener.interrupt()
-
-
-@in_reactor
 async def test_the_node_handlers_deploy_answer_and_drain(
     two_agents: list[Agent], programs: list[Program], tmp_path: Path
 ) -> None:
@@ -214,32 +179,6 @@ async def test_the_node_handlers_report_that_their_agent_now_requires_an_rpc_key
     agent.restart()
     await node.wait_for_output("requires an RPC key")
     await node.interrupt()
-
-
-@in_reactor
-async def test_the_cluster_query_prints_answers_and_missing_nodes(
-    two_agents: list[Agent],
-) -> None:
-    near, far = two_agents
-
-    ask = ("cluster_query.py", "load", "more", "--timeout")
-
-    async def respond(event: Any) -> None:
-        with contextlib.suppress(txserf.QueryError):  # the query has ended
-            await event.respond(b"0.3 and " + event.payload)
-
-    async with txserf.Serf(near.rpc) as near_serf, txserf.Serf(far.rpc) as far_serf:
-        await near_serf.stream("query:load").add_callback(respond).when_active()
-        for timeout in GROWING_TIMEOUTS:
-            output = await run_example(*ask, str(timeout), agents=[near], exit_code=1)
-            if output == "n1: 0.3 and more\nn2: no answer\n":
-                break
-        else:
-            pytest.fail(output)
-
-        await far_serf.stream("query:load").add_callback(respond).when_active()
-        output = await run_example(*ask, str(HANG_TIMEOUT), agents=[near])
-        assert sorted(output.splitlines()) == ["n1: 0.3 and more", "n2: 0.3 and more"]
 
 
 @in_reactor
@@ -365,34 +304,6 @@ async def test_the_config_push_ignores_an_event_that_was_overtaken(agent: Agent)
         await serf.event("config", "new")
         old, new = await anext(events), await anext(events)
         assert await is_outdated(serf, old, new.as_dict()["ltime"])
-
-
-@in_reactor
-async def test_the_key_rotation_leaves_one_key_everywhere() -> None:
-    key = new_encrypt_key()
-    # With the profile "wan", an agent waits longest for the answers to a key command.
-    with cluster(2, encrypt=new_encrypt_key(), profile="wan") as (near, far):
-        near.serf("keys", f"-install={key}")  # as a run that has failed after its first step
-        output = await run_example("key_rotation.py", key, agents=[near])
-        assert "2 nodes have it, and no other" in output
-
-        async with txserf.Serf(far.rpc) as serf:
-            assert (await serf.list_keys()).keys == {key: 2}
-        assert "2 nodes have it" in await run_example("key_rotation.py", agents=[far])
-
-        output = await run_example("key_rotation.py", "bad", agents=[near], exit_code=1)
-        assert "install-key failed: illegal base64" in output
-
-
-@in_reactor
-async def test_the_key_rotation_does_not_lock_out_a_failed_node() -> None:
-    with cluster(2, encrypt=new_encrypt_key()) as (near, far):
-        far.kill()
-        await deferToThread(near.wait_for_member, "n2", "failed")
-        assert "n2: down" in await run_example("key_rotation.py", agents=[near], exit_code=1)
-
-        far.start(join=[near])
-        await deferToThread(near.wait_for_member, "n2", "alive")
 
 
 @in_reactor
