@@ -11,14 +11,14 @@ from twisted.web import resource, server
 
 import txserf
 
-serf = txserf.Serf()  # the agents in $SERF_RPC_ADDR, or the one on this machine
+serf = txserf.Serf()  # only the agent of this machine, because the router answers for its node
 view = txserf.ClusterView(serf)
 router = txserf.Router()
 
 
 @router.user_event("deploy")
 def deploy(event):
-    print("deploying", event.payload.decode())
+    print("deploying", repr(event.payload))
 
 
 @router.query("members")
@@ -30,6 +30,9 @@ class Members(resource.Resource):
     isLeaf = True
 
     def render_GET(self, request):
+        if not view.members:
+            request.setResponseCode(503)
+            return b"no agent has answered yet\n"
         request.setHeader("Content-Type", "application/json")
         return json.dumps([member.as_dict() for member in view.select()]).encode()
 

@@ -5,10 +5,12 @@ It needs Scrapy 2.14 or later. Save it beside your ``settings.py``, and add ther
 
     DOWNLOADER_MIDDLEWARES = {"myproject.serf_middleware.Serf": 740}
 
-``txserf event crawl-also URL`` adds a page, and ``txserf event crawl-stop`` ends the crawl. If no
-node has the tag ``role=proxy``, requests go directly to the website.
+``txserf event crawl-also URL`` adds a page, and ``txserf event crawl-stop`` ends the crawl. Every
+member can send these events, so set ``allowed_domains`` in your spider. If no node has the tag
+``role=proxy``, requests go directly to the website.
 """
 
+import math
 import random
 
 import scrapy
@@ -30,8 +32,8 @@ class Serf:
         return cls(crawler)
 
     async def opened(self):
-        self.serf.stream("user").add_callback(self.event_received)
-        await self.proxies.when_ready()
+        self.serf.stream("user:crawl-also,user:crawl-stop").add_callback(self.event_received)
+        await self.proxies.when_ready(math.inf)  # the agent may start later
 
     async def closed(self):
         await self.proxies.close()
@@ -39,7 +41,9 @@ class Serf:
 
     async def event_received(self, event):
         if event.name == "crawl-also":
-            self.crawler.engine.crawl(scrapy.Request(event.payload.decode()))
+            url = event.payload.decode(errors="replace")
+            if url.startswith(("http://", "https://")):  # Scrapy would also read file:///etc/passwd
+                self.crawler.engine.crawl(scrapy.Request(url))
         elif event.name == "crawl-stop":
             await self.crawler.engine.close_spider_async(reason="serf")
 

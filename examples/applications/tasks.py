@@ -3,14 +3,17 @@ Celery tasks that list members and send events. Every ``deploy`` event starts a 
 
     celery -A tasks --broker URL worker
 
-Name only the local agent, because the tag ``celery=ready`` belongs to this machine.
+Name only the local agent, because the tag ``celery=ready`` belongs to this machine. Start the
+agents with ``-snapshot``, or they can replay old events.
 """
 
 from celery import Celery, signals
+from celery.utils import worker_direct
 
 from txserf import blocking
 
 app = Celery("tasks")
+app.conf.worker_direct = True  # every worker also gets a queue of its own
 serf = blocking.Serf()
 view = blocking.ClusterView(serf)
 
@@ -19,15 +22,16 @@ view = blocking.ClusterView(serf)
 def deploy(version):
     servers = [member.name for member in view.select(role="web")]
     print(f"deploying {version!r} to {servers}")
-    serf.event("deployed", version)
-
-
-def on_deploy(event):
-    deploy.delay(event.payload.decode())
+    # Equal events of several nodes can become one, so the payload contains the node's name.
+    serf.event("deployed", f"{serf.me().name} {version}")
 
 
 @signals.worker_ready.connect
-def subscribe(**_):
+def subscribe(sender, **_):
+    def on_deploy(event):
+        version = event.payload.decode(errors="replace")
+        deploy.apply_async([version], queue=worker_direct(sender.hostname))
+
     serf.stream("user:deploy").add_callback(on_deploy)
     serf.advertise({"celery": "ready"})
 

@@ -13,7 +13,7 @@ view = txserf.aio.ClusterView(serf)
 
 @asynccontextmanager
 async def lifespan(app):
-    async with serf, view:
+    async with serf:
         yield
 
 
@@ -22,5 +22,6 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/members")
 async def members(role: str):
+    await view.when_ready()  # the agent may start later than this application
     # select() takes regular expressions, and a malicious one could freeze the server.
     return [member.as_dict() for member in view.select(role=re.escape(role))]

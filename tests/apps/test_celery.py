@@ -28,7 +28,7 @@ def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> No
         serf.set_tags({"role": "web"})
         with serf.stream("user:deployed", timeout=HANG_TIMEOUT) as deployed:
             serf.event("deploy", version)
-            assert next(deployed).as_dict()["payload"] == version
+            assert next(deployed).as_dict()["payload"] == f"n1 {version}"
         worker.wait_for_output(f"deploying '{version}' to ['n1']")
 
     argv = "celery -A tasks --config celeryconfig worker --pool prefork --concurrency 1".split()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import Agent
+from tests.agents import Agent, holds_in_time
 from tests.apps.program import EXAMPLES, Program, requires, run_program
 from tests.apps.web_server import check_in_gunicorn
 
@@ -27,19 +27,25 @@ cluster.select()  # the workers inherit a running view
 class First(TestCase):
     def test_restart(self):
         name = type(self).__name__
-        events = serf.stream("user:deploy", gaps=True)
-        self.check(events, "v1")  # the same in both workers, because deploys are coalesced
+        events = serf.stream("user:clear-cache", gaps=True)
+        self.check(events)
         print(f"{name} waits", flush=True)
         next(event for event in events if isinstance(event, Gap))
-        self.check(events, "v2")
+        self.check(events)
 
-    def check(self, events, version):
+    def check(self, events):
         self.assertEqual(list(cluster.members), ["n1"])
-        self.assertEqual(self.client.post(f"/deploy/{version}").status_code, 202)
-        next(event for event in events if event.payload == version.encode())
+        self.assertEqual(self.client.post("/clear-cache").status_code, 202)
+        next(event for event in events if not isinstance(event, Gap))
 
 class Second(First):
     pass
+"""
+
+PRINTING_CACHE = """
+class cache:
+    def delete(key):
+        print("deleted", key, flush=True)
 """
 
 
@@ -51,10 +57,11 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_a_handler_stores_the_events_of_a_view_across_a_restart(
-    project: Path, agent: Agent
-) -> None:
-    def received(_: Program, version: str) -> bool:
+def test_the_command_handles_events_across_a_restart(project: Path, agent: Agent) -> None:
+    def cleared(_: Program) -> int:
+        return command.output.count("deleted front-page")
+
+    def has_stored(version: str) -> bool:
         with closing(sqlite3.connect(project / "db.sqlite3")) as database:
             rows = database.execute("SELECT version FROM shop_deploy").fetchall()
         return (version,) in rows
@@ -63,9 +70,13 @@ def test_a_handler_stores_the_events_of_a_view_across_a_restart(
         "django-admin", "migrate", "--run-syncdb", folder=project, agents=[]
     ) as migrate:
         assert migrate.process.wait() == 0, migrate.output
+    with (project / "shop/management/commands/handle_events.py").open("a") as file:
+        file.write(PRINTING_CACHE)
     with run_program("django-admin", "handle_events", folder=project, agents=[agent]) as command:
         application = "django.core.wsgi:get_wsgi_application()"
-        check_in_gunicorn(application, folder=project, agent=agent, received=received)
+        check_in_gunicorn(application, folder=project, agent=agent, cleared=cleared)
+        agent.serf("event", "-coalesce=false", "deploy", "v2")
+        assert holds_in_time(lambda: has_stored("v2")), command.output
         assert command.terminate() == 0
 
 

@@ -59,16 +59,20 @@ def test_a_crawl_uses_a_proxy_of_the_cluster_and_follows_events(tmp_path: Path) 
     requested_urls: list[str] = []
     middleware = (EXAMPLES / "serf_middleware.py").read_text()
     (tmp_path / "spider.py").write_text(SPIDER)
+    key_file = tmp_path / "rpc.key"
+    key_file.write_text("s3cret")
     with run_proxy(requested_urls) as port, cluster(1, tags=[{"role": "proxy"}]) as agents:
         (tmp_path / "serf_middleware.py").write_text(middleware.replace("3128", str(port)))
         with run_program(
             "scrapy", "runspider", "spider.py", folder=tmp_path, agents=agents
         ) as crawl:
             assert holds_in_time(lambda: len(requested_urls) > 2), crawl.output
-            agents[0].serf("event", "crawl-also", "http://other.invalid/")
+            for url in (key_file.as_uri(), "http://other.invalid/"):
+                agents[0].serf("event", "-coalesce=false", "crawl-also", url)
             assert holds_in_time(lambda: "http://other.invalid/" in requested_urls), crawl.output
             agents[0].serf("event", "crawl-stop")
             assert crawl.process.wait() == 0, crawl.output
             assert "Spider closed (serf)" in crawl.output
+            assert "rpc.key" not in crawl.output, crawl.output
             assert "ERROR" not in crawl.output, crawl.output
             assert "Warning" not in crawl.output, crawl.output

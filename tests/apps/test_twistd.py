@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import urlopen
+
+import pytest
 
 from tests.agents import Agent, free_ports, holds_in_time
 from tests.apps.program import EXAMPLES, run_program
@@ -19,10 +22,16 @@ def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent:
         with urlopen(f"http://127.0.0.1:{port}/") as response:
             return [member["name"] for member in json.load(response)]
 
+    agent.kill()
     with run_program("twistd", "-ny", "node.tac", folder=tmp_path, agents=[agent]) as program:
         program.wait_for_output("Site starting")
-        assert holds_in_time(lambda: member_names() == ["n1"]), program.output
+        with pytest.raises(HTTPError, match="503") as error:
+            member_names()
+        error.value.close()
+
+        agent.start()
         assert holds_in_time(lambda: "1 alive" in agent.serf("query", "-timeout=1s", "members"))
+        assert member_names() == ["n1"]
         program.process.terminate()
         program.process.wait()
         assert "Server Shut Down" in program.output

@@ -4,11 +4,16 @@ Starts builds for Serf's events, on workers whose machines are alive.
 Save it beside your ``master.cfg``, and use it as the ``master.cfg`` in this folder does.
 """
 
+import re
+from pathlib import Path
+
 from buildbot.process.properties import Properties
 from buildbot.schedulers.base import ReconfigurableBaseScheduler
+from twisted.logger import Logger
 
 import txserf
 
+log = Logger()
 serf = txserf.Serf()
 view = txserf.ClusterView(serf)
 
@@ -22,21 +27,40 @@ class EventScheduler(ReconfigurableBaseScheduler):
     async def reconfigService(self, builderNames, event, **options):
         await super().reconfigService(builderNames, **options)
         self.event = event
+        if self.active and self.enabled:  # the name of the event may have changed
+            await self.handlers.stopService()
+            self.subscribe()
 
     async def activate(self):
         await super().activate()
         view.startService()
-        self.events = serf.stream(f"user:{self.event}").add_callback(self.build)
+        if self.enabled:
+            self.subscribe()
 
     async def deactivate(self):
-        await self.events.stop()
+        if self.enabled:
+            await self.handlers.stopService()
         await super().deactivate()
 
+    def subscribe(self):
+        router = txserf.Router()  # unlike a stream, it skips the events that an agent replays
+        router.user_event(self.event)(self.build)
+        self.handlers = router.bind(serf, state=Path(self.master.basedir, f"{self.name}.state"))
+        self.handlers.startService()
+
     async def build(self, event):
+        version = event.payload.decode(errors="replace")
+        if not re.fullmatch(r"\w[\w.+/-]*", version):  # it becomes part of a command
+            log.warn("{version!r} is not a version", version=version)
+            return
+
+        # Buildbot collapses waiting builds, unless they differ in a property of the "Scheduler".
+        properties = Properties()
+        properties.setProperty("version", version, "Scheduler")
         await self.addBuildsetForSourceStampsWithDefaults(
             reason=f"Serf event {event.name}",
             sourcestamps=[{"codebase": ""}],
-            properties=Properties(version=event.payload.decode()),
+            properties=properties,
         )
 
 

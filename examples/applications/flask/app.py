@@ -1,5 +1,7 @@
 """A Flask application that lists members, and sends and receives events."""
 
+from uuid import uuid4
+
 from flask import Flask
 
 from txserf import blocking
@@ -7,6 +9,7 @@ from txserf import blocking
 app = Flask(__name__)
 serf = blocking.Serf()  # starts nothing, so it is safe before a fork
 view = blocking.ClusterView(serf)
+cache = {}  # every worker has its own
 
 
 @app.get("/members")
@@ -14,11 +17,12 @@ def members():
     return [member.name for member in view.select(role="web")]
 
 
-@app.post("/deploy/<version>")
-def deploy(version):
-    serf.event("deploy", version, coalesce=True)  # only the latest version counts
+@app.post("/clear-cache")
+def clear_cache():
+    serf.event("clear-cache", uuid4().hex)  # unique, because equal events can become one
     return "", 202
 
 
-def on_deploy(event):
-    app.logger.warning("deploying %r", event.payload)
+def on_clear_cache(event):
+    cache.clear()
+    app.logger.warning("cleared the cache after %r", event)

@@ -4,18 +4,19 @@ import threading
 import time
 
 
-def follow_deploys():
-    from app import on_deploy, serf
+def follow_events():
+    from app import on_clear_cache, serf
 
     from txserf import AuthenticationError
 
     while True:
         try:
-            serf.stream("user:deploy").add_callback(on_deploy).when_done()
+            # A gap also clears the cache, because an event may have been missed.
+            serf.stream("user:clear-cache", gaps=True).add_callback(on_clear_cache).when_done()
             return
         except AuthenticationError:  # a refused RPC key ends the stream, and txserf logs it
             time.sleep(5)
 
 
 def post_worker_init(worker):
-    threading.Thread(target=follow_deploys, daemon=True).start()
+    threading.Thread(target=follow_events, daemon=True).start()

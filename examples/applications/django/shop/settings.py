@@ -1,6 +1,14 @@
 """The settings of a minimal Django project. txserf needs none."""
 
+from pathlib import Path
+
 ALLOWED_HOSTS = ["127.0.0.1"]
+CACHES = {  # all processes of a machine share this cache
+    "default": {
+        "BACKEND": "django.core.cache.backends.filebased.FileBasedCache",
+        "LOCATION": Path("cache").absolute(),
+    }
+}
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 INSTALLED_APPS = ["shop"]

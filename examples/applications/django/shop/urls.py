@@ -2,4 +2,4 @@ from django.urls import path
 
 from shop import views
 
-urlpatterns = [path("members", views.members), path("deploy/<version>", views.deploy)]
+urlpatterns = [path("members", views.members), path("clear-cache", views.clear_cache)]

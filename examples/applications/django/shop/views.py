@@ -1,3 +1,5 @@
+from uuid import uuid4
+
 from django.http import HttpResponse, JsonResponse
 from django.views.decorators.http import require_POST
 
@@ -12,6 +14,6 @@ def members(request):
 
 
 @require_POST
-def deploy(request, version):
-    serf.event("deploy", version, coalesce=True)  # only the latest version counts
+def clear_cache(request):
+    serf.event("clear-cache", uuid4().hex)  # unique, because equal events can become one
     return HttpResponse(status=202)

@@ -1,6 +1,8 @@
+import math
 import signal
 import sys
 
+from django.core.cache import cache
 from django.core.management import BaseCommand
 from django.db import close_old_connections
 from shop.models import Deploy
@@ -10,14 +12,20 @@ from txserf import Router, blocking
 router = Router()
 
 
+@router.user_event("clear-cache")
+def clear_cache(event):
+    cache.delete("front-page")
+
+
 @router.user_event("deploy")
 def record(event):
     close_old_connections()  # as Django does before a request
-    Deploy.objects.create(version=event.payload.decode())
+    Deploy.objects.create(version=event.payload.decode(errors="replace"))
 
 
 class Command(BaseCommand):
     def handle(self, **options):
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-        with blocking.Serf() as serf, serf.handling(router):
+        serf = blocking.Serf(timeout=math.inf)  # the agent may start later
+        with serf, serf.handling(router):
             signal.pause()
