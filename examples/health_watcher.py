@@ -9,6 +9,7 @@ failure.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 
 from twisted.internet.interfaces import IReactorCore
@@ -28,12 +29,13 @@ class StatusPrinter:
             old = self.status.get(member.name, "unknown")
             if old != member.status:
                 self.status[member.name] = member.status
-                print(f"{member.name} ({member.address}): {old} -> {member.status}", flush=True)
+                print(f"{member.name!r} ({member.address}): {old} -> {member.status}", flush=True)
 
 
 async def main(reactor: IReactorCore) -> None:
     printer = StatusPrinter()
-    async with txserf.Serf() as serf:
+    print("connecting", flush=True)
+    async with txserf.Serf(timeout=math.inf) as serf:  # the agent may start later
         # Subscribe before asking for the members, so that no change is missed in between.
         events = serf.stream("member-join,member-leave,member-failed,member-update", gaps=True)
         await events.when_active()

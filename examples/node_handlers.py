@@ -1,14 +1,18 @@
 """
 Run the handlers of a node: deploy by a script, answer queries for its load, print failed members.
 
-    python node_handlers.py ./deploy.sh
+    python node_handlers.py ./deploy.sh deploys.state
 
 The event's payload is the script's standard input. Try ``serf event deploy v2`` and
-``serf query load``.
+``serf query load``. The log says whether the script has succeeded.
+
+The state file is optional. With it, a replayed deploy is also skipped after a restart of this
+program.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import sys
 
@@ -27,18 +31,13 @@ def load(event: txserf.QueryEvent) -> str:
     return f"{os.getloadavg()[0]:.2f}"
 
 
-@router.user_event("deploy")
-def deployed(event: txserf.UserEvent) -> None:
-    print(f"deploy {event.ltime} is done", flush=True)
-
-
 @router.member_event("failed", "join")
 def changed(event: txserf.MemberEvent) -> None:
     names = [member.name for member in event.members]
-    print(event.kind, *names, flush=True)
+    print(event.kind, names, flush=True)
 
 
-async def main(reactor: IReactorCore, script: str) -> None:
+async def main(reactor: IReactorCore, script: str, state: str | None = None) -> None:
     # A running router reports its problems, such as a refused RPC key, in the log.
     globalLogBeginner.beginLoggingTo([textFileLogObserver(sys.stderr)], redirectStandardIO=False)
 
@@ -50,13 +49,21 @@ async def main(reactor: IReactorCore, script: str) -> None:
         print("finishing what has come", flush=True)
         return service.stopService()
 
-    async with txserf.Serf() as serf, serf.handling(handlers, handler_timeout=300) as service:
+    async with (
+        txserf.Serf(timeout=math.inf) as serf,  # the agent may start later
+        serf.handling(
+            handlers,
+            state=state,
+            handler_timeout=300,
+            drain_timeout=math.inf,  # so that SIGTERM does not cut a deploy in half
+        ) as service,
+    ):
         reactor.addSystemEventTrigger("before", "shutdown", finish)
         print("waiting for events", flush=True)
         await Deferred()
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
+    if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
     react(main, sys.argv[1:])

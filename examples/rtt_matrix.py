@@ -34,11 +34,12 @@ async def main(reactor: IReactorCore) -> None:
         # Request all coordinates at the same time. The distances are computed locally.
         coordinates = await gatherResults([serf.coordinate(name) for name in names])
 
-    label_width = max(len(name) for name in names) + 2
-    print_row("", names, label_width)
-    for name, source in zip(names, coordinates, strict=True):
+    labels = [repr(name)[1:-1] for name in names]  # a name can contain control characters
+    label_width = max(len(label) for label in labels) + 2
+    print_row("", labels, label_width)
+    for label, source in zip(labels, coordinates, strict=True):
         cells = [format_rtt(source, target) for target in coordinates]
-        print_row(name, cells, label_width)
+        print_row(label, cells, label_width)
 
 
 if __name__ == "__main__":

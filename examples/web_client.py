@@ -16,25 +16,33 @@ from __future__ import annotations
 import sys
 
 from treq.client import HTTPClient
-from twisted.internet.interfaces import IReactorCore
+from twisted.internet import defer
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import react
+from twisted.web.client import ResponseFailed
 
 import txserf
 
+TIMEOUT = 15  # seconds
+
 
 async def main(
-    reactor: IReactorCore, role: str, port_tag: str, path: str, times: str = "1"
+    reactor: IReactorTime, role: str, port_tag: str, path: str, times: str = "1"
 ) -> None:
     async with txserf.Serf() as serf:
         view = txserf.ClusterView(serf)
         client = HTTPClient(txserf.ServiceAgent(view, port_tag=port_tag))
         try:
             for _ in range(int(times)):
-                response = await client.get(f"http://{role}{path}")
-                text = await response.text()
-                print(response.code, text.rstrip(), flush=True)
+                response = await client.get(f"http://{role}{path}", timeout=TIMEOUT)
+                # treq's timeout covers only the headers.
+                body = await response.content().addTimeout(TIMEOUT, reactor)
+                text = body.decode(errors="replace").rstrip()
+                print(response.code, repr(text)[1:-1], flush=True)  # without control characters
         except txserf.ConnectError as error:  # This includes NoMember.
             sys.exit(f"{role}: {error}")
+        except (ResponseFailed, defer.CancelledError, defer.TimeoutError):
+            sys.exit(f"{role}: the request has timed out or was interrupted")
         finally:
             await view.stopService()
 

@@ -149,7 +149,7 @@ async def test_the_node_handlers_deploy_answer_and_drain(
     await node.wait_for_output("waiting")
 
     far.serf("event", "-coalesce=false", "deploy", "v1")
-    await node.wait_for_output("deploy 1 is done")
+    await node.wait_for_output("'deploy'.* handled in .*: ok")
 
     async with txserf.Serf(far.rpc) as serf:
         answers = (await serf.query("load", expect=1, timeout=HANG_TIMEOUT)).responses
@@ -163,7 +163,6 @@ async def test_the_node_handlers_deploy_answer_and_drain(
     (tmp_path / "go").touch()
     await node.wait_for_exit()
     assert (node.exit_code, (tmp_path / "versions").read_text()) == (0, "v1\nv2\n"), node.output
-    assert "deploy 2 is done" in node.output
     assert "Traceback" not in node.output
 
 
@@ -188,15 +187,15 @@ async def test_the_health_watcher_prints_failures_even_if_its_agent_dies(
     near, far = two_agents
     watcher = Program("health_watcher.py", agents=[near, far])
     programs.append(watcher)
-    await watcher.wait_for_output(r"n1 \(127.0.0.1\): unknown -> alive")
-    await watcher.wait_for_output(r"n2 \(127.0.0.1\): unknown -> alive")
+    await watcher.wait_for_output(r"'n1' \(127.0.0.1\): unknown -> alive")
+    await watcher.wait_for_output(r"'n2' \(127.0.0.1\): unknown -> alive")
 
     near.kill()
     await watcher.wait_for_output("s without an agent")
-    await watcher.wait_for_output("n1 .*: alive -> failed")
+    await watcher.wait_for_output("'n1' .*: alive -> failed")
 
     near.start(join=[far])
-    await watcher.wait_for_output("n1 .*: failed -> alive")
+    await watcher.wait_for_output("'n1' .*: failed -> alive")
     await watcher.interrupt()
 
 
@@ -251,6 +250,18 @@ async def test_the_config_push_brings_a_file_to_all_nodes(
     assert "the agent says: user event exceeds" in output
     for program in programs:
         await program.interrupt()
+
+
+@in_reactor
+async def test_the_config_push_does_not_follow_with_two_hosts(
+    shared_cluster: list[Agent], programs: list[Program], tmp_path: Path
+) -> None:
+    """After a failover, it would answer as another node."""
+    follower = Program("config_push.py", "follow", str(tmp_path / "copy"), agents=shared_cluster)
+    programs.append(follower)
+    await follower.until(lambda: "following" in follower.output or follower.exit_code is not None)
+    assert follower.exit_code == 1
+    assert "name only the agent of this machine" in follower.output
 
 
 @in_reactor
