@@ -300,6 +300,13 @@ def test_every_block_has_a_run_marker() -> None:
         assert known[block.language].fullmatch(block.marker), block.location
 
 
+def test_a_program_that_answers_queries_has_one_host() -> None:
+    """After a failover, it would answer as another node."""
+    answering = [block for block in blocks() if re.search(r"respond\b|\.handling\(", block.code)]
+    assert answering
+    assert [block.location for block in answering if ":7373," in block.code] == []
+
+
 def test_every_block_has_a_language() -> None:
     # The README is read by tools that do not know Sphinx's directives.
     for page in PAGES[1:]:
@@ -379,7 +386,7 @@ def test_a_documented_protocol_exits_without_the_rpc_key(
 ) -> None:
     programs = [block.code for block in blocks() if block.location.startswith(f"{page}:")]
     (code,) = [program for program in programs if containing in program]
-    code = PRELUDE + code.replace("127.0.0.1:7373,127.0.0.1:7374", auth_agent.rpc)
+    code = PRELUDE + with_addresses([auth_agent, auth_agent], code)
     with run_program(sys.executable, "-c", code, folder=tmp_path, agents=[]) as printer:
         assert printer.process.wait(HANG_TIMEOUT) == 1
         assert "requires an RPC key" in printer.output
@@ -395,7 +402,7 @@ router = txserf.Router()
 def run_build(payload):
     logging.getLogger("library").error("a line with {braces}")
     reactor.callFromThread(router.serf.event, "progress", "50")
-    return payload
+    return payload.decode()
 """
 
 
@@ -498,7 +505,7 @@ def test_the_quickstart_works_from_its_first_block_to_its_last(tmp_path: Path) -
         assert re.search(r"answer +web-01 +0\.00", run(look))
 
         (tmp_path / "first.py").write_text(first)
-        assert re.search(r"web-01 .* alive\n(.*\n)*deploy b'", run("python3 first.py"))
+        assert re.search(r"'web-01' .* alive\n(.*\n)*deploy b'", run("python3 first.py"))
 
         (tmp_path / "ops.py").write_text(ops)
         with start(start_service, "service") as service:

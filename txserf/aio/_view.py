@@ -36,7 +36,7 @@ class ClusterView(Wrapper[view.ClusterView]):
         async with txserf.aio.Serf() as serf, txserf.aio.ClusterView(serf) as view:
             print(view.select(role="web"))
             async for change in view.changes():
-                print(change.name, change.new)
+                print(repr(change.name), change.new)
 
     The ``async with`` statement waits until the members are known. Arguments, methods and errors
     are those of `txserf.ClusterView`. Methods that wait are coroutines.

@@ -45,7 +45,8 @@ class ServiceAgent:
     ::
 
         client = treq.client.HTTPClient(txserf.ServiceAgent(view, port_tag="http"))
-        response = await client.get("http://web/index.html")
+        response = await client.get("http://web/index.html", timeout=15)
+        page = await response.content().addTimeout(15, reactor)
 
     The host of the URL is the value of a tag, so this request goes to a member with ``role=web``.
     treq and the clients of ``twisted.web.client`` accept a `ServiceAgent` wherever they take an

@@ -50,7 +50,7 @@ class ClusterView(Service):
 
         async with txserf.ClusterView(serf) as view:  # waits until the members are known
             for member in view.select(role="web"):
-                print(member.name, member.address)
+                print(repr(member.name), member.address)
 
     In a Twisted application, add the view as a service with ``setServiceParent``. Elsewhere, call
     `when_ready`, `wait_for`, `changes` or `nearest`, which also start it. Starting the view also
