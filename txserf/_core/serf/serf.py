@@ -457,11 +457,11 @@ class Serf(Service):
         second or two, until another program sets it again.
 
         If you advertise a tag twice, the node gets the later value. If you withdraw that value, the
-        earlier one returns.
+        earlier one returns, even if you have not stored its `Advertisement`.
 
         You can call this method for every new value. You need the `Advertisement` only to wait for
-        it or to withdraw it; the tags stay without it. Do not store the old ones, because each of
-        them makes later calls slower.
+        it or to withdraw it; the tags stay without it. Do not store the old ones. While you hold
+        one, txserf has to remember the value before it, so this method gets slower with every call.
 
         :param tags: tags and their values.
         :param any_node: allow several hosts. After a failover, the next node gets the tags, but the
