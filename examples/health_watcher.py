@@ -34,7 +34,7 @@ class StatusPrinter:
 
 async def main(reactor: IReactorCore) -> None:
     printer = StatusPrinter()
-    print("connecting", flush=True)
+    print("waiting for an agent", flush=True)
     async with txserf.Serf(timeout=math.inf) as serf:  # the agent may start later
         # Subscribe before asking for the members, so that no change is missed in between.
         events = serf.stream("member-join,member-leave,member-failed,member-update", gaps=True)

@@ -55,7 +55,7 @@ async def main(reactor: IReactorCore, script: str, state: str | None = None) -> 
             handlers,
             state=state,
             handler_timeout=300,
-            drain_timeout=math.inf,  # so that SIGTERM does not cut a deploy in half
+            drain_timeout=math.inf,  # after SIGTERM, finish all deploys that have arrived
         ) as service,
     ):
         reactor.addSystemEventTrigger("before", "shutdown", finish)

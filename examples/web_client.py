@@ -39,10 +39,10 @@ async def main(
                 body = await response.content().addTimeout(TIMEOUT, reactor)
                 text = body.decode(errors="replace").rstrip()
                 print(response.code, repr(text)[1:-1], flush=True)  # without control characters
-        except txserf.ConnectError as error:  # This includes NoMember.
+        except txserf.SerfError as error:  # no agent, no member, or no connection to a member
             sys.exit(f"{role}: {error}")
         except (ResponseFailed, defer.CancelledError, defer.TimeoutError):
-            sys.exit(f"{role}: the request has timed out or was interrupted")
+            sys.exit(f"{role}: the server has not sent a complete response in time")
         finally:
             await view.stopService()
 

@@ -6,8 +6,10 @@ It needs Scrapy 2.14 or later. Save it beside your ``settings.py``, and add ther
     DOWNLOADER_MIDDLEWARES = {"myproject.serf_middleware.Serf": 740}
 
 ``txserf event crawl-also URL`` adds a page, and ``txserf event crawl-stop`` ends the crawl. Every
-member can send these events, so set ``allowed_domains`` in your spider. If no node has the tag
-``role=proxy``, requests go directly to the website.
+member can send these events, so set ``allowed_domains`` in your spider. Start the agents with
+``-snapshot``, or they can replay an old ``crawl-stop``.
+
+If no node has the tag ``role=proxy``, requests go directly to the website.
 """
 
 import math
@@ -31,7 +33,8 @@ class Serf:
     def from_crawler(cls, crawler):
         return cls(crawler)
 
-    async def opened(self):
+    async def opened(self, spider):
+        spider.logger.info("waiting for a Serf agent")
         self.serf.stream("user:crawl-also,user:crawl-stop").add_callback(self.event_received)
         await self.proxies.when_ready(math.inf)  # the agent may start later
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from buildbot.process.properties import Properties
 from buildbot.schedulers.base import ReconfigurableBaseScheduler
+from buildbot.util.twisted import async_to_deferred
 from twisted.logger import Logger
 
 import txserf
@@ -31,12 +32,15 @@ class EventScheduler(ReconfigurableBaseScheduler):
             await self.handlers.stopService()
             self.subscribe()
 
+    @async_to_deferred
     async def activate(self):
         await super().activate()
-        view.startService()
+        if not view.running:  # all schedulers share it
+            view.startService()
         if self.enabled:
             self.subscribe()
 
+    @async_to_deferred
     async def deactivate(self):
         if self.enabled:
             await self.handlers.stopService()
@@ -49,8 +53,8 @@ class EventScheduler(ReconfigurableBaseScheduler):
         self.handlers.startService()
 
     async def build(self, event):
-        version = event.payload.decode(errors="replace")
-        if not re.fullmatch(r"\w[\w.+/-]*", version):  # it becomes part of a command
+        version = event.payload.decode(errors="replace").strip()
+        if not re.fullmatch(r"\w[\w.:~+/-]*", version):  # it becomes part of a command
             log.warn("{version!r} is not a version", version=version)
             return
 

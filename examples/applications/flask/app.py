@@ -9,7 +9,7 @@ from txserf import blocking
 app = Flask(__name__)
 serf = blocking.Serf()  # starts nothing, so it is safe before a fork
 view = blocking.ClusterView(serf)
-cache = {}  # every worker has its own
+cache = {}  # for your application to fill; every worker has its own
 
 
 @app.get("/members")

@@ -185,7 +185,8 @@ class Serf(Service):
 
         Before the connection is closed:
 
-        - If you have called ``stopService()`` of a router, that router finishes its handlers.
+        - If you have called ``stopService()`` of a router, its handlers get up to
+          ``drain_timeout`` seconds to finish.
         - Advertised tags are deleted. If the agent has not deleted them within a second, txserf
           stops waiting, and the tags may stay on the node.
         - Open streams can delay the closing, because :ref:`their end could crash the agent
@@ -594,7 +595,7 @@ class Serf(Service):
         Run the handlers of a `Router` in the block ``async with serf.handling(router):``.
 
         The block begins once the router has subscribed to its events. At its end, the block waits
-        for the handlers to finish.
+        for the handlers to finish, for up to ``drain_timeout`` seconds (10 by default).
 
         :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
         :returns: the service of the router.

@@ -6,7 +6,7 @@ ALLOWED_HOSTS = ["127.0.0.1"]
 CACHES = {  # all processes of a machine share this cache
     "default": {
         "BACKEND": "django.core.cache.backends.filebased.FileBasedCache",
-        "LOCATION": Path("cache").absolute(),
+        "LOCATION": Path(__file__).with_name("cache"),
     }
 }
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}

@@ -20,7 +20,8 @@ def clear_cache(event):
 @router.user_event("deploy")
 def record(event):
     close_old_connections()  # as Django does before a request
-    Deploy.objects.create(version=event.payload.decode(errors="replace"))
+    version = event.payload.decode(errors="replace")
+    Deploy.objects.get_or_create(version=version)  # an agent may replay the event
 
 
 class Command(BaseCommand):
