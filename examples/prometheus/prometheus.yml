@@ -17,8 +17,9 @@ scrape_configs:
     static_configs:
       - targets: ["localhost:9100"]
 
-  # Every member that has a tag "metrics", which is the port of its exporter. Set it in the
-  # agent's configuration, so that it survives a restart: "tags": {"metrics": "9100"}
+  # Every member that has a tag "metrics", which is the port of its exporter. Add it to the
+  # existing tags in agent.json, so that it survives a restart:
+  #     "tags": {"role": "web", "metrics": "9100"}
   # With ?port=9100 instead, every member has that port.
   # Without "status", a failed member would disappear, and `up == 0` would not fire.
   - job_name: members

@@ -301,6 +301,8 @@ def a_deploy_refuses_to_drain_the_last_server(fleet: list[Machine]) -> None:
     last = fleet[-1]
     last.write("systemctl", "true")
     assert holds_in_time(lambda: last.run("txserf members 'http=.+' -o names") == "n2\nn3\n")
+    fleet[0].run("txserf tags set http=80800")  # the template leaves such a server out
+    assert holds_in_time(lambda: "n1" in last.run("txserf members 'http=.+' -o names"))
     assert holds_in_time(lambda: last.run("txserf members drain=yes -o names") == "n2\n")
 
     output = last.run(documented("txserf query deploy").replace("role=web", "n3"), exit_code=3)

@@ -57,7 +57,7 @@ class DocumentationTests(SynchronousTestCase):
         return context
 
     def test_the_config_file_is_accepted(self) -> None:
-        for name in ("haproxy.cfg.j2", "deploy", "page-someone"):
+        for name in ("haproxy.cfg.j2", "deploy"):
             self.write_file(name, "", 0o755)
 
         folders = "/(etc/txserf|etc/haproxy|usr/local/bin|var/lib/txserf)/"
