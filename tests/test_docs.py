@@ -388,9 +388,7 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
 def test_a_documented_protocol_exits_without_the_rpc_key(
     page: str, containing: str, tmp_path: Path, auth_agent: Agent
 ) -> None:
-    programs = [block.code for block in blocks() if block.location.startswith(f"{page}:")]
-    (code,) = [program for program in programs if containing in program]
-    code = PRELUDE + with_addresses([auth_agent, auth_agent], code)
+    code = PRELUDE + with_addresses([auth_agent, auth_agent], documented_program(page, containing))
     with run_program(sys.executable, "-c", code, folder=tmp_path, agents=[]) as printer:
         assert printer.process.wait(HANG_TIMEOUT) == 1
         assert "requires an RPC key" in printer.output

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.apps.program import EXAMPLES, requires, run_program
-from tests.test_docs import blocks
+from tests.test_docs import documented_program
 
 pytestmark = requires("fastapi", "httpx2", "pytest_asyncio")
 
@@ -18,7 +18,7 @@ pytestmark = requires("fastapi", "httpx2", "pytest_asyncio")
 def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path) -> None:
     for name in ("web.py", "test_web.py", "test_live_view.py"):
         shutil.copy(EXAMPLES / name, tmp_path)
-    (listening,) = [block.code for block in blocks() if "answers_on_its_port" in block.code]
+    listening = documented_program("docs/testing.rst", "answers_on_its_port")
     (tmp_path / "test_port.py").write_text(listening)
     (tmp_path / "conftest.py").write_text("from twisted.internet import reactor  # it never runs")
     with run_program(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:

@@ -18,7 +18,7 @@ from tests.fakes import case
 from tests.in_reactor import in_reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import ResponseRecorder, fails, round_trip
-from tests.test_docs import blocks, with_addresses
+from tests.test_docs import documented_program, with_addresses
 from txserf._core.client.requests import Responses
 from txserf._core.connection.factory import SerfClientFactory
 
@@ -131,9 +131,7 @@ async def test_disconnecting_without_an_agent_leaves_nothing_behind(
 def test_the_documented_subclasses_survive_the_death_of_their_agent(
     two_agents: list[Agent], tmp_path: Path
 ) -> None:
-    page = [block for block in blocks() if block.location.startswith("docs/protocol.rst:")]
-    (block,) = [block for block in page if "class EventPrinter" in block.code]
-    code = with_addresses(two_agents, block.code)
+    code = with_addresses(two_agents, documented_program("docs/protocol.rst", "class EventPrinter"))
     with run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[]) as program:
         for agent in two_agents:
             program.wait_for_output(f"subscribed to {agent.rpc}")

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.agents import HANG_TIMEOUT, PRELUDE, Agent, holds_in_time
-from tests.test_docs import blocks, environment, with_addresses
+from tests.test_docs import blocks, documented_program, environment, with_addresses
 from txserf import blocking
 
 #: Runs a program, and sends this signal to itself as soon as the program has written a line.
@@ -123,7 +123,7 @@ def test_advertised_tags_are_removed_whatever_the_program_awaits(
 def test_the_documented_program_for_a_changing_value_removes_its_tag(
     two_agents: list[Agent],
 ) -> None:
-    (code,) = [block.code for block in blocks() if "def publish_load" in block.code]
+    code = documented_program("docs/discovery.rst", "def publish_load")
     code = with_addresses(two_agents, code).replace("start(5)", "start(0.01)")
     argv = [sys.executable, "-c", PRELUDE + code]
     with subprocess.Popen(argv, env=environment(), stderr=subprocess.PIPE) as program:
