@@ -32,7 +32,7 @@ class EventPrinter(txserf.SerfProtocol):
 
 class EventPrinterFactory(txserf.SerfClientFactory):
     protocol = EventPrinter
-    maxDelay = 2
+    maxDelay = 0.5
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         show(f"cannot connect: {reason.getErrorMessage()}")

@@ -282,13 +282,13 @@ def test_handlers_run_concurrently_and_call_the_client(blocking_cluster: Embedde
         all_running.wait()
         router.serf.set_tags({event.payload.decode(): "done"})
 
-    serf = Serf(blocking_cluster.endpoints())
-    with serf.handling(router, concurrency=2) as service:
-        serf.event("deploy", "a")
-        serf.event("deploy", "b")
-        assert holds_in_time(lambda: service.in_progress == 2)
-        all_running.wait()
-    assert serf.me().tags == {"a": "done", "b": "done"}
+    with Serf(blocking_cluster.endpoints()) as serf:
+        with serf.handling(router, concurrency=2) as service:
+            serf.event("deploy", "a")
+            serf.event("deploy", "b")
+            assert holds_in_time(lambda: service.in_progress == 2)
+            all_running.wait()
+        assert serf.me().tags == {"a": "done", "b": "done"}
     assert all_running.n_waiting == 0
 
 

@@ -80,7 +80,7 @@ class RetryTests(SynchronousTestCase):
                 (outcome,) = outcomes
                 if command is not commands.HANDSHAKE:  # most of these agents accept it
                     self.assertTrue(issubclass(outcome, error_type), outcome)
-                self.assertLessEqual(endpoint.attempts, 14 if reconnect and not is_refused else 2)
+                self.assertLessEqual(endpoint.attempts, 24 if reconnect and not is_refused else 2)
                 self.assertIsNone(result(), "an unhandled failure would not be logged")
 
     def test_every_command_ends_if_the_key_is_missing(self) -> None:

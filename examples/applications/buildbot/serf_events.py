@@ -49,7 +49,8 @@ class EventScheduler(ReconfigurableBaseScheduler):
     def subscribe(self):
         router = txserf.Router()  # unlike a stream, it skips the events that an agent replays
         router.user_event(self.event)(self.build)
-        self.handlers = router.bind(serf, state=Path(self.master.basedir, f"{self.name}.state"))
+        state = Path(self.master.basedir, f"serf-{self.serviceid}.state")
+        self.handlers = router.bind(serf, state=state)
         self.handlers.startService()
 
     async def build(self, event):

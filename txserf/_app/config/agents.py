@@ -30,9 +30,6 @@ _log = Logger(namespace="txserf.service")
 #: The largest size of a key file in bytes.
 MAX_KEY_SIZE = 1 << 16
 
-# The longest backoff in seconds. It is short, so that a restarted agent is found soon.
-_MAX_RECONNECT_DELAY = 2.0
-
 _KEY_ADVICE = "use --auth-key-file, $SERF_RPC_AUTH or serf://HOST:PORT?AuthKey=KEY"
 
 # The endpoints that are part of Twisted. All others are plugins.
@@ -71,7 +68,6 @@ def read_agents(
 
 def configure_connection(serf: Serf) -> None:
     """Give a `Serf` the settings that the command and the service share."""
-    serf.factory.maxDelay = _MAX_RECONNECT_DELAY
     parts_of(serf).session.set_key_advice(_KEY_ADVICE)
 
 

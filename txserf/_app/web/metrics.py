@@ -17,8 +17,8 @@ from prometheus_client.registry import Collector
 
 from txserf._app.web.cluster_monitor import ClusterMonitor
 from txserf._cluster.handlers.observer import Observer, Outcome
-from txserf._cluster.handlers.service import RouterService
-from txserf._core.rpc.model import MemberStatus
+from txserf._cluster.handlers.service import RouterService, handler_labels
+from txserf._core.rpc.model import EVENT_TYPES, MemberStatus
 from txserf._core.serf.serf import Serf
 
 
@@ -152,6 +152,16 @@ class HandlerMetrics(Observer):
             buckets=_DURATION_BUCKETS,
         )
 
+    def initialize(self, handlers: Iterable[str]) -> None:
+        """Create the series that do not exist yet. ``rate()`` misses a series that begins at 1."""
+        for type in EVENT_TYPES:
+            self._events.labels(type)
+            self._duplicates.labels(type)
+        for handler in handlers:
+            self._seconds.labels(handler)
+            for outcome in Outcome:
+                self._results.labels(handler, outcome.value)
+
     def arrived(self, type: str) -> None:
         self._events.labels(type).inc()
 
@@ -192,8 +202,8 @@ class Metrics(Collector):
         self._reload_failed = reload_failed
         self._monitor = monitor
         self._why_unhealthy = why_unhealthy
-        self._registry = handler_metrics.registry
-        self._registry.register(self)
+        self._handler_metrics = handler_metrics
+        handler_metrics.registry.register(self)
 
     def exposition(self, accept: str) -> tuple[bytes, str]:
         """
@@ -205,7 +215,8 @@ class Metrics(Collector):
             encoder, content_type = choose_encoder(accept)
         except (ValueError, TypeError):  # a version such as a.b, or one with 5,000 digits
             encoder, content_type = choose_encoder("")
-        return encoder(self._registry), content_type
+        self._handler_metrics.initialize(handler_labels(self._service))  # a reload may add some
+        return encoder(self._handler_metrics.registry), content_type
 
     def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
         """Return the metrics of the cluster, the connection and the service."""

@@ -356,6 +356,11 @@ def replace_routes(service: RouterService, routes: Routes) -> None:
         service._subscribe()
 
 
+def handler_labels(service: RouterService) -> list[str]:
+    """Return the names by which an `Observer` knows the handlers of *service*."""
+    return [route.handler.label for route in service._dispatcher.routes]
+
+
 def call_on_failure(service: RouterService, function: Callable[[BaseException], object]) -> None:
     """
     Call a function with the reason if all agents refuse the RPC key, or one refuses the stream.

@@ -183,7 +183,7 @@ class FailoverConnector:
 
     @property
     def transport(self) -> Any:
-        """The transport while there is a connection, else None."""
+        """The transport of the connection, also in ``clientConnectionLost``, or None."""
         return getattr(self._protocol, "transport", None)
 
     def getDestination(self) -> IAddress:
@@ -197,6 +197,7 @@ class FailoverConnector:
 
         self.state = "connecting"
         self.target = self._policy.next_host()
+        self._protocol = None
         dial = self._dial = _Dial()
         if not self.factory.numPorts:
             self.factory.doStart()
@@ -242,7 +243,7 @@ class FailoverConnector:
     def disconnect(self) -> None:
         if self.state == "connecting":
             self.stopConnecting()
-        elif self.transport is not None:
+        elif self.state == "connected" and self.transport is not None:
             self.transport.loseConnection()
 
     def _build(self, dial: _Dial, address: IAddress) -> Any:
@@ -281,7 +282,6 @@ class FailoverConnector:
         was_connected = self.state == "connected"
         self.state = "disconnected"
         self._dial.has_ended = True
-        self._protocol = None
         self._timer.cancel()
 
         if was_connected:
@@ -289,6 +289,7 @@ class FailoverConnector:
         else:
             self.factory.clientConnectionFailed(self, reason)
         if self.state == "disconnected":  # the factory has not called `connect`
+            self._protocol = None  # only now, because the hook may read `transport`
             self.factory.doStop()
 
     def _abort_after(self, delay: float, reason: Failure) -> None:

@@ -155,7 +155,8 @@ class SerfClientFactory(ReconnectingClientFactory):
     noisy = False
     initialDelay: float = 0.1
     delay: float = initialDelay
-    maxDelay: float = 5.0  # type: ignore[assignment]  # Twisted declares an int
+    # This is short, because a restarted agent discards events until we have subscribed again.
+    maxDelay: float = 1.0  # type: ignore[assignment]  # Twisted declares an int
     maxRetries: int | None = None  # type: ignore[assignment]  # Twisted declares None
     continueTrying: int  # 0 after `stopTrying`; it stays 1 if all hosts have failed
     clock: Any = None

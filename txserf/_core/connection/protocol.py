@@ -52,6 +52,7 @@ from txserf._support.checks import check_seconds
 from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, time_source
 from txserf._support.reasons import reason_text
+from txserf._support.text import did_you_mean
 from txserf._support.tracebacks import hides_arguments
 from txserf._support.waiters import Waiters
 from txserf.errors import (
@@ -163,6 +164,10 @@ class SerfProtocol(Protocol):
     def makeConnection(self, transport: ITransport) -> None:
         """Take the settings of the factory, call ``connectionMade``, and begin the handshake."""
         require_init(self, "_handshake_result")
+        if self._handshake_result.called:  # after an exception, an endpoint would wait forever
+            _log.error("every connection needs a new {name}", name=type(self).__name__)
+            transport.loseConnection()
+            return
         self.transport = transport
         if self.factory is None:  # ``buildProtocol`` of a subclass may omit the factory
             self.factory = factory_of(transport)
@@ -484,5 +489,6 @@ def factory_of(transport: Any) -> Any:
 
 def _find_command(command: str) -> Command:
     if command not in commands.BY_NAME:
-        raise InvalidRequest(f"unknown command: {command!r}")
+        hint = did_you_mean(str(command), commands.BY_NAME)
+        raise InvalidRequest(f"unknown command: {command!r}{hint}")
     return commands.BY_NAME[command]

@@ -57,7 +57,8 @@ class Call(Exchange):
 
     def expired(self) -> None:
         self._session.abandon(self)
-        message = f"{self.command.name}: no answer within {self._timeout} s"
+        name = "ping" if isinstance(self, Ping) else self.command.name
+        message = f"{name}: no answer within {self._timeout} s"
         self.result.errback(self._session.timeout_error(message))
 
     def _cancel(self, _: Deferred[Any]) -> None:

@@ -21,7 +21,8 @@ def clear_cache(event):
 def record(event):
     close_old_connections()  # as Django does before a request
     version = event.payload.decode(errors="replace")
-    Deploy.objects.get_or_create(version=version)  # an agent may replay the event
+    # Every machine receives the event, and an agent may replay it. A rollback has a new ltime.
+    Deploy.objects.get_or_create(version=version, ltime=event.ltime)
 
 
 class Command(BaseCommand):
