@@ -22,7 +22,7 @@ import txserf
 class EventPrinter(txserf.SerfProtocol):
     def connectionMade(self) -> None:
         # Every connection has a new protocol, so this subscribes again after a failover.
-        subscribed = self.call("stream", {"Type": "user"}, on_record=self.event_received)
+        subscribed = self.stream("user", on_record=self.event_received)
         subscribed.addCallback(lambda reply: show(f"subscribed to {self.host}"))
         subscribed.addErrback(lambda failure: show(failure.getErrorMessage()))
 

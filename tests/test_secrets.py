@@ -170,6 +170,12 @@ class KeyTests(SynchronousTestCase):
             self.assertRaisesWithoutKey(method, KEY, timeout=-1)
             self.assertRaisesWithoutKey(method, KEY, timeout="soon")
 
+    def test_an_invalid_call_of_a_protocol_hides_the_key(self) -> None:
+        protocol = txserf.SerfProtocol()
+        for method in (protocol.install_key, protocol.use_key, protocol.remove_key):
+            self.assertRaisesWithoutKey(method, Key=KEY.encode())
+            self.assertRaisesWithoutKey(method, Key=f"{KEY}\ud800")
+
     def test_a_factory_rejects_an_invalid_key_without_showing_it(self) -> None:
         factory = SerfClientFactory("h")
         for key in ([KEY], KEY.encode(), f"{KEY}\ud800"):

@@ -235,6 +235,7 @@ class AttributeTests(SynchronousTestCase):
 
     def test_subclasses_may_use_common_names_for_their_own_purposes(self) -> None:
         names = "send stop check calls time abort opened connection summary probe".split()
+        names += ["members", "tags", "stats", "stream"]
         names += ["_heartbeat", "_timer", "_clock", "_abort", "_state"]
         own = dict.fromkeys(names, "mine")
         protocol_class = type("OwnProtocol", (SerfProtocol,), own)

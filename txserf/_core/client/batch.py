@@ -22,6 +22,7 @@ from txserf._core.client.requests import (
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import check_query_filters
 from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
@@ -369,7 +370,8 @@ def send_batch(
     try:
         for each in queued:
             if each.command is commands.QUERY:
-                _check_query_filters(each.values)
+                # If ``query()`` raised this error, the first half of its chain would stay queued.
+                check_query_filters(each.values["FilterNodes"], each.values["FilterTags"])
         session.check_capacity(len(queued))
     except (InvalidRequest, Overloaded) as error:
         batch = Batch(session, [], timeout, watch, pending_batches)
@@ -384,21 +386,6 @@ def send_batch(
     else:
         batch.finish()
     return batch
-
-
-def _check_query_filters(values: Mapping[str, Any]) -> None:
-    """
-    Refuse an empty filter, with which an agent would ask all nodes.
-
-    If ``query()`` itself raised this error, the first half of its chain would stay in the queue.
-    """
-    if values["FilterNodes"] == ():
-        raise InvalidRequest("query: FilterNodes is empty; leave it out to ask all nodes")
-    for tag, pattern in values["FilterTags"].items():
-        if not pattern:
-            raise InvalidRequest(
-                f"query: FilterTags has an empty pattern for {tag!r}; leave it out to ask all nodes"
-            )
 
 
 def command_names(queue: list[QueuedCommand]) -> str:

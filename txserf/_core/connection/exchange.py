@@ -114,14 +114,14 @@ class Exchange:
 
 class Reply(NamedTuple):
     """
-    The result of `SerfProtocol.call`, a named tuple.
+    The result of a command of `SerfProtocol`, a named tuple.
 
     :ivar seq: the :term:`Seq` of the request. ``stop`` takes it to end a stream.
     :ivar body: a dict with Serf's own names, or None if the reply has no body.
     """
 
     seq: int
-    body: Mapping[str, Any] | None
+    body: Any  # with ``| None``, type checkers would refuse ``reply.body["Members"]``
 
     def __repr__(self) -> str:
         body = self.body

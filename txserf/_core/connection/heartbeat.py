@@ -15,7 +15,7 @@ from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import connect_timeout_or_default, wait_for_host
 from txserf.errors import ConnectionLost, SerfError
 
-# Seconds that an agent may take for a slow command of `SerfProtocol.call`. It answers nothing else
+# Seconds that an agent may take for a slow command of a `SerfProtocol`. It answers nothing else
 # until then.
 _SLOW_COMMAND_TIMEOUT = 120.0
 

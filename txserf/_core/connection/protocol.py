@@ -4,6 +4,7 @@ A connection to an agent. Its methods are in the order in which they are called.
 `makeConnection` starts `_serve`, which shakes hands and then lets the `Heartbeat` check the agent.
 `call` and `dataReceived` leave the requests and their answers to the `Multiplexer`. However the
 connection ends, `connectionLost` fails the pending calls, or returns them to their session.
+Methods such as ``members`` and ``stream`` only wrap `call`, and txserf itself never uses them.
 
 Private names avoid those that subclasses often use, such as ``_heartbeat`` and ``_clock``.
 """
@@ -14,7 +15,8 @@ import copy
 import itertools
 import math
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -46,6 +48,7 @@ from txserf._core.connection.timeouts import (
     mark_as_timeout,
 )
 from txserf._core.rpc import commands
+from txserf._core.rpc.arguments import check_query_filters
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, check_callables
 from txserf._support.checks import check_seconds
@@ -69,6 +72,8 @@ from txserf.errors import (
 )
 
 _log = Logger(namespace="txserf.connection")
+
+OnRecord = Callback[dict[str, Any]]
 
 #: Seconds that closing a connection or stopping a stream waits for the agent, which may be
 #: unreachable.
@@ -98,8 +103,11 @@ class SerfProtocol(Protocol):
     """
     A connection to an agent, as returned by ``SerfClientFactory.when_connected()``.
 
-    You can `call` it as soon as it is connected, also in ``connectionMade``. The factory supplies
-    the settings that you do not pass. See :doc:`/protocol` for how to subclass it.
+    You can send commands as soon as it is connected, also in ``connectionMade``. Methods such as
+    `members` and `stream` have the arguments of `Client`, and the *timeout*, result and errors of
+    `call`.
+
+    The factory supplies the settings that you do not pass. See :doc:`/protocol` for subclasses.
 
     :param host: the agent's host, for errors and log lines.
     :param auth_key: the RPC key; None if the agent requires none.
@@ -284,15 +292,156 @@ class SerfProtocol(Protocol):
             return ProtocolError(f"{self.host} refused the handshake: {message}")
         return AuthenticationError(f"{self.host} refused the RPC key: {message}", host=self.host)
 
+    # Commands
+
+    def event(
+        self,
+        Name: str,
+        Payload: bytes | str = b"",
+        *,
+        Coalesce: bool = False,
+        timeout: float | None = None,
+    ) -> Deferred[Reply]:
+        """Send a user event to all nodes."""
+        arguments = {"Name": Name, "Payload": Payload, "Coalesce": Coalesce}
+        return self.call("event", arguments, timeout=timeout)
+
+    def force_leave(
+        self, Node: str, *, Prune: bool = False, timeout: float | None = None
+    ) -> Deferred[Reply]:
+        """Mark a failed member as left, or remove it with *Prune*."""
+        return self.call("force-leave", {"Node": Node, "Prune": Prune}, timeout=timeout)
+
+    def join(
+        self, Existing: Iterable[str], *, Replay: bool = False, timeout: float | None = None
+    ) -> Deferred[Reply]:
+        """Make the agent join a cluster, given the gossip addresses of some members."""
+        return self.call("join", {"Existing": Existing, "Replay": Replay}, timeout=timeout)
+
+    def members(
+        self,
+        *,
+        Name: str = "",
+        Status: str = "",
+        Tags: Mapping[str, str] = {},
+        timeout: float | None = None,
+    ) -> Deferred[Reply]:
+        """
+        List the members that match all filters, in ``reply.body["Members"]``.
+
+        The filters are regular expressions, as in `Client.members`. If a filter does not compile,
+        the agent closes the connection.
+        """
+        if Name == "" and Status == "" and Tags == {}:
+            return self.call("members", timeout=timeout)
+        arguments = {"Name": Name, "Status": Status, "Tags": Tags}
+        return self.call("members-filtered", arguments, timeout=timeout)
+
+    def tags(
+        self,
+        Tags: Mapping[str, str] = {},
+        *,
+        DeleteTags: Iterable[str] = (),
+        timeout: float | None = None,
+    ) -> Deferred[Reply]:
+        """Delete, then set tags of the agent's node."""
+        return self.call("tags", {"Tags": Tags, "DeleteTags": DeleteTags}, timeout=timeout)
+
+    def stream(
+        self, Type: str = "*", *, on_record: OnRecord, timeout: float | None = None
+    ) -> Deferred[Reply]:
+        """Pass the events that match *Type*, such as ``user:deploy,query``, to *on_record*."""
+        return self.call("stream", {"Type": Type}, on_record=on_record, timeout=timeout)
+
+    def monitor(
+        self, LogLevel: str, *, on_record: OnRecord, timeout: float | None = None
+    ) -> Deferred[Reply]:
+        """Pass the agent's log records at or above this level to *on_record*."""
+        return self.call("monitor", {"LogLevel": LogLevel}, on_record=on_record, timeout=timeout)
+
+    def stop(self, Stop: int, *, timeout: float | None = None) -> Deferred[Reply]:
+        """End a stream or monitor. *Stop* is the ``seq`` of its `Reply`."""
+        return self.call("stop", {"Stop": Stop}, timeout=timeout)
+
+    def leave(self, *, timeout: float | None = None) -> Deferred[Reply]:
+        """Make the agent leave its cluster and exit."""
+        return self.call("leave", timeout=timeout)
+
+    def query(
+        self,
+        Name: str,
+        Payload: bytes | str = b"",
+        *,
+        FilterNodes: Iterable[str] | None = None,
+        FilterTags: Mapping[str, str] = {},
+        RequestAck: bool = True,
+        Timeout: int | timedelta = 0,
+        RelayFactor: int = 0,
+        on_record: OnRecord,
+    ) -> Deferred[Reply]:
+        """
+        Send a query, and pass its records (``ack``, ``response`` and ``done``) to *on_record*.
+
+        Without filters, it asks all nodes. *Timeout* is a ``timedelta``, or an int of nanoseconds.
+        A pattern in *FilterTags* matches any part of a value: write ``^web$`` for the whole value.
+
+        :raises InvalidRequest: immediately, if *FilterNodes* or a pattern in *FilterTags* is empty.
+        """
+        arguments: dict[str, Any] = {
+            "Name": Name,
+            "Payload": Payload,
+            "FilterTags": FilterTags,
+            "RequestAck": RequestAck,
+            "Timeout": Timeout,
+            "RelayFactor": RelayFactor,
+        }
+        if FilterNodes is not None:
+            arguments["FilterNodes"] = FilterNodes
+        return self.call("query", arguments, on_record=on_record)
+
+    def respond(
+        self, ID: int, Payload: bytes | str = b"", *, timeout: float | None = None
+    ) -> Deferred[Reply]:
+        """Answer a query. Take the *ID* from a stream of this connection."""
+        return self.call("respond", {"ID": ID, "Payload": Payload}, timeout=timeout)
+
+    @hides_arguments
+    def install_key(self, Key: str, *, timeout: float | None = None) -> Deferred[Reply]:
+        """Add a gossip key (base64) to the keyring of every node."""
+        return self.call("install-key", {"Key": Key}, timeout=timeout)
+
+    @hides_arguments
+    def use_key(self, Key: str, *, timeout: float | None = None) -> Deferred[Reply]:
+        """Encrypt with this gossip key from now on."""
+        return self.call("use-key", {"Key": Key}, timeout=timeout)
+
+    @hides_arguments
+    def remove_key(self, Key: str, *, timeout: float | None = None) -> Deferred[Reply]:
+        """Remove a gossip key from the keyring of every node."""
+        return self.call("remove-key", {"Key": Key}, timeout=timeout)
+
+    def list_keys(self, *, timeout: float | None = None) -> Deferred[Reply]:
+        """List the gossip keys of all nodes."""
+        return self.call("list-keys", timeout=timeout)
+
+    def stats(self, *, timeout: float | None = None) -> Deferred[Reply]:
+        """Get information about the agent."""
+        return self.call("stats", timeout=timeout)
+
+    def get_coordinate(self, Node: str, *, timeout: float | None = None) -> Deferred[Reply]:
+        """Get the coordinate of a node."""
+        return self.call("get-coordinate", {"Node": Node}, timeout=timeout)
+
     # Requests and answers
 
+    @hides_arguments
     def call(
         self,
         command: str,
         arguments: Mapping[str, Any] | None = None,
         *,
         timeout: float | None = None,
-        on_record: Callback[Mapping[str, Any]] | None = None,
+        on_record: OnRecord | None = None,
     ) -> Deferred[Reply]:
         """
         Send a request. During the handshake, it waits until the agent has accepted the RPC key.
@@ -315,12 +464,14 @@ class SerfProtocol(Protocol):
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
         known = _find_command(command)
+        values = _convert_arguments(known, arguments or {})
         if timeout is not None:
             check_seconds(timeout, "timeout")
+        deliver = None
         if on_record is not None:
             check_callables((on_record,))
-            on_record = partial(self._deliver, on_record)
-        call = RawCall(known, known.arguments(arguments or {}), on_record, self._cancel_call)
+            deliver = partial(self._deliver, on_record)
+        call = RawCall(known, values, deliver, self._cancel_call)
 
         if self.close_reason is not None:
             return fail(Disconnected(f"not connected: {self.close_reason}"))
@@ -343,7 +494,7 @@ class SerfProtocol(Protocol):
             call.result.addTimeout(timeout, self._time_source, on_timeout)
         return call.result
 
-    def _deliver(self, on_record: Callback[Mapping[str, Any]], record: Mapping[str, Any]) -> object:
+    def _deliver(self, on_record: OnRecord, record: Any) -> object:
         """Records that have arrived are still delivered after a loss, but not after `close`."""
         if isinstance(self.close_reason, Closed):
             return None
@@ -492,3 +643,11 @@ def _find_command(command: str) -> Command:
         hint = did_you_mean(str(command), commands.BY_NAME)
         raise InvalidRequest(f"unknown command: {command!r}{hint}")
     return commands.BY_NAME[command]
+
+
+def _convert_arguments(command: Command, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    values = command.arguments(arguments)
+    if command is commands.QUERY:
+        nodes = values["FilterNodes"] if "FilterNodes" in arguments else None
+        check_query_filters(nodes, values["FilterTags"])
+    return values

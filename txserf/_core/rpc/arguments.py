@@ -241,6 +241,17 @@ class Arg:
         return self.default is REQUIRED
 
 
+def check_query_filters(nodes: tuple[str, ...] | None, tags: Mapping[str, str]) -> None:
+    """Raise `InvalidRequest` for an empty filter, with which an agent would ask all nodes."""
+    if nodes == ():
+        raise InvalidRequest("query: FilterNodes is empty; leave it out to ask all nodes")
+    for tag, pattern in tags.items():
+        if not pattern:
+            raise InvalidRequest(
+                f"query: FilterTags has an empty pattern for {tag!r}; leave it out to ask all nodes"
+            )
+
+
 def timeout_to_nanoseconds(timeout: float | None) -> int:
     """
     Convert the timeout of a query from seconds to nanoseconds.

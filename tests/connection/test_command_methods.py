@@ -1,0 +1,80 @@
+"""The methods of `SerfProtocol` that send a command."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+
+from tests.connection.test_protocol import ProtocolCase
+from tests.fakes import case
+from txserf import Client, InvalidRequest, SerfProtocol
+from txserf._core.rpc import commands
+
+COMMANDS_BY_METHOD = {
+    command.name.replace("-", "_"): command
+    for command in commands.TABLE
+    if not command.is_handshake and command is not commands.MEMBERS_FILTERED
+}
+
+
+def parameters(owner: type, method: str) -> dict[str, inspect.Parameter]:
+    """Return the parameters of a method, regardless of whether they can be positional."""
+    found = inspect.signature(getattr(owner, method)).parameters
+    return {name: each.replace(kind=each.KEYWORD_ONLY) for name, each in found.items()}
+
+
+class CommandMethodTests(ProtocolCase):
+    def test_every_command_has_a_method_with_the_arguments_of_client(self) -> None:
+        for name, command in COMMANDS_BY_METHOD.items():
+            with case(name):
+                actual, expected = parameters(SerfProtocol, name), parameters(Client, name)
+                if command.streams:
+                    self.assertIs(actual.pop("on_record").default, inspect.Parameter.empty)
+                if command is not commands.QUERY:
+                    self.assertIsNone(actual.pop("timeout").default)
+                if command is commands.RESPOND:
+                    del expected["Timeout"]  # it has no effect
+                self.assertEqual(actual, expected)
+
+    def test_optional_arguments_reach_the_agent(self) -> None:
+        protocol, agent = self.connect()
+        arguments: dict[str, dict[str, Any]] = {
+            "event": {"Name": "deploy", "Payload": b"v2", "Coalesce": True},
+            "force_leave": {"Node": "n2", "Prune": True},
+            "join": {"Existing": ["10.0.0.2"], "Replay": True},
+            "members": {"Name": "n2", "Status": "alive", "Tags": {"role": "db"}},
+            "tags": {"Tags": {"role": "db"}, "DeleteTags": ["zone"]},
+            "stream": {"Type": "user"},
+            "query": {
+                "Name": "load",
+                "Payload": b"5m",
+                "FilterNodes": ["n2"],
+                "FilterTags": {"role": "db"},
+                "RequestAck": False,
+                "Timeout": 10**9,
+                "RelayFactor": 2,
+            },
+        }
+        for name, given in arguments.items():
+            with case(name):
+                callback = {"on_record": print} if COMMANDS_BY_METHOD[name].streams else {}
+                getattr(protocol, name)(**given, **callback)
+                (request,) = agent.read_requests()
+                self.assertEqual(request.body, given)
+
+    def test_members_sends_members_filtered_for_any_filter(self) -> None:
+        protocol, agent = self.connect()
+        protocol.members()
+        protocol.members(Name="n1")
+        protocol.members(Status="alive")
+        protocol.members(Tags={"role": "db"})
+        sent = [request.command for request in agent.read_requests()]
+        self.assertEqual(sent, ["members"] + 3 * ["members-filtered"])
+
+    def test_query_refuses_an_empty_filter(self) -> None:
+        protocol, agent = self.connect()
+        empty: Any
+        for empty in ({"FilterNodes": []}, {"FilterNodes": iter([])}, {"FilterTags": {"role": ""}}):
+            with case(empty), self.assertRaisesRegex(InvalidRequest, "empty"):
+                protocol.query(Name="restart", on_record=print, **empty)
+        self.assertEqual(agent.read_requests(), [])
