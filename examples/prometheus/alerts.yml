@@ -9,6 +9,14 @@ groups:
           summary: "{{ $labels.instance }} has failed"
           description: Start its agent. If it is gone for good, use txserf force-leave.
 
+      # Replace 3 by the number of your machines.
+      - alert: SerfMembersMissing
+        expr: sum by (instance) (serf_members{job="txserf", status=~"alive|failed"}) < 3
+        for: 2m
+        annotations:
+          summary: "the agent of {{ $labels.instance }} knows only {{ $value }} members"
+          description: A machine has not come back after a restart, or this agent has not joined.
+
       - alert: ExporterDown
         expr: up{job="members"} == 0 unless on (instance) up{job="failed-members"}
         for: 2m

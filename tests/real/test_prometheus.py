@@ -71,6 +71,7 @@ class Prometheus:
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text(text)
         alerts = (EXAMPLE / "alerts.yml").read_text()
+        alerts = alerts.replace("< 3", "< 1")  # the number of machines; some tests have only one
         (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
 
         self._url = f"http://127.0.0.1:{port}/api/v1"
