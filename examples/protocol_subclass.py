@@ -9,7 +9,6 @@ Send an event with ``serf event deploy v2``. If your agents run ``-event-handler
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 from twisted.internet.interfaces import IConnector, IReactorTime
@@ -26,13 +25,12 @@ class EventPrinter(txserf.SerfProtocol):
         subscribed.addCallback(lambda reply: show(f"subscribed to {self.host}"))
         subscribed.addErrback(lambda failure: show(failure.getErrorMessage()))
 
-    def event_received(self, record: Mapping[str, Any]) -> None:
+    def event_received(self, record: dict[str, Any]) -> None:
         show(f"event {record['Name']!r}: {record['Payload']!r}")
 
 
 class EventPrinterFactory(txserf.SerfClientFactory):
     protocol = EventPrinter
-    maxDelay = 0.5
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         show(f"cannot connect: {reason.getErrorMessage()}")

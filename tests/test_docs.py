@@ -382,6 +382,7 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
     [
         ("README.rst", "SerfProtocol"),
         ("docs/protocol.rst", "class EventPrinter"),
+        ("docs/protocol.rst", "MemberPrinter"),
         ("docs/protocol.rst", "LoadReporter"),
     ],
 )

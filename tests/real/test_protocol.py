@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterator, Mapping
+import sys
+from collections.abc import Iterator
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
 from twisted.internet.defer import DeferredQueue
 
-from tests.agents import HANG_TIMEOUT, Agent, cluster, new_encrypt_key
+from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time, new_encrypt_key
+from tests.apps.program import run_program
 from tests.in_reactor import in_reactor, wait_for
-from txserf import Reply, SerfClientFactory, SerfProtocol
+from tests.test_docs import documented_program, with_addresses
+from txserf import SerfClientFactory, SerfProtocol
 
 GOSSIP_KEY = new_encrypt_key()
 
@@ -30,57 +34,67 @@ def protocol(agent: Agent) -> Iterator[SerfProtocol]:
     wait_for(factory.disconnect())
 
 
-async def body_of(call: Awaitable[Reply]) -> Any:
-    return (await call).body
-
-
 @in_reactor
 async def test_a_protocol_reads_and_changes_its_node(protocol: SerfProtocol) -> None:
-    await protocol.tags(Tags={"role": "db"})
-    (member,) = (await body_of(protocol.members(Tags={"role": "db"})))["Members"]
+    await protocol.tags({"role": "db"})
+    (member,) = (await protocol.members(Tags={"role": "db"})).body["Members"]
     assert member["Name"] == "n1"
-    assert (await body_of(protocol.stats()))["tags"] == {"role": "db"}
-    assert (await body_of(protocol.get_coordinate(Node="n1")))["Ok"]
+    assert (await protocol.stats()).body["tags"] == {"role": "db"}
+    assert (await protocol.get_coordinate("n1")).body["Ok"]
 
 
 @in_reactor
 async def test_a_protocol_makes_nodes_join_and_leave(protocol: SerfProtocol, agent: Agent) -> None:
-    assert await body_of(protocol.join(Existing=[agent.bind])) == {"Num": 1}
-    await protocol.force_leave(Node="n2")
+    assert (await protocol.join([agent.bind])).body == {"Num": 1}
+    await protocol.force_leave("n2")
     await protocol.leave()
     await protocol.when_closed()
 
 
 @in_reactor
 async def test_a_protocol_receives_its_own_event(protocol: SerfProtocol) -> None:
-    events: DeferredQueue[Mapping[str, Any]] = DeferredQueue()
-    reply = await protocol.stream(Type="user", on_record=events.put)
-    await protocol.event(Name="deploy", Payload="v2")
+    events: DeferredQueue[dict[str, Any]] = DeferredQueue()
+    reply = await protocol.stream("user", on_record=events.put)
+    await protocol.event("deploy", "v2")
     assert (await events.get())["Payload"] == b"v2"
-    await protocol.stop(Stop=reply.seq)
+    await protocol.stop(reply.seq)
 
 
 @in_reactor
 async def test_a_protocol_follows_the_log(protocol: SerfProtocol) -> None:
-    lines: DeferredQueue[Mapping[str, Any]] = DeferredQueue()
-    await protocol.monitor(LogLevel="INFO", on_record=lines.put)
+    lines: DeferredQueue[dict[str, Any]] = DeferredQueue()
+    await protocol.monitor("INFO", on_record=lines.put)
     assert (await lines.get())["Log"]
 
 
 @in_reactor
 async def test_a_protocol_answers_its_own_query(protocol: SerfProtocol) -> None:
-    records: DeferredQueue[Mapping[str, Any]] = DeferredQueue()
+    records: DeferredQueue[dict[str, Any]] = DeferredQueue()
     timeout = timedelta(seconds=HANG_TIMEOUT)
-    await protocol.stream(Type="query", on_record=records.put)
-    await protocol.query(Name="load", RequestAck=False, Timeout=timeout, on_record=records.put)
-    await protocol.respond(ID=(await records.get())["ID"], Payload="0.31")
+    await protocol.stream("query", on_record=records.put)
+    await protocol.query("load", RequestAck=False, Timeout=timeout, on_record=records.put)
+    await protocol.respond((await records.get())["ID"], "0.31")
     assert (await records.get())["Payload"] == b"0.31"
 
 
 @in_reactor
 async def test_a_protocol_replaces_the_gossip_key(protocol: SerfProtocol) -> None:
     new_key = new_encrypt_key()
-    await protocol.install_key(Key=new_key)
-    await protocol.use_key(Key=new_key)
-    await protocol.remove_key(Key=GOSSIP_KEY)
-    assert (await body_of(protocol.list_keys()))["Keys"] == {new_key: 1}
+    await protocol.install_key(new_key)
+    await protocol.use_key(new_key)
+    await protocol.remove_key(GOSSIP_KEY)
+    assert (await protocol.list_keys()).body["Keys"] == {new_key: 1}
+
+
+def test_the_documented_protocol_follows_members_and_keeps_its_tag(
+    two_agents: list[Agent], tmp_path: Path
+) -> None:
+    own, other = two_agents
+    code = with_addresses(two_agents, documented_program("docs/protocol.rst", "MemberPrinter"))
+    with run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[]) as program:
+        program.wait_for_output("'n1': {'watched': 'yes'}", "'n2': {}")
+        other.serf("tags", "-set", "role=db")
+        program.wait_for_output("'n2': {'role': 'db'}")
+        own.restart()
+        assert holds_in_time(lambda: "watched=yes" in own.serf("members", "-name=n1"))
+        assert program.terminate() == 0
