@@ -58,6 +58,10 @@ class MakeServiceTests(OptionsCase):
         error = self.assertRaises(InvalidRequest, tap.makeService, options)
         self.assertIn("super().postOptions()", str(error))
 
+    def test_the_backoff_is_at_most_a_second(self) -> None:
+        serf, *_ = self.make_service()
+        self.assertEqual(serf.factory.maxDelay, 1)
+
     def test_reloading_is_available_without_handlers(self) -> None:
         self.assertIn("Reloader", self.child_names())
 

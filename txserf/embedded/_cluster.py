@@ -288,9 +288,8 @@ class EmbeddedCluster:
         streams and views know who has joined, left or failed. In a partition, it continues until
         the small side has failed its last peer.
 
-        A failover after `EmbeddedAgent.pause` needs two calls. So does `recover`, because a client
-        waits for a random backoff before it reconnects. A view or router with a longer *resync*
-        notices a change only at its next poll.
+        A failover after `EmbeddedAgent.pause` needs two calls. A view or router with a longer
+        *resync* notices a change only at its next poll.
 
         :param clock: the reactor of the cluster and of the program that you test.
         :raises ValueError: if the cluster does not use this clock.

@@ -12,10 +12,10 @@ from twisted.logger import LogLevel
 
 from txserf import constant
 from txserf._app.cli.output import CommandOutput, StderrLog
-from txserf._app.config.agents import configure_connection
+from txserf._app.config.agents import KEY_ADVICE
 from txserf._core.connection.hosts import HostItem
 from txserf._core.rpc.model import Member
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._support.reasons import reason_text
 from txserf._support.text import did_you_mean
 from txserf.errors import ConnectError, InvalidRequest, SerfError
@@ -49,7 +49,7 @@ class CommandContext:
 
         connect_timeout = None if timeout is None else min(timeout, constant.CONNECT_TIMEOUT)
         self.serf = Serf(hosts, reactor=reactor, timeout=timeout, connect_timeout=connect_timeout)
-        configure_connection(self.serf)
+        parts_of(self.serf).session.set_key_advice(KEY_ADVICE)
 
     async def execute(self, command: Command) -> int:
         """Connect, run the command, and return its exit code."""

@@ -19,7 +19,6 @@ from twisted.plugin import getPlugins
 from txserf._app.config.settings import AccessDenied, ConfigError
 from txserf._core.connection.hosts import Host, HostItem, parse_hosts
 from txserf._core.rpc.codec import as_text
-from txserf._core.serf.serf import Serf, parts_of
 from txserf._support.log import Logger
 from txserf._support.reactors import reactor_or_global
 from txserf._support.tracebacks import hides_arguments
@@ -30,7 +29,8 @@ _log = Logger(namespace="txserf.service")
 #: The largest size of a key file in bytes.
 MAX_KEY_SIZE = 1 << 16
 
-_KEY_ADVICE = "use --auth-key-file, $SERF_RPC_AUTH or serf://HOST:PORT?AuthKey=KEY"
+#: What the command and the service advise if an agent requires an RPC key, and there is none.
+KEY_ADVICE = "use --auth-key-file, $SERF_RPC_AUTH or serf://HOST:PORT?AuthKey=KEY"
 
 # The endpoints that are part of Twisted. All others are plugins.
 _BUILT_IN_ENDPOINTS = ("tcp", "ssl", "unix")
@@ -64,11 +64,6 @@ def read_agents(
         if agent is None:  # the message already names the environment variable
             raise ConfigError(str(error)) from None
         raise ConfigError(f"--agent: {error}") from None
-
-
-def configure_connection(serf: Serf) -> None:
-    """Give a `Serf` the settings that the command and the service share."""
-    parts_of(serf).session.set_key_advice(_KEY_ADVICE)
 
 
 def _parse_endpoints(text: str) -> list[HostItem]:

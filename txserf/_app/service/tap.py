@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from twisted.application.service import IService, Service
 from twisted.internet.defer import Deferred
 
-from txserf._app.config.agents import configure_connection
+from txserf._app.config.agents import KEY_ADVICE
 from txserf._app.config.loader import Config
 from txserf._app.formatting.console import Console
 from txserf._app.formatting.records import line_format
@@ -26,7 +26,7 @@ from txserf._app.service.systemd import SystemdNotifier
 from txserf._app.service.templates import TemplateService
 from txserf._cluster.handlers.service import RouterService, call_on_failure
 from txserf._core.connection.hosts import Host
-from txserf._core.serf.serf import Serf
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._support.log import Logger
 from txserf._support.output import BackgroundWriter
 from txserf._support.reactors import time_of_day
@@ -162,7 +162,7 @@ def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
     else:  # scripts then receive an address that they can use
         ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
         serf = Serf([Host("127.0.0.1", port, "") for port in ports])
-    configure_connection(serf)
+    parts_of(serf).session.set_key_advice(KEY_ADVICE)
     return serf
 
 

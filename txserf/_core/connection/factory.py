@@ -125,9 +125,10 @@ class SerfClientFactory(ReconnectingClientFactory):
     ``reactor.connectTCP()``: it then reconnects to that address, with the RPC key of its first
     host. With ``endpoint.connect()`` it does not reconnect, so a ``ClientService`` has to.
 
-    When all hosts have failed, the factory waits before the next round. ``initialDelay``,
-    ``maxDelay``, ``factor`` and ``jitter`` control the delay. ``maxRetries`` is the number of
-    rounds after a failed first round or a loss; None means no limit.
+    When all hosts have failed, the factory waits before the next round. The delay grows from
+    ``initialDelay`` (0.1 seconds) to ``maxDelay`` (1 second), with Twisted's ``factor`` and
+    ``jitter``. ``maxDelay`` also limits ``initialDelay``. ``maxRetries`` is the number of rounds
+    after a failed first round or a loss; None means no limit.
 
     The :ref:`first round <silent-hosts>` gives each host except the last a quarter of
     `connect_timeout`. If one of these times out and no host answers, the round is repeated with the
@@ -423,7 +424,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             self._retry_timer = None
 
     def resetDelay(self) -> None:
-        """Reset the backoff. Unlike in Twisted, `stopTrying` still cancels a pending retry."""
+        """Reset the backoff."""
         self.delay = self.initialDelay
         self.retries = 0
         self.continueTrying = 1
