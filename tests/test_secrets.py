@@ -175,6 +175,8 @@ class KeyTests(SynchronousTestCase):
         for method in (protocol.install_key, protocol.use_key, protocol.remove_key):
             self.assertRaisesWithoutKey(method, Key=KEY.encode())
             self.assertRaisesWithoutKey(method, Key=f"{KEY}\ud800")
+        for arguments in ({"Key": KEY.encode()}, {"key": KEY}, [KEY], KEY.encode()):
+            self.assertRaisesWithoutKey(protocol.call, "install-key", arguments)
 
     def test_a_factory_rejects_an_invalid_key_without_showing_it(self) -> None:
         factory = SerfClientFactory("h")

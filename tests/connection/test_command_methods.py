@@ -7,7 +7,8 @@ from typing import Any
 
 from tests.connection.test_protocol import ProtocolCase
 from tests.fakes import case
-from txserf import Client, InvalidRequest, SerfProtocol
+from tests.rpc.test_commands import REQUIRED
+from txserf import Client, InvalidRequest, RequestTimeout, SerfProtocol
 from txserf._core.rpc import commands
 
 COMMANDS_BY_METHOD = {
@@ -21,6 +22,12 @@ def parameters(owner: type, method: str) -> dict[str, inspect.Parameter]:
     """Return the parameters of a method, regardless of whether they can be positional."""
     found = inspect.signature(getattr(owner, method)).parameters
     return {name: each.replace(kind=each.KEYWORD_ONLY) for name, each in found.items()}
+
+
+def call_method(protocol: SerfProtocol, name: str, **arguments: Any) -> Any:
+    if COMMANDS_BY_METHOD[name].streams:
+        arguments["on_record"] = print
+    return getattr(protocol, name)(**arguments)
 
 
 class CommandMethodTests(ProtocolCase):
@@ -57,10 +64,22 @@ class CommandMethodTests(ProtocolCase):
         }
         for name, given in arguments.items():
             with case(name):
-                callback = {"on_record": print} if COMMANDS_BY_METHOD[name].streams else {}
-                getattr(protocol, name)(**given, **callback)
+                call_method(protocol, name, **given)
                 (request,) = agent.read_requests()
                 self.assertEqual(request.body, given)
+
+    def test_every_timeout_takes_effect(self) -> None:
+        calls = [(name, REQUIRED.get(each.name, {})) for name, each in COMMANDS_BY_METHOD.items()]
+        for name, given in [*calls, ("members", {"Status": "alive"})]:
+            if name == "query":
+                continue
+            with case(name, given):
+                protocol, _ = self.connect()
+                pending = call_method(protocol, name, **given, timeout=2)
+                self.clock.advance(1.5)
+                self.assertNoResult(pending)
+                self.clock.advance(0.5)
+                self.failureResultOf(pending, RequestTimeout)
 
     def test_members_sends_members_filtered_for_any_filter(self) -> None:
         protocol, agent = self.connect()
@@ -77,4 +96,6 @@ class CommandMethodTests(ProtocolCase):
         for empty in ({"FilterNodes": []}, {"FilterNodes": iter([])}, {"FilterTags": {"role": ""}}):
             with case(empty), self.assertRaisesRegex(InvalidRequest, "empty"):
                 protocol.query(Name="restart", on_record=print, **empty)
+            with case("call", empty), self.assertRaisesRegex(InvalidRequest, "empty"):
+                protocol.call("query", {"Name": "restart", **empty})
         self.assertEqual(agent.read_requests(), [])

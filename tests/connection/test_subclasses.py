@@ -85,6 +85,7 @@ def make_factory(bases: tuple[Any, Any], react: Reaction, calls_super: bool) -> 
             return RecordingProtocol()
 
         def clientConnectionLost(self, connector: Any, reason: Any) -> None:
+            seen.append(("has a transport", connector.transport is not None))
             base = super().clientConnectionLost
             react(self, connector, lambda: base(connector, reason))
             seen.append(("clientConnectionLost", connector.state, reason.type, self.retries))
@@ -170,6 +171,23 @@ class HookTests(SynchronousTestCase):
             agent.lose()
             reactor.advance(4)
         self.assertEqual(factory.connections, 2)
+
+    def test_a_reused_protocol_is_refused_with_an_error_in_the_log(self) -> None:
+        log = Log(self)
+        reactor = Reactor()
+        protocol = SerfProtocol()
+        factory: Any = SerfClientFactory("127.0.0.1", reactor=reactor)
+        factory.buildProtocol = lambda addr: protocol
+        factory.start()
+        agent = reactor.connectors[-1].accept()
+        agent.answer_handshake()
+        agent.lose()
+        reactor.advance(1)
+
+        self.assertTrue(reactor.connectors[-1].accept().closed_by_client)
+        advice = "every connection needs a new SerfProtocol; create it in buildProtocol()"
+        self.assertIn(advice, log.texts)
+        self.assertEqual(factory.connections, 1)
 
     def test_a_hook_can_be_mocked_in_the_class(self) -> None:
         factory = SerfClientFactory()

@@ -1,5 +1,7 @@
 """A user's program with Twisted. mypy and pyright check it; every ignore marks a mistake."""
 
+from typing import Any
+
 from typing_extensions import assert_type
 
 import txserf
@@ -46,6 +48,16 @@ async def follow(serf: Serf) -> None:
         assert_type(item, txserf.UserEvent | txserf.MemberEvent | QueryEvent | txserf.Gap)
     async for line in serf.monitor():
         assert_type(line, txserf.LogLine)
+
+
+async def use_protocol(protocol: txserf.SerfProtocol) -> None:
+    async def query_received(record: dict[str, Any]) -> None:
+        reply = await protocol.members(Status="alive", timeout=5)
+        await protocol.respond(record["ID"], reply.body["Members"][0]["Name"])
+
+    assert_type(await protocol.stream("query", on_record=query_received), txserf.Reply)
+    await protocol.stream("query")  # type: ignore[call-arg]
+    await protocol.install_key(b"gossip key")  # type: ignore[arg-type]
 
 
 async def main() -> None:

@@ -103,9 +103,10 @@ class SerfProtocol(Protocol):
     """
     A connection to an agent, as returned by ``SerfClientFactory.when_connected()``.
 
-    You can send commands as soon as it is connected, also in ``connectionMade``. Methods such as
-    `members` and `stream` have the arguments of `Client`, and the *timeout*, result and errors of
-    `call`.
+    Serf's commands are methods, such as `members` and `stream`. You can call them as soon as the
+    protocol is connected, also in ``connectionMade``. Each returns a Deferred of the `Reply`, whose
+    ``body`` is None unless the method describes it. *timeout* is in seconds, and None means no
+    limit. See `call` for *on_record* and for the errors.
 
     The factory supplies the settings that you do not pass. See :doc:`/protocol` for subclasses.
 
@@ -172,10 +173,13 @@ class SerfProtocol(Protocol):
     def makeConnection(self, transport: ITransport) -> None:
         """Take the settings of the factory, call ``connectionMade``, and begin the handshake."""
         require_init(self, "_handshake_result")
-        if self._handshake_result.called:  # after an exception, an endpoint would wait forever
-            _log.error("every connection needs a new {name}", name=type(self).__name__)
+        if self._handshake_result.called:
+            # This does not raise, because an endpoint would then wait forever.
+            message = "every connection needs a new {name}; create it in buildProtocol()"
+            _log.error(message, name=type(self).__name__)
             transport.loseConnection()
             return
+
         self.transport = transport
         if self.factory is None:  # ``buildProtocol`` of a subclass may omit the factory
             self.factory = factory_of(transport)
@@ -302,7 +306,11 @@ class SerfProtocol(Protocol):
         Coalesce: bool = False,
         timeout: float | None = None,
     ) -> Deferred[Reply]:
-        """Send a user event to all nodes."""
+        """
+        Send a user event to all nodes.
+
+        With *Coalesce*, agents may deliver only one of several events with this name.
+        """
         arguments = {"Name": Name, "Payload": Payload, "Coalesce": Coalesce}
         return self.call("event", arguments, timeout=timeout)
 
@@ -315,7 +323,12 @@ class SerfProtocol(Protocol):
     def join(
         self, Existing: Iterable[str], *, Replay: bool = False, timeout: float | None = None
     ) -> Deferred[Reply]:
-        """Make the agent join a cluster, given the gossip addresses of some members."""
+        """
+        Make the agent join a cluster. ``reply.body["Num"]`` is the number of joined addresses.
+
+        :param Existing: the ``-bind`` addresses of some members, as ``HOST:PORT``.
+        :param Replay: whether the agent also delivers recent user events from before the join.
+        """
         return self.call("join", {"Existing": Existing, "Replay": Replay}, timeout=timeout)
 
     def members(
@@ -329,8 +342,9 @@ class SerfProtocol(Protocol):
         """
         List the members that match all filters, in ``reply.body["Members"]``.
 
-        The filters are regular expressions, as in `Client.members`. If a filter does not compile,
-        the agent closes the connection.
+        The filters are regular expressions (Go's RE2). The agent adds ``^`` and ``$``, so put
+        alternatives in parentheses: ``Status="(left|failed)"``. If a filter does not compile, the
+        agent closes the connection.
         """
         if Name == "" and Status == "" and Tags == {}:
             return self.call("members", timeout=timeout)
@@ -344,19 +358,29 @@ class SerfProtocol(Protocol):
         DeleteTags: Iterable[str] = (),
         timeout: float | None = None,
     ) -> Deferred[Reply]:
-        """Delete, then set tags of the agent's node."""
+        """Delete *DeleteTags* from the agent's node, then set *Tags*. Its other tags stay."""
         return self.call("tags", {"Tags": Tags, "DeleteTags": DeleteTags}, timeout=timeout)
 
     def stream(
         self, Type: str = "*", *, on_record: OnRecord, timeout: float | None = None
     ) -> Deferred[Reply]:
-        """Pass the events that match *Type*, such as ``user:deploy,query``, to *on_record*."""
+        """
+        Pass events to *on_record*. The Deferred fires when the agent has accepted the stream.
+
+        :param Type: ``*`` for all events, or some of these, with commas and without spaces:
+            ``user``, ``user:NAME``, ``query``, ``query:NAME``, ``member-join``, ``member-leave``,
+            ``member-failed``, ``member-update`` and ``member-reap``.
+        """
         return self.call("stream", {"Type": Type}, on_record=on_record, timeout=timeout)
 
     def monitor(
         self, LogLevel: str, *, on_record: OnRecord, timeout: float | None = None
     ) -> Deferred[Reply]:
-        """Pass the agent's log records at or above this level to *on_record*."""
+        """
+        Pass the agent's log to *on_record*, with one line in every ``record["Log"]``.
+
+        :param LogLevel: the lowest level: ``TRACE``, ``DEBUG``, ``INFO``, ``WARN`` or ``ERR``.
+        """
         return self.call("monitor", {"LogLevel": LogLevel}, on_record=on_record, timeout=timeout)
 
     def stop(self, Stop: int, *, timeout: float | None = None) -> Deferred[Reply]:
@@ -380,11 +404,17 @@ class SerfProtocol(Protocol):
         on_record: OnRecord,
     ) -> Deferred[Reply]:
         """
-        Send a query, and pass its records (``ack``, ``response`` and ``done``) to *on_record*.
+        Send a query. The Deferred fires when the agent has accepted it, before the answers.
 
-        Without filters, it asks all nodes. *Timeout* is a ``timedelta``, or an int of nanoseconds.
-        A pattern in *FilterTags* matches any part of a value: write ``^web$`` for the whole value.
-
+        :param FilterNodes: the names of the nodes to ask; None for all.
+        :param FilterTags: a regular expression for each tag. It matches any part of the value, so
+            write ``^web$`` for the whole value.
+        :param RequestAck: whether the nodes acknowledge the query.
+        :param Timeout: how long the nodes may answer, as a ``timedelta`` or an int of nanoseconds;
+            0 for the agent's default.
+        :param RelayFactor: through how many other nodes each answer is also sent.
+        :param on_record: receives dicts with ``Type`` (``ack``, ``response``, and finally
+            ``done``), ``From`` (the node) and ``Payload`` (bytes, or None if it is empty).
         :raises InvalidRequest: immediately, if *FilterNodes* or a pattern in *FilterTags* is empty.
         """
         arguments: dict[str, Any] = {
@@ -421,15 +451,19 @@ class SerfProtocol(Protocol):
         return self.call("remove-key", {"Key": Key}, timeout=timeout)
 
     def list_keys(self, *, timeout: float | None = None) -> Deferred[Reply]:
-        """List the gossip keys of all nodes."""
+        """
+        List the gossip keys. ``reply.body["Keys"]`` maps each to the number of nodes that have it.
+
+        With 20 or more gossip keys, this crashes agents older than 0.9.8.
+        """
         return self.call("list-keys", timeout=timeout)
 
     def stats(self, *, timeout: float | None = None) -> Deferred[Reply]:
-        """Get information about the agent."""
+        """Get information about the agent. ``reply.body`` is ``{section: {name: text}}``."""
         return self.call("stats", timeout=timeout)
 
     def get_coordinate(self, Node: str, *, timeout: float | None = None) -> Deferred[Reply]:
-        """Get the coordinate of a node."""
+        """Get a coordinate. ``reply.body`` has ``Ok`` (whether it is known) and ``Coord``."""
         return self.call("get-coordinate", {"Node": Node}, timeout=timeout)
 
     # Requests and answers
@@ -444,7 +478,7 @@ class SerfProtocol(Protocol):
         on_record: OnRecord | None = None,
     ) -> Deferred[Reply]:
         """
-        Send a request. During the handshake, it waits until the agent has accepted the RPC key.
+        Send a command by its name. It waits until the agent has accepted the handshake and RPC key.
 
         :param command: the name of the :ref:`command <commands>` in Serf's RPC.
         :param arguments: the arguments, with Serf's own names.
@@ -640,12 +674,19 @@ def factory_of(transport: Any) -> Any:
 
 def _find_command(command: str) -> Command:
     if command not in commands.BY_NAME:
-        hint = did_you_mean(str(command), commands.BY_NAME)
+        choices = ", ".join(commands.BY_NAME)
+        hint = did_you_mean(str(command), commands.BY_NAME) or f"; use {choices}"
         raise InvalidRequest(f"unknown command: {command!r}{hint}")
     return commands.BY_NAME[command]
 
 
 def _convert_arguments(command: Command, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    if not isinstance(arguments, Mapping):  # otherwise, an error could quote a key as a name
+        given = type(arguments).__name__
+        raise InvalidRequest(f"{command.name}: the arguments must be a dict, not {given}")
+    if command is commands.MEMBERS and arguments:
+        raise InvalidRequest("members: to filter, use members() or the command members-filtered")
+
     values = command.arguments(arguments)
     if command is commands.QUERY:
         nodes = values["FilterNodes"] if "FilterNodes" in arguments else None

@@ -148,7 +148,7 @@ class Command:
         names = self._args_by_name
         for name in given:
             if name not in names:
-                choices = ", ".join(names) or "none"
+                choices = ", ".join(names) or "no arguments"
                 hint = did_you_mean(name, names) or f"; use {choices}"
                 raise InvalidRequest(f"{self.name}: unknown argument {name!r}{hint}")
         return self._convert(given, names)

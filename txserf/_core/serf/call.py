@@ -20,6 +20,7 @@ class Call(Exchange):
 
     :param timeout: seconds until the reply, including the wait for a connection; None for no limit.
     :ivar result: the Deferred. Cancelling it does not harm the connection.
+    :ivar name: the name of the call in its `RequestTimeout`.
     """
 
     decodes_bodies = True
@@ -28,6 +29,7 @@ class Call(Exchange):
         self, session: Session, command: Command, values: Mapping[str, Any], timeout: float | None
     ) -> None:
         super().__init__(command, values)
+        self.name = command.name
         self._session = session
         self._timeout = timeout
         self.result: Deferred[Any] = Deferred(self._cancel)
@@ -57,8 +59,7 @@ class Call(Exchange):
 
     def expired(self) -> None:
         self._session.abandon(self)
-        name = "ping" if isinstance(self, Ping) else self.command.name
-        message = f"{name}: no answer within {self._timeout} s"
+        message = f"{self.name}: no answer within {self._timeout} s"
         self.result.errback(self._session.timeout_error(message))
 
     def _cancel(self, _: Deferred[Any]) -> None:
@@ -79,6 +80,7 @@ class Ping(Call):
         self, session: Session, command: Command, values: Mapping[str, Any], timeout: float | None
     ) -> None:
         super().__init__(session, command, values, timeout)
+        self.name = "ping"
         self._sent_on: Connection | None = session.multiplexer
         self._sent_at = session.clock.seconds()
         self._round_trip = 0.0

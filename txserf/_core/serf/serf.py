@@ -747,6 +747,8 @@ class Serf(Service):
 
         Wire: ``stop`` for a stream that does not exist, because Serf's RPC has no ping.
         """
+        if timeout is not None:
+            check_seconds(timeout, "ping: timeout")
         seq = self._session.next_seq()
         return self._call(commands.STOP, timeout, Ping, seq=seq).result
 
