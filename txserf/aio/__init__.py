@@ -1,7 +1,7 @@
 """
 `txserf.Serf` and `txserf.ClusterView` for asyncio programs, such as those with FastAPI or aiohttp.
 
-They work on any event loop, because every loop gets a reactor of its own.
+Every event loop gets a reactor of its own. On Windows, use ``asyncio.SelectorEventLoop``.
 """
 
 from __future__ import annotations

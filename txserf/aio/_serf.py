@@ -150,7 +150,7 @@ class Serf(Wrapper[serf.Serf]):
         """
         Let running callbacks finish, and close the connection; see `txserf.Serf.close`.
 
-        Any event loop can then open it again.
+        You can then open it again, also on another event loop.
         """
         if self.state is not SerfState.IDLE:
             self._bind_to_running_loop()

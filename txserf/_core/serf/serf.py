@@ -458,7 +458,8 @@ class Serf(Service):
         second or two, until another program sets it again.
 
         If you advertise a tag twice, the node gets the later value. If you withdraw that value, the
-        earlier one returns, even if you have not stored its `Advertisement`.
+        earlier one returns, even if you have not stored its `Advertisement`. The tag can be missing
+        for about a second in between.
 
         You can call this method for every new value. You need the `Advertisement` only to wait for
         it or to withdraw it; the tags stay without it. Do not store the old ones. While you hold
@@ -499,8 +500,8 @@ class Serf(Service):
         Gossip can reorder events, and lose many of a burst. See :ref:`order-and-bursts`.
 
         :param name: the name of the event.
-        :param payload: the payload; str is sent as UTF-8. Name and payload together can have 512
-            bytes by default.
+        :param payload: the payload; str is sent as UTF-8. Name and payload together can have about
+            480 bytes by default, because Serf's own fields count toward its limit of 512.
         :param coalesce: whether agents may deliver only one of several events with this name that
             are sent within a second. If you send them all through the same agent, the last one is
             delivered.
