@@ -206,7 +206,9 @@ class Router(Generic[T]):
             ``user:deploy,member-failed=./deploy.sh``. The script is a shell command. It runs once
             for each element of the filter that matches.
         :param rpc_auth: whether the script receives the RPC key in ``$SERF_RPC_AUTH``. The
-            agent's address is in ``$SERF_RPC_ADDR``, unless it needs TLS or another endpoint.
+            agent's address is in ``$SERF_RPC_ADDR``. If txserf connects through TLS or a Twisted
+            endpoint, that variable is empty, so give the script the address and the RPC key
+            yourself.
         :raises InvalidRequest: if the filter contains an unknown event type, or the script is
             missing.
         """

@@ -137,7 +137,7 @@ class ClusterView(Service):
         have drained. If the whole application stops, the view keeps its last members and is
         `stale`. So you can still read it in ``connectionLost``, which Twisted calls later.
 
-        :returns: a Deferred that fires when all of these have ended.
+        :returns: a Deferred that fires when the view has stopped.
         """
         if self.parent is None or self.parent.running:
             return self._stop()

@@ -462,8 +462,8 @@ class Serf(Service):
         for about a second in between.
 
         You can call this method for every new value. You need the `Advertisement` only to wait for
-        it or to withdraw it; the tags stay without it. Do not store the old ones. While you hold
-        one, txserf has to remember the value before it, so this method gets slower with every call.
+        it or to withdraw it; the tags stay without it. Keep at most the newest one, because every
+        one that you keep makes later calls slower.
 
         :param tags: tags and their values.
         :param any_node: allow several hosts. After a failover, the next node gets the tags, but the
