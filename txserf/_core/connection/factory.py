@@ -5,7 +5,7 @@ The ``ReconnectingClientFactory``. Its methods are in the order in which they ar
 2. When the socket is connected, the new protocol calls `_add_protocol` and shakes hands.
 3. `_connection_made` fires the Deferreds of `when_connected`.
 4. When the agent is lost, the protocol calls `_protocol_closed`.
-5. Twisted's ``clientConnectionLost`` or ``clientConnectionFailed`` calls `retry`, which asks the
+5. `clientConnectionLost` or `clientConnectionFailed` calls `retry`, which asks the
    `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
 
 `_connector_state` says where in these steps the factory is.
@@ -340,7 +340,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if protocol.is_open:  # the listener may have closed it
             self._waiters.fire(protocol)
 
-    # 4. The connection ends, or the attempt fails. ``clientConnectionLost`` is Twisted's own.
+    # 4. The connection ends, or the attempt fails
 
     def _protocol_closed(
         self, protocol: SerfProtocol, reason: SerfError, unanswered: Sequence[Exchange]
@@ -354,6 +354,10 @@ class SerfClientFactory(ReconnectingClientFactory):
                 self._listener.connection_lost(reason, unanswered)
         if self.connector is None and isinstance(reason, AuthenticationError):  # with an endpoint
             self._give_up(reason)
+
+    def clientConnectionLost(self, connector: IConnector, reason: Failure) -> None:
+        """Call `retry`. Twisted's own method has no types, so mypy would refuse a call of it."""
+        super().clientConnectionLost(connector, reason)
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         """Record why there is no connection, and call `retry`."""
