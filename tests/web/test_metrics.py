@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
@@ -17,6 +18,8 @@ from tests.handlers.router_case import RouterCase
 from txserf import Router, Serf, UserEvent
 from txserf._app.web.app import WebApp
 from txserf._app.web.metrics import METRICS, HandlerMetrics, Metrics
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import replace_routes
 from txserf.embedded import _rpc as rpc
 from txserf.handlers import RouterService
 
@@ -130,6 +133,28 @@ class HandlerTests(MetricsCase):
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.1"}}'), 0)
 
         self.assertEqual(self.value(f'txserf_handler_seconds_bucket{{{works_label},le="0.5"}}'), 1)
+
+    def test_every_series_is_0_before_its_first_event_also_after_a_reload(self) -> None:
+        def fails(event: object) -> None:
+            raise ValueError
+
+        def counters() -> dict[str, str]:
+            return dict(re.findall(r"^(\w+(?<!_created){.*}) (.*)", self.scrape(), re.MULTILINE))
+
+        self.router.any(self.received.append)
+        service = self.start_router()
+        self.assertIn('append",result="failed"} 0', self.scrape())
+
+        self.router.user_event()(fails)
+        replace_routes(service, routes_of(self.router))
+        before = counters()
+        self.assertEqual(set(before.values()), {"0.0"})
+
+        self.send("deploy")
+        service._event_received(self.received[0])
+        self.query("load")
+        self.assertEqual(len(self.flushLoggedErrors(ValueError)), 1)
+        self.assertEqual(counters().keys(), before.keys())
 
     def test_queue_metrics_are_current_at_every_scrape(self) -> None:
         pending: list[Deferred[None]] = []
@@ -258,6 +283,12 @@ class ExpositionTests(MetricsCase):
         self.assertEqual(used - {spec.name for spec in METRICS}, set())
 
         self.assertGreater(len(used), 8)
+
+    def test_the_dashboard_defines_its_variables(self) -> None:
+        """Grafana fills ``__inputs`` only at a manual import."""
+        text = (ROOT / "examples" / "prometheus" / "dashboard.json").read_text()
+        defined = {variable["name"] for variable in json.loads(text)["templating"]["list"]}
+        self.assertEqual(set(re.findall(r"\${?(?!__)(\w+)", text)), defined)
 
     def test_a_scraper_gets_the_format_that_it_asks_for(self) -> None:
         self.assertIn("text/plain", self.metrics.exposition("")[1])

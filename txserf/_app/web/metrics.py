@@ -18,7 +18,7 @@ from prometheus_client.registry import Collector
 from txserf._app.web.cluster_monitor import ClusterMonitor
 from txserf._cluster.handlers.observer import Observer, Outcome
 from txserf._cluster.handlers.service import RouterService, handler_labels
-from txserf._core.rpc.model import EVENT_TYPES, MemberStatus
+from txserf._core.rpc.model import EVENT_TYPES, MemberStatus, UserEvent
 from txserf._core.serf.serf import Serf
 
 
@@ -152,11 +152,11 @@ class HandlerMetrics(Observer):
             buckets=_DURATION_BUCKETS,
         )
 
-    def initialize(self, handlers: Iterable[str]) -> None:
-        """Create the series that do not exist yet. ``rate()`` misses a series that begins at 1."""
+    def create_series(self, handlers: Iterable[str]) -> None:
+        """Create the missing series with 0, because ``rate()`` ignores a series' first value."""
+        self._duplicates.labels(UserEvent.type)  # no other events are deduplicated
         for type in EVENT_TYPES:
             self._events.labels(type)
-            self._duplicates.labels(type)
         for handler in handlers:
             self._seconds.labels(handler)
             for outcome in Outcome:
@@ -215,7 +215,7 @@ class Metrics(Collector):
             encoder, content_type = choose_encoder(accept)
         except (ValueError, TypeError):  # a version such as a.b, or one with 5,000 digits
             encoder, content_type = choose_encoder("")
-        self._handler_metrics.initialize(handler_labels(self._service))  # a reload may add some
+        self._handler_metrics.create_series(handler_labels(self._service))  # a reload may add some
         return encoder(self._handler_metrics.registry), content_type
 
     def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
