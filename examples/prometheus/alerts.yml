@@ -9,13 +9,15 @@ groups:
           summary: "{{ $labels.instance }} has failed"
           description: Start its agent. If it is gone for good, use txserf force-leave.
 
-      # Replace 3 by the number of your machines.
+      # Replace 3 with the number of your machines.
       - alert: SerfMembersMissing
-        expr: sum by (instance) (serf_members{job="txserf", status=~"alive|failed"}) < 3
+        expr: >
+          sum without (status) (serf_members{job="txserf", status=~"alive|failed"}) < 3
+          and serf_agent_up == 1
         for: 2m
         annotations:
-          summary: "the agent of {{ $labels.instance }} knows only {{ $value }} members"
-          description: A machine has not come back after a restart, or this agent has not joined.
+          summary: "the agent of {{ $labels.instance }} counts only {{ $value }} of your machines"
+          description: A machine is down or has left, or this agent has not joined.
 
       - alert: ExporterDown
         expr: up{job="members"} == 0 unless on (instance) up{job="failed-members"}

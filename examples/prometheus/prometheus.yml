@@ -20,7 +20,8 @@ scrape_configs:
   # Every member that has a tag "metrics", which is the port of its exporter. Add it to the
   # existing tags in agent.json, so that it survives a restart:
   #     "tags": {"role": "web", "metrics": "8000"}
-  # With ?port=8000 instead, every member has that port. A txserf that both jobs scrape counts twice.
+  # With ?port=8000 instead, every member has that port.
+  # Do not use the port of txserf, because the dashboard would count its metrics twice.
   # Without "status", a failed member would disappear, and `up == 0` would not fire.
   - job_name: members
     http_sd_configs:

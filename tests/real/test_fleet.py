@@ -20,6 +20,7 @@ from tests.agents import (
     HANG_TIMEOUT,
     PRELUDE,
     Agent,
+    AgentFailed,
     cluster,
     free_ports,
     holds_in_time,
@@ -173,6 +174,30 @@ def test_an_agent_that_leaves_when_it_stops_replays_no_old_deploy(tmp_path: Path
         agent.wait_for_member("n1", "alive")
         assert holds_in_time(lambda: handles("v4"))
         assert "ran-v1" not in machine.log.read_text()
+
+
+@pytest.mark.subprocess
+@pytest.mark.ci
+def test_the_agent_of_a_removed_machine_cannot_rejoin(tmp_path: Path) -> None:
+    def adapt(text: str) -> str:
+        return text.replace("/var/lib/serf", str(tmp_path)).replace("RPC_KEY", RPC_KEY)
+
+    gossip_key = new_encrypt_key()
+    keyring = documented_file("/var/lib/serf/keyring").replace("GOSSIP_KEY", gossip_key)
+    (tmp_path / "keyring").write_text(keyring)
+    agent = Agent("n2", tmp_path, **json.loads(adapt(documented_file("/etc/serf/agent.json"))))
+    with cluster(1, encrypt=gossip_key) as (peer,), ExitStack() as cleanup:
+        cleanup.callback(agent.kill)
+        agent.start(join=[peer])
+        agent.wait_for_member("n1", "alive")
+
+        machine = Machine(agent, tmp_path / "n2", cleanup)
+        machine.write("systemctl", "true")
+        machine.run(adapt(documented("systemctl disable --now advertise-http")))
+        peer.wait_for_member("n2", "left")
+
+        with pytest.raises(AgentFailed, match="keyring: no such file"):
+            agent.restart(join=[peer])
 
 
 @pytest.mark.subprocess

@@ -57,7 +57,7 @@ class FakeAlertmanager(Resource):
 class Prometheus:
     """A running Prometheus with the configuration of the example, but shorter intervals."""
 
-    def __init__(self, folder: Path, site: str) -> None:
+    def __init__(self, folder: Path, site: str, machines: int) -> None:
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             port = free.getsockname()[1]
@@ -71,7 +71,7 @@ class Prometheus:
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text(text)
         alerts = (EXAMPLE / "alerts.yml").read_text()
-        alerts = alerts.replace("< 3", "< 1")  # the number of machines; some tests have only one
+        alerts = alerts.replace("< 3", f"< {machines}")
         (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
 
         self._url = f"http://127.0.0.1:{port}/api/v1"
@@ -123,11 +123,11 @@ class Prometheus:
 
 
 @pytest.fixture
-def prometheus(tmp_path: Path) -> Iterator[Callable[[str], Prometheus]]:
+def prometheus(tmp_path: Path) -> Iterator[Callable[..., Prometheus]]:
     started: list[Prometheus] = []
 
-    def start(site: str) -> Prometheus:
-        started.append(Prometheus(tmp_path, site))
+    def start(site: str, machines: int = 1) -> Prometheus:
+        started.append(Prometheus(tmp_path, site, machines))
         return started[0]
 
     yield start
@@ -139,13 +139,22 @@ def member_targets(data: Any) -> list[Any]:
     return [target for target in data["activeTargets"] if target["labels"]["job"] == "members"]
 
 
+def dashboard_queries(title: str = "") -> list[str]:
+    """Return the queries of the panels whose titles begin with *title*."""
+    text = (EXAMPLE / "dashboard.json").read_text()
+    text = text.replace("$instance", ".*").replace("$__rate_interval", "1m")
+    panels = [panel for panel in json.loads(text)["panels"] if panel["title"].startswith(title)]
+    assert panels
+    return [target["expr"] for panel in panels for target in panel["targets"]]
+
+
 def has_result(data: Any) -> bool:
     return bool(data["result"])
 
 
 @in_reactor
 async def test_members_become_targets_and_the_dashboard_has_data(
-    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[[str], Prometheus]
+    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
 ) -> None:
     service = start_service("--agent", agent.rpc, "--http", ANY_PORT, "--handler", "user=true")
     site = await wait_for_base_url(service)
@@ -159,11 +168,7 @@ async def test_members_become_targets_and_the_dashboard_has_data(
         assert target["labels"] == {"job": "members", "instance": "n1", "role": "web"}
         await server.poll_until("query", has_result, query='up{job="members",instance="n1"} == 1')
 
-        dashboard = json.loads((EXAMPLE / "dashboard.json").read_text())
-        queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
-        await serf.event("deploy", coalesce=False)  # so that the handler has metrics
-        for query in queries:
-            query = query.replace("$instance", ".*").replace("$__rate_interval", "1m")
+        for query in dashboard_queries():
             with case(query):
                 assert "$" not in query
                 await server.poll_until("query", has_result, query=query)
@@ -175,7 +180,7 @@ async def test_members_become_targets_and_the_dashboard_has_data(
 
 @in_reactor
 async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
-    two_agents: list[Agent], start_service: ServiceLauncher, prometheus: Callable[[str], Prometheus]
+    two_agents: list[Agent], start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
 ) -> None:
     n1, n2 = two_agents
     n2.serf("tags", "-set", "metrics=9", "-set", "instance=other", "-set", "job=other")
@@ -184,7 +189,7 @@ async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
     n2.kill()
 
     site = await wait_for_base_url(start_service("--agent", n1.rpc, "--http", ANY_PORT))
-    server = prometheus(site)
+    server = prometheus(site, machines=2)
     await server.wait_for_alerts("n2 has failed")
     await server.poll_until("query", has_result, query='up{job="members",instance="n2"} == 0')
 
@@ -194,10 +199,49 @@ async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
 
 
 @in_reactor
+async def test_an_alert_fires_for_a_machine_that_stays_down_after_a_power_loss(
+    two_agents: list[Agent], start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    n1, n2 = two_agents
+    n2.kill()
+    n1.restart()
+
+    site = await wait_for_base_url(start_service("--agent", n1.rpc, "--http", ANY_PORT))
+    server = prometheus(site, machines=2)
+    instance = urlsplit(site).netloc
+    await server.wait_for_alerts(f"the agent of {instance} counts only 1 of your machines")
+
+    n2.start(join=[n1])
+    await server.wait_for_alerts()
+
+
+@in_reactor
+async def test_a_disconnected_txserf_counts_no_members_and_a_dead_one_is_shown_as_down(
+    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT)
+    site = await wait_for_base_url(service)
+    server = prometheus(site, machines=2)
+    await server.poll_until("query", has_result, query="serf_members")
+
+    agent.kill()
+    txserf = f"txserf on {urlsplit(site).netloc}"
+    await server.wait_for_alerts(f"{txserf} cannot reach its agent")
+    for query in dashboard_queries("Members"):
+        with case(query):
+            await server.poll_until("query", has_result, query=f"absent({query})")
+
+    service.process.signalProcess("KILL")
+    await server.wait_for_alerts(f"{txserf} does not answer")
+    (query,) = dashboard_queries("Agent")
+    await server.poll_until("query", has_result, query=f"({query}) == 0")
+
+
+@in_reactor
 async def test_alerts_fire_while_a_template_or_the_reload_fails(
     agent: Agent,
     start_service: ServiceLauncher,
-    prometheus: Callable[[str], Prometheus],
+    prometheus: Callable[..., Prometheus],
     tmp_path: Path,
 ) -> None:
     (tmp_path / "t.j2").write_text("{{ agent.adress }}")
