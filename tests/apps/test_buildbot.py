@@ -26,6 +26,7 @@ def test_every_event_starts_a_build_on_a_worker_that_is_alive(tmp_path: Path) ->
     with cluster(2) as agents:
         config = (master / "master.cfg").read_text()
         config = config.replace("web-0", "n")  # n1 and n2
+        config = config.replace('Scheduler(name="deploy"', 'Scheduler(name="web/deploy"')
         (master / "master.cfg").write_text(config)
         agents[0].kill()
         assert holds_in_time(lambda: "failed" in agents[1].serf("members"))

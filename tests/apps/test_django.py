@@ -57,27 +57,51 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_the_command_handles_events_across_a_restart(project: Path, agent: Agent) -> None:
-    def cleared(_: Program) -> int:
-        return command.output.count("deleted front-page")
-
-    def has_stored(version: str) -> bool:
-        with closing(sqlite3.connect(project / "db.sqlite3")) as database:
-            rows = database.execute("SELECT version FROM shop_deploy").fetchall()
-        return (version,) in rows
-
+def prepare_command(project: Path) -> None:
     with run_program(
         "django-admin", "migrate", "--run-syncdb", folder=project, agents=[]
     ) as migrate:
         assert migrate.process.wait() == 0, migrate.output
     with (project / "shop/management/commands/handle_events.py").open("a") as file:
         file.write(PRINTING_CACHE)
+
+
+def recorded_versions(project: Path) -> list[str]:
+    with closing(sqlite3.connect(project / "db.sqlite3")) as database:
+        return [row[0] for row in database.execute("SELECT version FROM shop_deploy ORDER BY id")]
+
+
+def test_the_command_handles_events_across_a_restart(project: Path, agent: Agent) -> None:
+    def cleared(_: Program) -> int:
+        return command.output.count("deleted front-page")
+
+    prepare_command(project)
     with run_program("django-admin", "handle_events", folder=project, agents=[agent]) as command:
         application = "django.core.wsgi:get_wsgi_application()"
         check_in_gunicorn(application, folder=project, agent=agent, cleared=cleared)
         agent.serf("event", "-coalesce=false", "deploy", "v2")
-        assert holds_in_time(lambda: has_stored("v2")), command.output
+        assert holds_in_time(lambda: "v2" in recorded_versions(project)), command.output
         assert command.terminate() == 0
+
+
+def test_two_commands_record_every_deploy_once_also_a_rollback(project: Path, agent: Agent) -> None:
+    def both_receive_events() -> bool:
+        agent.serf("event", "-coalesce=false", "clear-cache")
+        return "deleted" in first.output and "deleted" in second.output
+
+    prepare_command(project)
+    argv = ("django-admin", "handle_events")
+    with (
+        run_program(*argv, folder=project, agents=[agent], log="first") as first,
+        run_program(*argv, folder=project, agents=[agent], log="second") as second,
+    ):
+        assert holds_in_time(both_receive_events), first.output + second.output
+        versions = ["v1", "v2", "v1", "v3"]
+        for version in versions:
+            agent.serf("event", "-coalesce=false", "deploy", version)
+        assert holds_in_time(lambda: "v3" in recorded_versions(project)), first.output
+        assert first.terminate() == second.terminate() == 0
+    assert recorded_versions(project) == versions
 
 
 def test_parallel_tests_pass_across_a_restart(project: Path, agent: Agent) -> None:

@@ -49,6 +49,7 @@ class EventScheduler(ReconfigurableBaseScheduler):
     def subscribe(self):
         router = txserf.Router()  # unlike a stream, it skips the events that an agent replays
         router.user_event(self.event)(self.build)
+        # The name of a scheduler may not be a valid file name, so use its ID.
         state = Path(self.master.basedir, f"serf-{self.serviceid}.state")
         self.handlers = router.bind(serf, state=state)
         self.handlers.startService()

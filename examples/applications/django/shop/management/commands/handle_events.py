@@ -21,7 +21,7 @@ def clear_cache(event):
 def record(event):
     close_old_connections()  # as Django does before a request
     version = event.payload.decode(errors="replace")
-    # Every machine receives the event, and an agent may replay it. A rollback has a new ltime.
+    # Every machine receives the event, and an agent may replay it. A rollback has a new LTime.
     Deploy.objects.get_or_create(version=version, ltime=event.ltime)
 
 
