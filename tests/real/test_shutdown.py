@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.agents import HANG_TIMEOUT, PRELUDE, Agent, holds_in_time
+from tests.apps.program import run_program
 from tests.test_docs import blocks, documented_program, environment, with_addresses
 from txserf import blocking
 
@@ -132,6 +133,20 @@ def test_the_documented_program_for_a_changing_value_removes_its_tag(
         assert (program.communicate()[1], program.returncode) == (b"", 0)
     assert was_set
     assert "load=" not in two_agents[0].serf("members")
+
+
+def test_the_documented_program_for_a_changing_value_exits_if_the_rpc_key_changes(
+    two_agents: list[Agent], tmp_path: Path
+) -> None:
+    agent = two_agents[0]
+    code = documented_program("docs/discovery.rst", "def publish_load")
+    code = with_addresses(two_agents, code).replace("start(5)", "start(0.01)")
+    with run_program(sys.executable, "-c", PRELUDE + code, folder=tmp_path, agents=[]) as program:
+        assert holds_in_time(lambda: "load=" in agent.serf("members"))
+        agent.rpc_auth = "new"
+        agent.restart()
+        assert program.process.wait(HANG_TIMEOUT) == 1
+        assert "requires an RPC key" in program.output.strip().splitlines()[-1]
 
 
 def test_advertised_tags_are_removed_although_cleanup_blocks_the_reactor(
