@@ -111,6 +111,12 @@ class OpenAPITests(ActionCase):
         documented = {path: list(methods) for path, methods in paths.items()}
         self.assertEqual(documented, served)
 
+    def test_a_generated_client_may_read_a_stream_as_a_string(self) -> None:
+        paths = self.schema.raw_schema["paths"]
+        for operation in (paths["/events"]["get"], paths["/query"]["post"]):
+            schema = operation["responses"]["200"]["content"]["text/event-stream"]["schema"]
+            self.assertIn({"type": "string"}, schema["anyOf"])
+
     def test_members_match_the_specification(self) -> None:
         self.assertIn(200, self.fuzz("/members", "GET"))
 
