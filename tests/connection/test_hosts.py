@@ -61,8 +61,8 @@ INVALID: list[tuple[Any, str]] = [
     ([], "the host list is empty"),
     ("", "'' is not a host"),
     (":7373", "an address has no host before its port"),
-    ("unix:/run/serf.sock", "'unix***' is not a host; use HOST:PORT, or an endpoint from Twisted"),
-    ("tcp:db1:7373", "'tcp***' is not a host; use HOST:PORT, or an endpoint from Twisted"),
+    ("unix:/run/serf.sock", "'unix***' is not a host; use HOST:PORT, or in Python an endpoint"),
+    ("tcp:db1:7373", "'tcp***' is not a host; use HOST:PORT, or in Python an endpoint"),
     (["a", None], "NoneType is not a host"),
     (b"a", "int is not a host"),
     (

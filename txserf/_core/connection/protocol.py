@@ -105,8 +105,8 @@ class SerfProtocol(Protocol):
 
     Serf's commands are methods, such as `members` and `stream`. You can call them as soon as the
     protocol is connected, also in ``connectionMade``. Each returns a Deferred of the `Reply`, whose
-    ``body`` is None unless the method describes it. *timeout* is in seconds, and None means no
-    limit. See `call` for *on_record* and for the errors.
+    ``body`` is a dict, or None if the agent sends no data. *timeout* is in seconds, and None means
+    no limit. See `call` for *on_record* and for the errors.
 
     The factory supplies the settings that you do not pass. See :doc:`/protocol` for subclasses.
 
@@ -177,6 +177,7 @@ class SerfProtocol(Protocol):
             # This does not raise, because an endpoint would then wait forever.
             message = "every connection needs a new {name}; create it in buildProtocol()"
             _log.error(message, name=type(self).__name__)
+            self.close()  # its first connection may still be open
             transport.loseConnection()
             return
 
