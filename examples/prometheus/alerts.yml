@@ -17,7 +17,9 @@ groups:
         for: 2m
         annotations:
           summary: "the agent of {{ $labels.instance }} counts only {{ $value }} of your machines"
-          description: A machine is down or has left, or this agent has not joined.
+          description: >
+            A machine is down or has left, or this agent has not joined.
+            If the machine is gone for good, lower the number in this alert.
 
       - alert: ExporterDown
         expr: up{job="members"} == 0 unless on (instance) up{job="failed-members"}
