@@ -100,7 +100,8 @@ def test_two_commands_record_every_deploy_once_also_a_rollback(project: Path, ag
         for version in versions:
             agent.serf("event", "-coalesce=false", "deploy", version)
         assert holds_in_time(lambda: "v3" in recorded_versions(project)), first.output
-        assert first.terminate() == second.terminate() == 0
+        second.process.send_signal(signal.SIGINT)
+        assert first.terminate() == second.process.wait() == 0
     assert recorded_versions(project) == versions
 
 

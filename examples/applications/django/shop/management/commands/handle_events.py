@@ -27,7 +27,8 @@ def record(event):
 
 class Command(BaseCommand):
     def handle(self, **options):
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda *_: sys.exit())
         serf = blocking.Serf(timeout=math.inf)  # the agent may start later
         with serf, serf.handling(router):
             signal.pause()
