@@ -10,7 +10,6 @@ import json
 import os
 import re
 import shutil
-import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,7 +23,7 @@ from twisted.internet.threads import deferToThread
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from tests.agents import HANG_TIMEOUT, Agent
+from tests.agents import HANG_TIMEOUT, Agent, free_ports
 from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.real.service_process import ROOT, ServiceLauncher
@@ -58,10 +57,6 @@ class Prometheus:
     """A running Prometheus with the configuration of the example, but shorter intervals."""
 
     def __init__(self, folder: Path, site: str, machines: int) -> None:
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            port = free.getsockname()[1]
-
         self._alertmanager = FakeAlertmanager()
         receiver = Site(self._alertmanager, timeout=None)
         self._port: Any = reactor.listenTCP(0, receiver, interface="127.0.0.1")
@@ -74,6 +69,7 @@ class Prometheus:
         alerts = alerts.replace("< 3", f"< {machines}")
         (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
 
+        (port,) = free_ports(1)
         self._url = f"http://127.0.0.1:{port}/api/v1"
         self._log = open(folder / "prometheus.log", "wb")
         self._process = subprocess.Popen(
@@ -94,7 +90,7 @@ class Prometheus:
         """Poll the API until its data meets the condition, and return that data."""
         url = f"{self._url}/{path}?{urlencode(parameters)}"
         while True:
-            assert self._process.poll() is None, "prometheus has ended"
+            assert self._process.poll() is None, Path(self._log.name).read_text()
             try:
                 response = await deferToThread(
                     lambda: json.load(urlopen(url, timeout=HANG_TIMEOUT))

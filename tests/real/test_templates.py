@@ -15,7 +15,7 @@ from twisted.internet.threads import deferToThread
 from twisted.web.server import Site
 from twisted.web.static import Data
 
-from tests.agents import Agent, holds_in_time
+from tests.agents import Agent, free_ports, holds_in_time
 from tests.in_reactor import in_reactor, reactor
 from tests.real.service_process import ServiceLauncher
 
@@ -90,10 +90,7 @@ async def test_haproxy_serves_the_members_that_are_alive(
         sites.append(reactor.listenTCP(0, Site(page), interface="127.0.0.1"))
         agent.serf("tags", "-set", "role=web", "-set", f"http={sites[-1].getHost().port}")
 
-    free = reactor.listenTCP(0, Site(Data(b"", "text/plain")), interface="127.0.0.1")
-    port = free.getHost().port
-    await free.stopListening()
-
+    (port,) = free_ports(1)
     source = (ROOT / "examples" / "haproxy.cfg.j2").read_text()
     source = source.replace("maxconn 4096", "maxconn 50")  # to stay below a low "ulimit -n"
     source = re.sub(" *(user|group) haproxy.*\n", "", source)  # only root can change its user

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
@@ -24,7 +23,7 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
-from tests.agents import HANG_TIMEOUT, Agent
+from tests.agents import HANG_TIMEOUT, Agent, free_ports
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.real.helpers import Waitable
 from tests.real.service_process import ROOT
@@ -184,9 +183,7 @@ async def test_the_documented_nginx_configuration_serves_only_the_operators(
 
     guide = (ROOT / "docs" / "http.rst").read_text()
     (block,) = re.findall(r"code-block:: nginx\n\n((?:    .*\n)+)", guide)
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path {tmp_path}/{kind};" for kind in kinds)
     (tmp_path / "nginx.conf").write_text(

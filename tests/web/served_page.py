@@ -11,6 +11,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
+from tests.agents import free_ports
 from tests.in_reactor import reactor, wait_for
 from tests.web.browser import Browser, Page
 from txserf._app.web.app import WebApp
@@ -42,7 +43,7 @@ class PageServer:
         self._console_errors_allowed = False
         self.serf.startService()
         self._start_app()
-        self._port_number = 0
+        (self._port_number,) = free_ports(1)
         self.listen()
 
     def _start_app(self) -> None:
@@ -59,9 +60,8 @@ class PageServer:
         self._start_app()
 
     def listen(self) -> None:
-        """Listen on a free port, or on the same port as before."""
+        """Listen, always on the same port."""
         self._port: Any = reactor.listenTCP(self._port_number, self._site, interface="127.0.0.1")
-        self._port_number = self._port.getHost().port
 
     async def stop_listening(self) -> None:
         """Stop responding, which causes errors in the browser's console."""
