@@ -58,6 +58,7 @@ _agent_scripts._MAX_WAIT = {10 * HANG_TIMEOUT}  # longer than pytest's limit for
 GROWING_TIMEOUTS = (0.5, 1, 2, 4, 8, 16, 32)
 # Outgoing connections use higher ports, so these are still free when an agent restarts.
 _PORTS = range(20000, 32000)
+_reserved_ports: set[int] = set()
 # An agent prints this once both of its ports listen.
 _READY_MESSAGE = "==> Serf agent running!"
 
@@ -443,12 +444,16 @@ def free_ports(count: int) -> list[int]:
 
 
 def _reserve(port: int) -> bool:
-    """Keep other test processes from choosing a port, which is free while its agent restarts."""
+    """Keep a port from being chosen again, because it is free while its agent restarts."""
+    if port in _reserved_ports:  # the lock only keeps other processes out
+        return False
+
     lock_file = _port_lock_file()
     try:
         fcntl.lockf(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
     except (BlockingIOError, PermissionError):
         return False
+    _reserved_ports.add(port)
     return True
 
 

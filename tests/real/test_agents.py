@@ -11,7 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.agents import accepts, find_setpriv, free_ports, holds_in_time, is_alive, serf_binary
+from tests.agents import (
+    _reserve,
+    accepts,
+    find_setpriv,
+    free_ports,
+    holds_in_time,
+    is_alive,
+    serf_binary,
+)
 
 ROOT = Path(__file__).parents[2]
 
@@ -69,6 +77,11 @@ def test_another_process_does_not_choose_a_port_that_was_chosen() -> None:
     program = f"from tests.agents import _reserve; print(_reserve({port}))"
     output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True)
     assert output == "False\n"
+
+
+def test_the_same_process_does_not_choose_a_port_twice() -> None:
+    (port,) = free_ports(1)
+    assert not _reserve(port)
 
 
 TESTS_WITH_A_CRASH = """
