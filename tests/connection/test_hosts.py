@@ -63,6 +63,7 @@ INVALID: list[tuple[Any, str]] = [
     (":7373", "an address has no host before its port"),
     ("unix:/run/serf.sock", "'unix***' is not a host; use HOST:PORT, or in Python an endpoint"),
     ("tcp:db1:7373", "'tcp***' is not a host; use HOST:PORT, or in Python an endpoint"),
+    ("tcp://db1:7373", "'tcp://db1:7373' is not a host; use HOST, HOST:PORT, [IPV6]:PORT"),
     (["a", None], "NoneType is not a host"),
     (b"a", "int is not a host"),
     (

@@ -393,7 +393,7 @@ def _invalid_entry_error(entry: str, last_entry_with_key: str) -> InvalidHostURL
         return InvalidHostURL("an address has no host before its port; use HOST:PORT")
     if last_entry_with_key or "?" in entry:
         forms = "serf://HOST:PORT?AuthKey=KEY, and %25 %26 %23 %2C for % & # , in KEY"
-    elif entry.lower().startswith(("tcp:", "tls:", "ssl:", "unix:")):
+    elif re.match("(?i)(tcp|tls|ssl|unix):(?!//)", entry):
         forms = "HOST:PORT, or in Python an endpoint from Twisted's clientFromString()"
     else:
         forms = "HOST, HOST:PORT, [IPV6]:PORT or serf://HOST:PORT?AuthKey=KEY"
