@@ -36,11 +36,9 @@ class CommandMethodTests(ProtocolCase):
             with case(name):
                 actual, expected = parameters(SerfProtocol, name), parameters(Client, name)
                 if command.streams:
-                    self.assertIs(actual.pop("on_record").default, inspect.Parameter.empty)
-                if command is not commands.QUERY:
-                    self.assertIsNone(actual.pop("timeout").default)
-                if command is commands.RESPOND:
-                    del expected["Timeout"]  # it has no effect
+                    del actual["on_record"]
+                self.assertIsNone(actual.pop("timeout").default)
+                expected.pop("Timeout", None)  # it would be a trap beside ``timeout``
                 self.assertEqual(actual, expected)
 
     def test_optional_arguments_reach_the_agent(self) -> None:
@@ -58,7 +56,6 @@ class CommandMethodTests(ProtocolCase):
                 "FilterNodes": ["n2"],
                 "FilterTags": {"role": "db"},
                 "RequestAck": False,
-                "Timeout": 10**9,
                 "RelayFactor": 2,
             },
         }
@@ -66,7 +63,8 @@ class CommandMethodTests(ProtocolCase):
             with case(name):
                 call_method(protocol, name, **given)
                 (request,) = agent.read_requests()
-                self.assertEqual(request.body, given)
+                unset = {"Timeout": 0} if name == "query" else {}
+                self.assertEqual(request.body, given | unset)
 
     def test_every_timeout_takes_effect(self) -> None:
         calls = [(name, REQUIRED.get(each.name, {})) for name, each in COMMANDS_BY_METHOD.items()]
@@ -80,6 +78,16 @@ class CommandMethodTests(ProtocolCase):
                 self.assertNoResult(pending)
                 self.clock.advance(0.5)
                 self.failureResultOf(pending, RequestTimeout)
+
+    def test_a_query_lasts_for_its_timeout_and_fails_later_if_the_agent_is_frozen(self) -> None:
+        protocol, agent = self.connect()
+        query = protocol.query("load", timeout=2)
+        body: Any = agent.expect_request("query").body
+        self.assertEqual(body["Timeout"], 2 * 10**9)
+        self.clock.advance(6.5)
+        self.assertNoResult(query)
+        self.clock.advance(0.5)
+        self.failureResultOf(query, RequestTimeout)
 
     def test_members_sends_members_filtered_for_any_filter(self) -> None:
         protocol, agent = self.connect()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -70,11 +69,11 @@ async def test_a_protocol_follows_the_log(protocol: SerfProtocol) -> None:
 @in_reactor
 async def test_a_protocol_answers_its_own_query(protocol: SerfProtocol) -> None:
     records: DeferredQueue[dict[str, Any]] = DeferredQueue()
-    timeout = timedelta(seconds=HANG_TIMEOUT)
     await protocol.stream("query", on_record=records.put)
-    await protocol.query("load", RequestAck=False, Timeout=timeout, on_record=records.put)
+    query = protocol.query("load", RequestAck=False, timeout=HANG_TIMEOUT, on_record=records.put)
     await protocol.respond((await records.get())["ID"], "0.31")
     assert (await records.get())["Payload"] == b"0.31"
+    query.addErrback(lambda _: None).cancel()
 
 
 @in_reactor

@@ -15,7 +15,7 @@ from txserf._core.rpc import codec
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, CallbackChain
 from txserf._support.log import Logger
-from txserf.errors import ProtocolError, RpcError, SerfError, StopReceiveData
+from txserf.errors import Closed, ProtocolError, RpcError, SerfError, StopReceiveData
 
 _log = Logger(namespace="txserf.connection")
 
@@ -114,7 +114,7 @@ class Exchange:
 
 class Reply(NamedTuple):
     """
-    The result of a command of `SerfProtocol`, a named tuple.
+    The result of most commands of `SerfProtocol`, a named tuple.
 
     :ivar seq: the :term:`Seq` of the request. ``stop`` takes it to end a stream.
     :ivar body: a dict with Serf's own names, or None if the reply has no body.
@@ -134,36 +134,38 @@ class RawCall(Exchange):
     """
     An exchange that returns the body of its reply unchanged, for `SerfProtocol.call`.
 
-    :param on_record: the callback for every record, a dict.
-    :param on_cancel: called with this exchange if its Deferred is cancelled, or if *on_record*
+    :param callbacks: the chain of functions for every record, a dict.
+    :param on_cancel: called with this exchange if its Deferred is cancelled, or if a callback
         raises `StopReceiveData`.
-    :ivar result: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses.
+    :ivar result: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses. That of
+        a query fires only when the callbacks have received its last record.
     """
 
     _records: CallbackChain[Mapping[str, Any]] | None = None
+    _was_closed = False
 
     def __init__(
         self,
         command: Command,
         values: Mapping[str, Any],
-        on_record: Callback[Mapping[str, Any]] | None = None,
+        callbacks: Sequence[Callback[Mapping[str, Any]]] = (),
         on_cancel: Callable[[RawCall], None] = lambda _: None,
     ) -> None:
         super().__init__(command, values)
-        self.result: Deferred[Reply] = Deferred(lambda _: on_cancel(self))
+        self.result: Deferred[Reply] = Deferred(lambda _: self._cancel())
         self._on_cancel = on_cancel
-        if on_record is not None:
+        if callbacks:
             # The records of a query need no limit, because the size of the cluster limits them.
             limit = constant.STREAM_BUFFER if command.subscribes else None
             self._records = CallbackChain(
-                [on_record], self._callback_failed, limit=limit, on_overflow=self._log_overflow
+                callbacks, self._callback_failed, self._end_query, limit, self._log_overflow
             )
 
     def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
         assert self.seq is not None
         if error:
             self.result.errback(self._refusal(error, body))
-        else:
+        elif not self.command.end_marker:
             self.result.callback(Reply(self.seq, body))
 
     def _refusal(self, error: str, body: Mapping[str, Any] | None) -> SerfError:
@@ -177,11 +179,20 @@ class RawCall(Exchange):
         if self._records is not None:
             self._records.put(*bodies)
 
+    def _end_query(self) -> None:
+        """Fire the Deferred of a query if it has ended."""
+        if (self.at_last_record or self.done) and not self.result.called:
+            assert self.seq is not None
+            self.result.callback(Reply(self.seq, None))
+
+    def _cancel(self) -> None:
+        self.stopped()
+        self._on_cancel(self)
+
     def _callback_failed(self, failure: Failure) -> None:
         if failure.check(StopReceiveData):
-            self.stopped()
-            self._on_cancel(self)
-        else:
+            self._cancel()
+        elif not (self._was_closed and failure.check(Closed)):
             message = "on_record() failed for a record of {command}"
             _log.failure(message, failure, command=self.command.name)
 
@@ -192,6 +203,17 @@ class RawCall(Exchange):
     def stopped(self) -> None:
         if self._records is not None:
             self._records.close()
+
+    def closed(self, reason: Closed) -> None:
+        """Discard the waiting records, because the program has closed the connection."""
+        assert self._records is not None
+        self._was_closed = True
+        has_backlog = self._records.backlog > 0
+        self._records.close()
+        if has_backlog:  # a query must not look complete, even if its last record has arrived
+            self.lost(reason)
+        else:
+            self._end_query()
 
     def lost(self, reason: SerfError) -> None:
         if not self.result.called:

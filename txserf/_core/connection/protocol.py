@@ -16,9 +16,9 @@ import itertools
 import math
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import timedelta
 from functools import partial
 from typing import Any
+from weakref import WeakSet
 
 from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
@@ -48,7 +48,7 @@ from txserf._core.connection.timeouts import (
     mark_as_timeout,
 )
 from txserf._core.rpc import commands
-from txserf._core.rpc.arguments import check_query_filters
+from txserf._core.rpc.arguments import check_query_filters, timeout_to_nanoseconds
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, check_callables
 from txserf._support.checks import check_seconds
@@ -73,7 +73,8 @@ from txserf.errors import (
 
 _log = Logger(namespace="txserf.connection")
 
-OnRecord = Callback[dict[str, Any]]
+#: A function that receives every record, or a chain of them.
+OnRecord = Callback[dict[str, Any]] | Sequence[Callback[dict[str, Any]]]
 
 #: Seconds that closing a connection or stopping a stream waits for the agent, which may be
 #: unreachable.
@@ -105,8 +106,9 @@ class SerfProtocol(Protocol):
 
     Serf's commands are methods, such as `members` and `stream`. You can call them as soon as the
     protocol is connected, also in ``connectionMade``. Each returns a Deferred of the `Reply`, whose
-    ``body`` is a dict, or None if the agent sends no data. *timeout* is in seconds, and None means
-    no limit. See `call` for *on_record* and for the errors.
+    ``body`` is a dict, or None if the agent sends no data. Only `query` gives you a list of records
+    instead. *timeout* is in seconds, and None means no limit. See `call` for *on_record* and for
+    the errors.
 
     The factory supplies the settings that you do not pass. See :doc:`/protocol` for subclasses.
 
@@ -155,6 +157,7 @@ class SerfProtocol(Protocol):
         self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
         self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
+        self._calls_with_records: WeakSet[RawCall] = WeakSet()  # also after their end
         self._close_waiters: Waiters[SerfError] = Waiters()
         self._socket_timer = HostTimer()  # limits the handshake, and later the closing
         self._has_socket = False  # like ``connected``, which subclasses often set themselves
@@ -400,22 +403,25 @@ class SerfProtocol(Protocol):
         FilterNodes: Iterable[str] | None = None,
         FilterTags: Mapping[str, str] = {},
         RequestAck: bool = True,
-        Timeout: int | timedelta = 0,
         RelayFactor: int = 0,
-        on_record: OnRecord,
-    ) -> Deferred[Reply]:
+        on_record: OnRecord = (),
+        timeout: float | None = None,
+    ) -> Deferred[list[dict[str, Any]]]:
         """
-        Send a query. The Deferred fires when the agent has accepted it, before the answers.
+        Send a query, and collect its acks and answers until *timeout*.
 
         :param FilterNodes: the names of the nodes to ask; None for all.
         :param FilterTags: a regular expression for each tag. It matches any part of the value, so
             write ``^web$`` for the whole value.
         :param RequestAck: whether the nodes acknowledge the query.
-        :param Timeout: how long the nodes may answer, as a ``timedelta`` or an int of nanoseconds;
-            0 for the agent's default.
         :param RelayFactor: through how many other nodes each answer is also sent.
-        :param on_record: receives dicts with ``Type`` (``ack``, ``response``, and finally
-            ``done``), ``From`` (the node) and ``Payload`` (bytes, or None if it is empty).
+        :param on_record: receives every record as it arrives. Raise `StopReceiveData` there to end
+            the query with the records so far.
+        :param timeout: seconds in which the nodes may answer; None for the agent's default. If you
+            pass it, a frozen agent fails the query with `RequestTimeout` a few seconds later.
+        :returns: a Deferred of the records, which are dicts with ``Type`` (``ack``, ``response``,
+            and finally ``done``), ``From`` (the node) and ``Payload`` (bytes, or None if it is
+            empty). It fails if the connection ends first.
         :raises InvalidRequest: immediately, if *FilterNodes* or a pattern in *FilterTags* is empty.
         """
         arguments: dict[str, Any] = {
@@ -423,12 +429,18 @@ class SerfProtocol(Protocol):
             "Payload": Payload,
             "FilterTags": FilterTags,
             "RequestAck": RequestAck,
-            "Timeout": Timeout,
+            "Timeout": timeout_to_nanoseconds(timeout),
             "RelayFactor": RelayFactor,
         }
         if FilterNodes is not None:
             arguments["FilterNodes"] = FilterNodes
-        return self.call("query", arguments, on_record=on_record)
+        if timeout is not None:  # the agent sends ``done`` only after the timeout
+            timeout += connect_timeout_or_default(self._connect_timeout)
+
+        records: list[dict[str, Any]] = []
+        callbacks = [records.append, *_callback_chain(on_record)]
+        done = self.call("query", arguments, on_record=callbacks, timeout=timeout)
+        return done.addCallback(lambda _: records)
 
     def respond(
         self, ID: int, Payload: bytes | str = b"", *, timeout: float | None = None
@@ -484,29 +496,33 @@ class SerfProtocol(Protocol):
         :param command: the name of the :ref:`command <commands>` in Serf's RPC.
         :param arguments: the arguments, with Serf's own names.
         :param timeout: seconds to wait for the reply. By default, there is no limit.
-        :param on_record: called with every record (a dict) of ``stream``, ``monitor`` or ``query``.
-            See :ref:`the fields of events <stream-records>`.
-            If it returns a Deferred or is a coroutine function, the next record waits. Beyond
-            `constant.STREAM_BUFFER` waiting records of a stream, the oldest is discarded with a
-            warning. `StopReceiveData` stops the stream, or ends the records of a query. Other
-            exceptions are logged. If the connection is lost, a query gets no ``done``.
+        :param on_record: for ``stream``, ``monitor`` and ``query``: a function, or a list of
+            functions that are called in order with every :ref:`record <stream-records>`. If one
+            returns a Deferred or is a coroutine function, the next function and the next record
+            wait. Beyond `constant.STREAM_BUFFER` waiting records of a stream, the oldest is
+            discarded with a warning. `StopReceiveData` stops the stream, or ends the query early.
+            Other exceptions are logged.
         :returns: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses the
             command, or with `RequestTimeout`, `AuthenticationError`, `ProtocolError`,
-            `Disconnected`, `ConnectionLost` or `Overloaded`. If you cancel it before the reply, the
-            connection remains usable and a stream is stopped. To end an open stream, call ``stop``
-            with the ``seq`` of its reply. Like `close`, this discards the records that still wait
-            for *on_record*.
+            `Disconnected`, `ConnectionLost` or `Overloaded`. That of a query fires after its last
+            record. If you cancel it, the connection remains usable and the records end. To end an
+            open stream, call ``stop`` with the ``seq`` of its reply. Like `close`, this discards
+            the records that still wait for *on_record*.
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
         known = _find_command(command)
         values = _convert_arguments(known, arguments or {})
         if timeout is not None:
             check_seconds(timeout, "timeout")
-        deliver = None
-        if on_record is not None:
-            check_callables((on_record,))
-            deliver = partial(self._deliver, on_record)
-        call = RawCall(known, values, deliver, self._cancel_call)
+        callbacks = _callback_chain(on_record)
+        if bool(callbacks) != known.streams:
+            problem = "needs" if known.streams else "has no records for"
+            raise InvalidRequest(f"{known.name} {problem} on_record")
+        call = RawCall(known, values, callbacks, self._cancel_call)
+        if callbacks:
+            self._calls_with_records.add(call)
+        if known is commands.STOP:
+            self._discard_records(values["Stop"])
 
         if self.close_reason is not None:
             return fail(Disconnected(f"not connected: {self.close_reason}"))
@@ -529,11 +545,11 @@ class SerfProtocol(Protocol):
             call.result.addTimeout(timeout, self._time_source, on_timeout)
         return call.result
 
-    def _deliver(self, on_record: OnRecord, record: Any) -> object:
-        """Records that have arrived are still delivered after a loss, but not after `close`."""
-        if isinstance(self.close_reason, Closed):
-            return None
-        return on_record(record)
+    def _discard_records(self, seq: int) -> None:
+        """Stop the callbacks of a stream now, although the agent may be slow or gone."""
+        for call in self._calls_with_records:
+            if call.seq == seq:
+                call.stopped()
 
     def _cancel_call(self, call: RawCall) -> None:
         if call in self._early_calls:
@@ -576,6 +592,8 @@ class SerfProtocol(Protocol):
         # An unreachable agent never takes the remaining data, so the socket would stay open.
         self._socket_timer.start(self._time_source, CLOSE_TIMEOUT, self._abort_transport)
         self.transport.loseConnection()
+        for call in list(self._calls_with_records):
+            call.closed(copy.copy(self.close_reason))
 
     def _abort_with(self, reason: SerfError) -> None:
         """Close the connection immediately. Pending calls fail with *reason*."""
@@ -679,6 +697,16 @@ def _find_command(command: str) -> Command:
         hint = did_you_mean(str(command), commands.BY_NAME) or f"; use {choices}"
         raise InvalidRequest(f"unknown command: {command!r}{hint}")
     return commands.BY_NAME[command]
+
+
+def _callback_chain(on_record: OnRecord | None) -> tuple[Callback[Any], ...]:
+    if on_record is None:
+        return ()
+    if callable(on_record):
+        return (on_record,)
+    callbacks = tuple(on_record) if isinstance(on_record, Sequence) else (on_record,)
+    check_callables(callbacks)
+    return callbacks
 
 
 def _convert_arguments(command: Command, arguments: Mapping[str, Any]) -> dict[str, Any]:
