@@ -42,9 +42,22 @@ groups:
           summary: "txserf on {{ $labels.instance }} has refused its new configuration"
           description: It still uses the old one. Its log names a mistake, or asks for a restart.
 
+      - alert: TxserfHandlerFailed
+        expr: increase(txserf_handler_results_total{job="txserf", result=~"failed|timeout"}[10m]) > 0
+        annotations:
+          summary: "a handler on {{ $labels.instance }} has failed: {{ $labels.handler }}"
+          description: The reason is in the log of txserf. This alert ends ten minutes later.
+
+      - alert: TxserfRestarting
+        expr: changes(process_start_time_seconds{job="txserf"}[10m]) > 2
+        annotations:
+          summary: "txserf on {{ $labels.instance }} keeps restarting"
+          description: It misses events while it is down. See journalctl -u txserf.
+
       # While one of the next two fires, Prometheus does not learn about further failures.
       - alert: SerfAgentUnreachable
-        expr: serf_agent_up{job="txserf"} == 0
+        # Without its agent, txserf is restarted, which must not resolve this alert.
+        expr: last_over_time(serf_agent_up{job="txserf"}[1m]) == 0
         for: 1m
         annotations:
           summary: "txserf on {{ $labels.instance }} cannot reach its agent"
@@ -54,3 +67,4 @@ groups:
         for: 1m
         annotations:
           summary: "txserf on {{ $labels.instance }} does not answer"
+          description: With status 403, give it its host name as --http-allowed-host.

@@ -29,8 +29,10 @@ scrape_configs:
         refresh_interval: 15s
     relabel_configs:
       # These tags become labels. List no tag that changes, because a change resets the alerts.
+      # Without the prefix, they would displace an exporter's own labels, such as Redis's "role".
       - action: labelmap
         regex: __meta_serf_tag_(role|zone)
+        replacement: serf_$1
       - target_label: instance
         source_labels: [__meta_serf_name]
 

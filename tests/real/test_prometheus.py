@@ -66,7 +66,7 @@ class Prometheus:
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text(text)
         alerts = (EXAMPLE / "alerts.yml").read_text()
-        alerts = alerts.replace("< 3", f"< {machines}")
+        alerts = alerts.replace("< 3", f"< {machines}").replace("[1m]", "[4s]")
         (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
 
         (port,) = free_ports(1)
@@ -161,7 +161,7 @@ async def test_members_become_targets_and_the_dashboard_has_data(
         server = prometheus(site)
         data = await server.poll_until("targets", member_targets)
         (target,) = member_targets(data)
-        assert target["labels"] == {"job": "members", "instance": "n1", "role": "web"}
+        assert target["labels"] == {"job": "members", "instance": "n1", "serf_role": "web"}
         await server.poll_until("query", has_result, query='up{job="members",instance="n1"} == 1')
 
         for query in dashboard_queries():

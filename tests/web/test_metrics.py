@@ -62,11 +62,11 @@ class MetricsCase(RouterCase):
 
 class FormatTests(MetricsCase):
     def test_an_invalid_accept_header_gets_the_default_format(self) -> None:
-        default = self.metrics.exposition("")
+        _, default = self.metrics.exposition("")
         for media_type in ("text/plain", "application/openmetrics-text"):
             for version in ("a.b.c", "\xff", "\xb2", "9" * 5000):
                 accept = f"{media_type}; version={version}; escaping=\xff"
-                self.assertEqual(self.metrics.exposition(accept), default, accept)
+                self.assertEqual(self.metrics.exposition(accept)[1], default, accept)
 
 
 class ConnectionTests(MetricsCase):
@@ -270,7 +270,8 @@ class ExpositionTests(MetricsCase):
         self.advance(0.5)
 
         exposed = dict(re.findall(r"^# TYPE (\S+) (\S+)$", self.scrape(), re.MULTILINE))
-        exposed = {name: kind for name, kind in exposed.items() if not name.endswith("_created")}
+        standard = re.compile("^process_|_created$")
+        exposed = {name: kind for name, kind in exposed.items() if not standard.search(name)}
         self.assertEqual(exposed, {spec.name: spec.kind for spec in METRICS})
 
         for spec in METRICS:

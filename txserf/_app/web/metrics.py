@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 import attrs
-from prometheus_client import CollectorRegistry, Counter, Histogram
+from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
@@ -204,6 +204,7 @@ class Metrics(Collector):
         self._why_unhealthy = why_unhealthy
         self._handler_metrics = handler_metrics
         handler_metrics.registry.register(self)
+        ProcessCollector(registry=handler_metrics.registry)
 
     def exposition(self, accept: str) -> tuple[bytes, str]:
         """

@@ -578,7 +578,11 @@ class SerfProtocol(Protocol):
     # Closing
 
     def close(self) -> None:
-        """Close the connection after sending all data. Calls fail with `Disconnected`."""
+        """
+        Close the connection. Pending calls and queries fail with `Closed`.
+
+        A command that still waits for the handshake is never sent, so wait for its reply first.
+        """
         if self.close_reason is not None:
             return
 
