@@ -19,7 +19,7 @@ from txserf._cluster.handlers.observer import Observer, notify
 from txserf._cluster.handlers.routes import Routes
 from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import OpenConnection
 from txserf._core.rpc.model import Event, Gap
 from txserf._core.serf.durable_stream import DurableStream
 from txserf._core.serf.serf import Serf, parts_of
@@ -64,7 +64,7 @@ class RouterService(Service):
             serf, self._event_received, self._interrupted, pins_agent=True, reports_late_start=True
         )
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
-        self._connection: SerfProtocol | None = None  # of the last snapshot, until a stop or error
+        self._connection: OpenConnection | None = None  # of the last snapshot, until stop or error
         self._was_alone = False  # whether the agent knew only itself in the last snapshot
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers

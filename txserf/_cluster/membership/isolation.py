@@ -14,7 +14,7 @@ import attrs
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import OpenConnection
 from txserf._core.rpc.model import Member, MemberStatus
 from txserf._core.serf.other_agents import stats_of_other_agents
 from txserf._core.serf.serf import Serf, parts_of
@@ -86,7 +86,7 @@ class IsolationDetector:
         self._predecessors: set[str] = set()  # had failed before the current peers were seen
         self._unconfirmed: set[str] = set()  # reported as failed during an isolation
         self._unconfirmed_until = 0.0
-        self._connection: SerfProtocol | None = None
+        self._connection: OpenConnection | None = None
         self._pinged_at = -math.inf
         self._acknowledged_at = -math.inf
         self._searched_at = -math.inf
@@ -104,7 +104,7 @@ class IsolationDetector:
         """Whether the agent has no peers, as after a restart without a join."""
         return self._alive_count == 1 and not self._failed
 
-    def _reset(self, connection: SerfProtocol) -> None:
+    def _reset(self, connection: OpenConnection) -> None:
         """Forget the previous agent, because there is a new connection."""
         self.isolated = False
         self._connection = connection
@@ -226,7 +226,7 @@ class IsolationDetector:
         elif ongoing and not self.isolated and not self.has_unconfirmed_failures:
             self.periods[-1].end = now
 
-    async def _fail_over(self, connection: SerfProtocol) -> None:
+    async def _fail_over(self, connection: OpenConnection) -> None:
         """Leave an isolated or standalone agent if another one reaches its cluster."""
         if not self.isolated and not self._standalone:
             self._parts.session.set_isolated_since(connection, None)

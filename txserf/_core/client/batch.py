@@ -267,9 +267,9 @@ class Batch:
         if not self._has_default_timeout:
             return self._timeout
 
-        connected_at = self.session.connected_at
-        if connected_at is None:
-            connected_at = self.session.clock.seconds()  # at the earliest
+        connection = self.session.open_connection
+        # Without a connection, the earliest time for one is now.
+        connected_at = self.session.clock.seconds() if connection is None else connection.opened_at
         requested_at = self.deadline - self._timeout
         time_to_connect = min(max(0, connected_at - requested_at), constant.SERF_TIMEOUT)
         return round(time_to_connect, 1) + constant.DEFAULT_TIMEOUT

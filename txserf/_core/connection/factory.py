@@ -15,6 +15,8 @@ there is no connector, and nobody calls `retry`.
 
 Subclasses often replace ``buildProtocol`` and ``startedConnecting`` without calling the base class.
 That is why these steps rely on `doStart`, `_add_protocol` and `doStop` instead.
+
+`Serf` and `Client` use a subclass, which is in ``_core/session/factory.py``.
 """
 
 from __future__ import annotations
@@ -35,17 +37,15 @@ from twisted.python.failure import Failure
 
 from txserf._core.connection.connector import FailoverConnector
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.hosts import (
-    Host,
-    Hosts,
-    dialled_host,
-    needs_lookup,
-    parse_hosts,
-    peer_label,
-    unreachable_text,
-)
+from txserf._core.connection.hosts import Host, Hosts, dialled_host, parse_hosts, peer_label
 from txserf._core.connection.policy import FailoverPolicy
-from txserf._core.connection.protocol import SerfProtocol, factory_of, require_init
+from txserf._core.connection.protocol import (
+    OpenConnection,
+    ProtocolSettings,
+    SerfProtocol,
+    factory_of,
+    require_init,
+)
 from txserf._core.connection.timeouts import check_timeouts
 from txserf._core.rpc import commands
 from txserf._support.log import Logger
@@ -58,7 +58,7 @@ from txserf.errors import AuthenticationError, Closed, ConnectError, SerfError
 _log = Logger(namespace="txserf.connection")
 
 
-class _Listener(typing.Protocol):
+class ConnectionListener(typing.Protocol):
     """What the factory tells the ``Session`` of a `Serf` or `Client`."""
 
     def connection_made(self) -> None:
@@ -92,7 +92,8 @@ class _Attempt:
     @property
     def opened_at(self) -> float | None:
         """When the handshake succeeded; None if it has not."""
-        return None if self.protocol is None else self.protocol._opened_at
+        connection = None if self.protocol is None else self.protocol._open_connection
+        return None if connection is None else connection.opened_at
 
     @property
     def close_reason(self) -> SerfError | None:
@@ -110,6 +111,11 @@ class _Attempt:
         if self.close_reason is not None and not isinstance(self.close_reason, Closed):
             return True
         return self.is_overdue and self.opened_at is None
+
+    @property
+    def ended_idle(self) -> bool:
+        """Whether the agent has closed the connection, with every call answered."""
+        return self.protocol is not None and self.protocol._ended_idle
 
     @property
     def ended_at_exit(self) -> bool:
@@ -188,10 +194,10 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._assigned_key: str | None = None  # see `auth_key`
         self._key_advice = "pass it as auth_key=, or set $SERF_RPC_AUTH"
         self._next_seq: Callable[[], int] = itertools.count().__next__
-        self._listener: _Listener | None = None
+        self._listener: ConnectionListener | None = None  # only a session's factory has one
         self._policy = FailoverPolicy(self, self._hosts_in_use)
         self._attempt = _Attempt()
-        self._connection: SerfProtocol | None = None  # from its handshake until it is closed
+        self._connection: OpenConnection | None = None  # from its handshake until it is closed
         self._connection_count = 0
         self._failover_count = 0
         self._last_host = self.hosts[0]  # later, the host of the latest connection
@@ -293,52 +299,49 @@ class SerfClientFactory(ReconnectingClientFactory):
         # A program's own connector or endpoint may lead to any of the hosts.
         candidates = [host] if isinstance(self.connector, FailoverConnector) else self.hosts
         needs_tls = any(each.tls is not None for each in candidates)
-        self._configure_protocol(protocol, self.auth_key, self._policy.time_share, needs_tls)
+        settings = self._protocol_settings(self.auth_key, self._policy.time_share, needs_tls)
+        protocol._take_settings(settings)
 
         self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`
-        protocol._handshake_result.addCallback(self._handshake_ended, protocol, host)
+        protocol._handshake_result.addCallback(self._handshake_ended, host)
 
-    def _configure_protocol(
-        self,
-        protocol: SerfProtocol,
-        auth_key: str | None,
-        handshake_share: float = 1,
-        needs_tls: bool = False,
-    ) -> None:
-        """Pass the settings to a protocol of this factory, or to that of a dedicated connection."""
-        protocol._take_settings(
+    def _protocol_settings(
+        self, auth_key: str | None, handshake_share: float = 1, needs_tls: bool = False
+    ) -> ProtocolSettings:
+        return ProtocolSettings(
             auth_key=auth_key,
             reactor=self._get_clock(),
             connect_timeout=self.connect_timeout,
             heartbeat=self.heartbeat,
             next_seq=self._next_seq,
             key_advice=self._key_advice,
+            can_fail_over=lambda: len(self._hosts_in_use()) > 1,
             handshake_share=handshake_share,
             needs_tls=needs_tls,
         )
 
     # 3. The handshake ends
 
-    def _handshake_ended(self, error: SerfError | None, protocol: SerfProtocol, host: Host) -> None:
-        if error is None:
-            self._connection_made(protocol, host)
+    def _handshake_ended(self, result: OpenConnection | SerfError, host: Host) -> None:
+        if isinstance(result, OpenConnection):
+            self._connection_made(result, host)
         elif self.connector is None:  # with an endpoint, nobody calls `retry`, which would log it
-            _log.warn("{reason}", reason=reason_text(error))
+            _log.warn("{reason}", reason=reason_text(result))
 
-    def _connection_made(self, protocol: SerfProtocol, host: Host) -> None:
+    def _connection_made(self, connection: OpenConnection, host: Host) -> None:
         # Compare only the labels, because an agent with a new RPC key is still the same agent.
         if self._connection_count > 0 and host.label != self._last_host.label:
             self._failover_count += 1
         self._connection_count += 1
-        self._connection = protocol
+        self._connection = connection
         self._final_error = None
         self._last_host = host
 
-        _log.info("connected to {host}", host=protocol.host)
+        _log.info("connected to {host}", host=connection.host)
         if self._listener is not None:
             self._listener.connection_made()
-        if protocol.is_open:  # the listener may have closed it
-            self._waiters.fire(protocol)
+        if connection.is_open:  # the listener may have closed it
+            self._waiters.fire(connection.protocol)
 
     # 4. The connection ends, or the attempt fails
 
@@ -347,7 +350,8 @@ class SerfClientFactory(ReconnectingClientFactory):
     ) -> None:
         if protocol is self._attempt.protocol:
             self._attempt.error = reason
-        if protocol is self._connection:  # otherwise, its handshake has failed
+        # After a failed handshake, there is no connection to lose.
+        if self._connection is not None and protocol is self._connection.protocol:
             self._connection = None
             _log.info("{reason}", reason=reason_text(reason))
             if self._listener is not None:
@@ -518,7 +522,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def open_connection(self) -> SerfProtocol | None:
         """The `SerfProtocol` if its handshake has succeeded and it is not closing, else None."""
         if self._connection is not None and self._connection.is_open:
-            return self._connection
+            return self._connection.protocol
         return None
 
     @property
@@ -567,44 +571,6 @@ class SerfClientFactory(ReconnectingClientFactory):
         if isinstance(self.connector, FailoverConnector):
             return self.connector.target
         return self._hosts_in_use()[0]
-
-    # What a ``Session`` asks
-
-    @property
-    def _why_disconnected(self) -> str:
-        """Without an open connection: the hosts that have failed, and the one being tried."""
-        notes = []
-        if self._connection is None and self._policy.failures:
-            notes.append(unreachable_text(self._policy.failures))
-
-        if self._keeps_trying and not self._policy.last_round:
-            host = self._current_host
-            if self._attempt.protocol is None and needs_lookup(host):
-                notes.append(f"still looking up {host.label}, or connecting to it")
-            else:
-                notes.append(f"still connecting to {host.label}")
-        return "; ".join(notes)
-
-    @property
-    def _other_hosts(self) -> list[Host]:
-        """The hosts except for the connected one, in the order of a failover."""
-        current = self._current_host
-        return [host for host in self._policy.upcoming_hosts if host.label != current.label]
-
-    def _call_timed_out(self) -> None:
-        """Check the open connection. Without one, do not return to this host after a disconnect."""
-        if self.open_connection is None:
-            self._attempt.is_overdue = True
-        else:
-            self.open_connection._agent_heartbeat.wake_up()
-
-    def _switch_to(self, host: Host, reason: SerfError) -> None:
-        """Drop the connection because of *reason*, and try *host* next."""
-        if host not in self.hosts:
-            return  # a reload has replaced the host since the caller chose it
-        self._policy.try_next(host)
-        if self.open_connection is not None:
-            self.open_connection._abort_with(reason)
 
     @property
     def _summary(self) -> str:

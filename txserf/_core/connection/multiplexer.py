@@ -59,6 +59,11 @@ class Multiplexer:
         self._answered: Deferred[None] | None = None
 
     @property
+    def exchanges(self) -> list[Exchange]:
+        """The exchanges that wait for a reply or for records."""
+        return [*self.calls.values(), *self._streams.values()]
+
+    @property
     def progress(self) -> object:
         """A value that changes whenever a reply arrives, or another part of a large one."""
         return self._reply_count, self._framer.buffered // _PROGRESS_BYTES

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any
 from weakref import WeakSet
 
+import attrs
 from twisted.internet import error as network
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import (
@@ -38,7 +39,6 @@ from txserf import constant
 from txserf._core.connection.certificates import require_alt_name
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
-from txserf._core.connection.hosts import Host
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import (
     HostTimer,
@@ -87,12 +87,48 @@ _OTHER_PROTOCOLS = {b"HTTP/": "HTTP", b"SSH-": "SSH", b"\x15\x03": "TLS", b"-": 
 _NOT_SERF_HINT = "is it another program or a TLS proxy?"
 
 
+@attrs.frozen
+class ProtocolSettings:
+    """What a factory passes to its protocols. The defaults are for a protocol without a factory."""
+
+    auth_key: str | None = attrs.field(default=None, repr=False)
+    reactor: ReactorLike | None = None
+    connect_timeout: float | None = None
+    heartbeat: float | None = None
+    # All connections share the counter, because a request keeps its Seq when it is sent again.
+    next_seq: Callable[[], int] = attrs.Factory(lambda: itertools.count().__next__)
+    key_advice: str = "pass it as auth_key="  # only a factory reads $SERF_RPC_AUTH
+    can_fail_over: Callable[[], bool] = lambda: False  # the hosts may change at any time
+    handshake_share: float = 1  # the part of ``connect_timeout`` for the handshake
+    needs_tls: bool = False
+
+
+@attrs.frozen(eq=False)
+class OpenConnection:
+    """A connection whose handshake has succeeded, with the parts that programs must not see."""
+
+    protocol: SerfProtocol
+    multiplexer: Multiplexer
+    heartbeat: Heartbeat
+    abort: Callable[[SerfError], None]  # pending calls fail with this reason
+    opened_at: float
+    handshake_calls: Sequence[RawCall]  # ``handshake``, and ``auth`` with an RPC key
+
+    @property
+    def host(self) -> str:
+        """The agent's host, as errors and log lines show it."""
+        return self.protocol.host
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the connection is still open."""
+        return self.protocol.is_open
+
+
 class ProtocolOwner(typing.Protocol):
     """The methods of ``SerfClientFactory`` that a protocol calls. An import would be a cycle."""
 
     def _add_protocol(self, protocol: SerfProtocol) -> None: ...
-
-    def _hosts_in_use(self) -> Sequence[Host]: ...
 
     def _protocol_closed(
         self, protocol: SerfProtocol, reason: SerfError, unanswered: Sequence[Exchange]
@@ -147,15 +183,11 @@ class SerfProtocol(Protocol):
         self._reactor = reactor
         self._connect_timeout = connect_timeout
         self._heartbeat_interval = heartbeat
-        self._next_seq: Callable[[], int] = itertools.count().__next__
-        self._key_advice = "pass it as auth_key="  # only a factory reads $SERF_RPC_AUTH
-        self._handshake_share: float = 1  # the part of ``connect_timeout`` for the handshake
-        self._handshake_needs_tls = False  # set by a factory whose `Host` has ``tls``
+        self._factory_settings = ProtocolSettings()
 
-        # Fires with None after the handshake, or with the reason why the connection ended first.
-        self._handshake_result: Deferred[SerfError | None] = Deferred()
-        self._handshake_calls: list[RawCall] = []  # ``handshake``, and ``auth`` with an RPC key
-        self._opened_at: float | None = None  # when the handshake succeeded
+        # Fires after the handshake, or with the reason why the connection ended first.
+        self._handshake_result: Deferred[OpenConnection | SerfError] = Deferred()
+        self._open_connection: OpenConnection | None = None  # stays after the connection has ended
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._calls_with_records: WeakSet[RawCall] = WeakSet()  # also after their end
         self._close_waiters: Waiters[SerfError] = Waiters()
@@ -169,7 +201,7 @@ class SerfProtocol(Protocol):
     @property
     def is_open(self) -> bool:
         """Whether the handshake has succeeded, and the connection is not closing or closed."""
-        return self._opened_at is not None and self.close_reason is None
+        return self._open_connection is not None and self.close_reason is None
 
     # Connecting
 
@@ -196,7 +228,8 @@ class SerfProtocol(Protocol):
             self._abort_transport()
             return
 
-        self._multiplexer = Multiplexer(transport, self.host, self._time_source, self._next_seq)
+        next_seq = self._factory_settings.next_seq
+        self._multiplexer = Multiplexer(transport, self.host, self._time_source, next_seq)
         self._agent_heartbeat = Heartbeat(
             self._multiplexer,
             abort=self._abort_with,
@@ -216,74 +249,69 @@ class SerfProtocol(Protocol):
         if self.close_reason is None and not is_closing:
             Deferred.fromCoroutine(self._serve())
 
-    def _take_settings(
-        self,
-        *,
-        auth_key: str | None,
-        reactor: ReactorLike | None,
-        connect_timeout: float | None,
-        heartbeat: float | None,
-        next_seq: Callable[[], int],
-        key_advice: str,
-        handshake_share: float,
-        needs_tls: bool,
-    ) -> None:
+    def _take_settings(self, settings: ProtocolSettings) -> None:
         """Take the settings of a factory, except where the protocol has its own."""
+        self._factory_settings = settings
         if self.auth_key is None:
-            self.auth_key = auth_key
+            self.auth_key = settings.auth_key
         if self._reactor is None:
-            self._reactor = reactor
+            self._reactor = settings.reactor
         if self._connect_timeout is None:
-            self._connect_timeout = connect_timeout
+            self._connect_timeout = settings.connect_timeout
         if self._heartbeat_interval is None:
-            self._heartbeat_interval = heartbeat
-        self._next_seq = next_seq  # a request keeps its Seq when it moves to another connection
-        self._key_advice = key_advice
-        self._handshake_share = handshake_share
-        self._handshake_needs_tls = needs_tls
+            self._heartbeat_interval = settings.heartbeat
 
     def _get_heartbeat_interval(self) -> float:
-        can_fail_over = self._reports_to is not None and len(self._reports_to._hosts_in_use()) > 1
+        can_fail_over = self._factory_settings.can_fail_over()
         return heartbeat_or_default(self._heartbeat_interval, can_fail_over=can_fail_over)
 
     async def _serve(self) -> None:
         """Shake hands, then check regularly that the agent still answers."""
         try:
-            await self._handshake()
-            self._opened_at = self._time_source.seconds()
+            handshake_calls = await self._handshake()
+            self._open_connection = OpenConnection(
+                protocol=self,
+                multiplexer=self._multiplexer,
+                heartbeat=self._agent_heartbeat,
+                abort=self._abort_with,
+                opened_at=self._time_source.seconds(),
+                handshake_calls=handshake_calls,
+            )
             self._multiplexer.open()
             early_calls, self._early_calls = self._early_calls, []
             self._multiplexer.send(early_calls)
-            self._handshake_result.callback(None)
+            self._handshake_result.callback(self._open_connection)
             await self._agent_heartbeat.check_periodically()
         except SerfError as reason:
             self._abort_with(reason)
 
-    async def _handshake(self) -> None:
-        """Send the handshake and the RPC key together, then wait until both are accepted."""
-        if self._handshake_needs_tls and not ISSLTransport.providedBy(self.transport):
+    async def _handshake(self) -> list[RawCall]:
+        """Send the handshake and the RPC key together, and return them when both are accepted."""
+        settings = self._factory_settings
+        if settings.needs_tls and not ISSLTransport.providedBy(self.transport):
             message = f"the connection to {self.host} has no TLS; only start() uses Host(tls=)"
             raise AuthenticationError(message, host=self.host)
 
-        timeout = connect_timeout_or_default(self._connect_timeout) * self._handshake_share
+        timeout = connect_timeout_or_default(self._connect_timeout) * settings.handshake_share
         self._socket_timer.start(
             self._time_source, timeout, partial(self._abort_handshake, timeout)
         )
 
-        self._handshake_calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
+        calls = [RawCall(commands.HANDSHAKE, {"Version": 1})]
         if self.auth_key is not None:
-            self._handshake_calls.append(RawCall(commands.AUTH, {"AuthKey": self.auth_key}))
-        self._multiplexer.send(self._handshake_calls)
+            calls.append(RawCall(commands.AUTH, {"AuthKey": self.auth_key}))
+        self._multiplexer.send(calls)
 
         try:
-            for call in self._handshake_calls:
+            for call in calls:
                 await call.result
         except RpcError as refusal:
             raise self._handshake_error(refusal) from None
         finally:
-            for call in self._handshake_calls:  # after the first error, nobody awaits the rest
+            for call in calls:  # after the first error, nobody awaits the rest
                 call.result.addErrback(lambda _: None)
         self._socket_timer.cancel()
+        return calls
 
     def handshakeCompleted(self) -> None:
         """Check the certificate. Twisted calls this after TLS's handshake, before it sends data."""
@@ -562,7 +590,8 @@ class SerfProtocol(Protocol):
         try:
             self._multiplexer.receive(data)
         except AuthenticationError as error:
-            self._abort_with(AuthenticationError(f"{error}; {self._key_advice}", host=self.host))
+            message = f"{error}; {self._factory_settings.key_advice}"
+            self._abort_with(AuthenticationError(message, host=self.host))
         except ProtocolError as error:
             self._handle_protocol_error(data, str(error))
 

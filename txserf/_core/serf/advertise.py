@@ -12,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
+from txserf._core.connection.protocol import CLOSE_TIMEOUT, OpenConnection
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
 from txserf._core.serf.call import Call
@@ -102,8 +102,8 @@ class AdvertisementState:
         self.tags = dict(tags)
         self.is_new = True
         self.is_withdrawn = False
-        self.connection: SerfProtocol | None = None
-        self.checked: tuple[SerfProtocol | None, Mapping[str, str]] | None = None
+        self.connection: OpenConnection | None = None
+        self.checked: tuple[OpenConnection | None, Mapping[str, str]] | None = None
         self.replaced: set[str] = set()
         self.pending_check: Call | None = None
         self._session = session

@@ -81,7 +81,8 @@ class Ping(Call):
     ) -> None:
         super().__init__(session, command, values, timeout)
         self.name = "ping"
-        self._sent_on: Connection | None = session.multiplexer
+        shared = session.open_connection
+        self._sent_on: Connection | None = None if shared is None else shared.multiplexer
         self._sent_at = session.clock.seconds()
         self._round_trip = 0.0
         self.result.addCallback(lambda _: self._round_trip)

@@ -37,6 +37,6 @@ async def stats_of_other_agents(session: Session) -> list[tuple[Host, Stats]]:
 async def _call_stats(session: Session, host: Host) -> Reply:
     connection = await session.dedicated_connections.open_to(host)
     try:
-        return await connection.call("stats")
+        return await connection.protocol.call("stats")
     finally:
-        connection.close()
+        connection.protocol.close()

@@ -144,7 +144,7 @@ class Serf(Service):
             report_state=self._set_state,
             cautious=True,
         )
-        watcher = MemberWatcher(self)
+        watcher = MemberWatcher(self, self._session)
         self._advertiser = Advertiser(self._session, watcher)
         self._parts = SerfParts(self._session, watcher)
 

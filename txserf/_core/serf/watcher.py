@@ -20,10 +20,10 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from txserf._core.connection.factory import SerfClientFactory
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import OpenConnection
 from txserf._core.rpc.decoders import is_oversized
 from txserf._core.rpc.model import Member, MemberStatus
+from txserf._core.session.session import Session
 from txserf._core.session.state import SerfState
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
@@ -61,8 +61,6 @@ class SerfLike(Protocol):
     @property
     def clock(self) -> IReactorTime: ...
     @property
-    def factory(self) -> SerfClientFactory: ...
-    @property
     def state(self) -> SerfState: ...
     def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]: ...
     def members(self) -> Deferred[list[Member]]: ...
@@ -82,7 +80,7 @@ class Snapshot:
 
     members: list[Member]
     stats: Stats
-    connection: SerfProtocol
+    connection: OpenConnection
     uptime: float
 
 
@@ -117,9 +115,10 @@ class MemberWatcher:
     :ivar checker: the `IsolationDetector`, as soon as a view or router has asked for one.
     """
 
-    def __init__(self, serf: SerfLike) -> None:
+    def __init__(self, serf: SerfLike, session: Session) -> None:
         self.checker: Checker | None = None
         self._serf = serf
+        self._session = session
         self._subscribers: list[Subscriber] = []
         self._stop_listening: Callable[[], None] = lambda: None
         self._snapshot: Snapshot | None = None
@@ -206,7 +205,7 @@ class MemberWatcher:
 
     async def _read_snapshot(self) -> Snapshot:
         listed = await self._serf.members()
-        connection = self._serf.factory.open_connection
+        connection = self._session.open_connection
         stats = await self._serf.stats()
         if connection is None or not connection.is_open:
             raise ConnectionLost("the two answers may come from different agents")

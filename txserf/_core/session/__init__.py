@@ -1,6 +1,6 @@
 """
 Requests that outlive a connection, for `Serf` and `Client`. Begin with ``session.py``.
 
-A session sends most requests on the *shared* connection, which its factory keeps open. A command
-that could block or end that connection gets a *dedicated* one.
+A session sends most requests on the *shared* connection, which its ``SessionFactory`` keeps open.
+A command that could block or end that connection gets a *dedicated* one.
 """

@@ -33,13 +33,13 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
-from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
 from txserf._core.rpc.filters import EventFilter
 from txserf._core.rpc.model import LogLine, parse_log_line
 from txserf._core.session.dedicated_connections import DedicatedConnections
+from txserf._core.session.factory import SessionFactory
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text
@@ -95,7 +95,7 @@ class ScriptGuard:
 
     def __init__(
         self,
-        factory: SerfClientFactory,
+        factory: SessionFactory,
         dedicated_connections: DedicatedConnections,
         fail: Callable[[Sequence[Exchange], SerfError], None],
         cautious: bool,
@@ -115,7 +115,7 @@ class ScriptGuard:
 
     @property
     def _clock(self) -> IReactorTime:
-        return self._factory._get_clock()
+        return self._factory.get_clock()
 
     # What the session reports
 
@@ -293,7 +293,7 @@ class ScriptGuard:
 
         # A connection can have only one monitor, and the program may want to monitor the shared
         # connection. So read the log on a dedicated connection.
-        connection = await self._dedicated_connections.open()
+        connection = (await self._dedicated_connections.open()).protocol
         try:
             await self._read_log_until_safe(connection, _ScriptLog(scripts, clock))
         except Exception:  # not ``finally``, because the event loop may be gone at GeneratorExit
@@ -307,7 +307,7 @@ class ScriptGuard:
             earlier_progress = log.progress
             await deferLater(self._clock, _POLL_INTERVAL)
             # A frozen agent has a silent log, too. So ping it, with a stop for an unused Seq.
-            await connection.call("stop", {"Stop": self._factory._next_seq()})
+            await connection.call("stop", {"Stop": self._factory.next_seq()})
             if log.progress == 0 or log.progress != earlier_progress:
                 continue  # old lines are still arriving, or another script may be starting
             if not log.may_run_script(_filters(self._overlapping_streams())):

@@ -20,12 +20,12 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.factory import SerfClientFactory
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import OpenConnection
 from txserf._core.connection.timeouts import is_timeout
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._core.session.dedicated_connections import DedicatedConnections
+from txserf._core.session.factory import SessionFactory
 from txserf._core.session.tag_changes import change_tags
 from txserf._support.reasons import reason_text
 from txserf.errors import ConnectError, SerfError
@@ -45,7 +45,7 @@ class _Job:
 
     command: Command
     exchanges: dict[Exchange, None] = attrs.Factory(dict)  # an ordered set, until they are done
-    connection: SerfProtocol | None = None  # None until its handshake has succeeded
+    connection: OpenConnection | None = None  # None until its handshake has succeeded
 
 
 @attrs.define
@@ -65,7 +65,7 @@ class CommandQueues:
 
     def __init__(
         self,
-        factory: SerfClientFactory,
+        factory: SessionFactory,
         connections: DedicatedConnections,
         on_unanswered: FailureHandler,
         on_lost: FailureHandler,
@@ -129,7 +129,7 @@ class CommandQueues:
     def _start_jobs(self, command: Command) -> None:
         queue = self._queue_of(command)
         limit = 1 if command.ordered_by else _PARALLEL_CONNECTIONS
-        while len(queue.jobs) < limit and (shared := self._factory.open_connection) is not None:
+        while len(queue.jobs) < limit and (shared := self._factory.shared_connection) is not None:
             job = _Job(command)
             if not self._take_waiting(job):
                 return
@@ -146,14 +146,14 @@ class CommandQueues:
             job.exchanges[exchange] = None
         return exchanges
 
-    async def _run(self, job: _Job, shared: SerfProtocol) -> None:
+    async def _run(self, job: _Job, shared: OpenConnection) -> None:
         """Send the exchanges of a job, pass on those without an answer, and start the next job."""
         reason = await self._send(job, shared)
 
         if job.exchanges:
             # An agent may close a connection to refuse a request, so ask whether it is still alive.
-            if not await shared._agent_heartbeat.check():
-                reason = await shared.when_closed()
+            if not await shared.heartbeat.check():
+                reason = await shared.protocol.when_closed()
                 self._on_lost(self._put_back(job), reason)
             elif job.connection is None and is_timeout(reason):  # the agent was frozen for a while
                 self._on_lost(self._put_back(job), reason)
@@ -163,7 +163,7 @@ class CommandQueues:
         self._queue_of(job.command).jobs.remove(job)
         self._start_jobs(job.command)
 
-    async def _send(self, job: _Job, shared: SerfProtocol) -> SerfError:
+    async def _send(self, job: _Job, shared: OpenConnection) -> SerfError:
         """Open a connection, use it, and return why it has ended."""
         try:
             connection = job.connection = await self._connections.open()
@@ -173,20 +173,20 @@ class CommandQueues:
             message = f"cannot open another connection to {shared.host}: {reason_text(failure)}"
             return ConnectError(message, failures=((shared.host, failure),))
 
-        multiplexer = connection._multiplexer
+        multiplexer = connection.multiplexer
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
                 take_newer = partial(self._take_waiting, job)
-                clock = self._factory._get_clock()
+                clock = self._factory.get_clock()
                 try:
                     await change_tags(connection, list(job.exchanges), take_newer, clock)
                 except SerfError as error:
                     traceback.clear_frames(error.__traceback__)  # frames would keep failed calls
-                    connection._abort_with(error)
+                    connection.abort(error)
             else:
                 multiplexer.send(list(job.exchanges))
-        multiplexer.when_answered().addCallback(lambda _: connection.close())
-        return await connection.when_closed()
+        multiplexer.when_answered().addCallback(lambda _: connection.protocol.close())
+        return await connection.protocol.when_closed()
 
     def _put_back(self, job: _Job) -> list[Exchange]:
         """Reserve the first places of the queue for the exchanges of a job, and return them."""
@@ -202,12 +202,12 @@ class CommandQueues:
         connection = job.connection
         if connection is None:
             return
-        if connection._multiplexer.calls and job.command.ordered_by:
+        if connection.multiplexer.calls and job.command.ordered_by:
             # The agent is still carrying out this change, and the next change must not overtake it.
             # So wait for the answer for a while.
-            closed = connection.when_closed().addTimeout(
-                _ABANDONED_TIMEOUT, self._factory._get_clock()
+            closed = connection.protocol.when_closed().addTimeout(
+                _ABANDONED_TIMEOUT, self._factory.get_clock()
             )
-            closed.addErrback(lambda _: connection.close())
+            closed.addErrback(lambda _: connection.protocol.close())
         else:
-            connection.close()
+            connection.protocol.close()

@@ -10,21 +10,49 @@ from twisted.internet.interfaces import IProtocol
 from twisted.python.failure import Failure
 
 from txserf._core.connection.connector import attempt_limit, connect_to
-from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import OpenConnection, ProtocolSettings, SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
+from txserf._core.session.factory import SessionFactory
+from txserf._support.reactors import ReactorLike, time_source
 from txserf.errors import SerfError
+
+
+class DedicatedProtocol(SerfProtocol):
+    """A dedicated connection. It has no heartbeat, because the shared one watches the agent."""
+
+    def __init__(self, host: Host, settings: ProtocolSettings) -> None:
+        super().__init__(host=host.label, heartbeat=math.inf)
+        self._take_settings(settings)
+
+    async def wait_until_open(self, attempt: Deferred[IProtocol]) -> OpenConnection:
+        """Wait for the socket and the handshake. Closing the protocol cancels the attempt."""
+        self.when_closed().addCallback(lambda _: attempt.cancel())
+        try:
+            await attempt
+            result = await self._handshake_result
+        except Exception:
+            self.close()  # the endpoint may still connect the protocol
+            raise
+        if isinstance(result, SerfError):
+            raise result
+        return result
+
+    def abort_soon(self, reason: SerfError) -> None:
+        """Abort in the next turn of the reactor, because an answer may be waiting in the socket."""
+        if self.close_reason is None:
+            time_source(self._reactor).callLater(0, self._abort_with, reason)
 
 
 class DedicatedConnections:
     """Opens connections with the settings of a factory. The caller closes them after use."""
 
-    def __init__(self, factory: SerfClientFactory) -> None:
+    def __init__(self, factory: SessionFactory, reactor: ReactorLike | None) -> None:
         self._factory = factory
-        self._protocols: set[SerfProtocol] = set()  # the connections that are not closed yet
+        self._reactor = reactor
+        self._protocols: set[DedicatedProtocol] = set()  # the connections that are not closed yet
 
-    def open(self) -> Deferred[SerfProtocol]:
+    def open(self) -> Deferred[OpenConnection]:
         """Open a connection to the agent of the shared connection, which has to be open."""
         host, shared = self._factory.connected_host, self._factory.open_connection
         assert host is not None and shared is not None
@@ -35,23 +63,21 @@ class DedicatedConnections:
                 host = Host(peer.host, host.port, host.auth_key, tls=host.tls)
         return self.open_to(host)
 
-    def open_to(self, host: Host) -> Deferred[SerfProtocol]:
+    def open_to(self, host: Host) -> Deferred[OpenConnection]:
         """Open a connection to any host."""
-        factory = self._factory
-        protocol = SerfProtocol(host=host.label, heartbeat=math.inf)
-        factory._configure_protocol(protocol, factory._assigned_key or host.auth_key)
+        protocol = DedicatedProtocol(host, self._factory.settings_for(host))
         self._protocols.add(protocol)
         protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
 
-        return Deferred.fromCoroutine(_wait_until_open(protocol, self._connect(protocol, host)))
+        return Deferred.fromCoroutine(protocol.wait_until_open(self._connect(protocol, host)))
 
     def _connect(self, protocol: SerfProtocol, host: Host) -> Deferred[IProtocol]:
         """Connect the protocol. The timeout is a `HostTimer`, because the reactor may block."""
         timeout = connect_timeout_or_default(self._factory.connect_timeout)
         limit, timeout_error = attempt_limit(host, timeout)
-        attempt = connect_to(host, self._factory._reactor, lambda _: protocol)
+        attempt = connect_to(host, self._reactor, lambda _: protocol)
         timer = HostTimer()
-        timer.start(self._factory._get_clock(), limit, attempt.cancel)
+        timer.start(self._factory.get_clock(), limit, attempt.cancel)
 
         def finish(result: IProtocol | Failure) -> IProtocol | Failure:
             if not timer.is_running:
@@ -64,9 +90,7 @@ class DedicatedConnections:
     def abort(self, reason: SerfError) -> None:
         """End all connections after the loss of the shared one, which alone has a heartbeat."""
         for protocol in self._protocols:
-            if protocol.close_reason is None:
-                # An answer may be waiting in the socket, so give the reactor a turn to read it.
-                self._factory._get_clock().callLater(0, protocol._abort_with, reason)
+            protocol.abort_soon(reason)
 
     def close(self) -> Deferred[list[SerfError]]:
         """Close all connections. The Deferred fires when they are closed."""
@@ -74,17 +98,3 @@ class DedicatedConnections:
         for protocol in protocols:
             protocol.close()
         return gatherResults([protocol.when_closed() for protocol in protocols])
-
-
-async def _wait_until_open(protocol: SerfProtocol, attempt: Deferred[IProtocol]) -> SerfProtocol:
-    """Wait for a connection and its handshake. Closing the protocol cancels the attempt."""
-    protocol.when_closed().addCallback(lambda _: attempt.cancel())
-    try:
-        await attempt
-        reason = await protocol._handshake_result
-    except Exception:
-        protocol.close()  # the endpoint may still connect the protocol
-        raise
-    if reason is not None:
-        raise reason
-    return protocol

@@ -17,10 +17,8 @@ from twisted.internet.task import deferLater
 
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall
-from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts
-from txserf._core.connection.multiplexer import Multiplexer
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import OpenConnection
 from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
@@ -29,6 +27,7 @@ from txserf._core.session.bursts import BurstDetector
 from txserf._core.session.command_queues import CommandQueues
 from txserf._core.session.deadlines import Deadlines
 from txserf._core.session.dedicated_connections import DedicatedConnections
+from txserf._core.session.factory import SessionFactory
 from txserf._core.session.query_ids import QueryIDs
 from txserf._core.session.state import SerfState
 from txserf._support.checks import check_seconds
@@ -81,15 +80,14 @@ class Session:
     ) -> None:
         self._report_state = report_state
         self._timeout = timeout if timeout is None else check_seconds(timeout, "timeout")
-        self.factory = SerfClientFactory(
-            hosts, reactor=reactor, connect_timeout=connect_timeout, heartbeat=heartbeat
+        self.factory = SessionFactory(
+            hosts, self, reactor=reactor, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
-        self.factory._listener = self
-        self.next_seq = self.factory._next_seq
+        self.next_seq = self.factory.next_seq
         if not reconnect:
             self.factory.maxRetries = 0
-        self.deadlines = Deadlines(self.factory._get_clock)
-        self.dedicated_connections = DedicatedConnections(self.factory)
+        self.deadlines = Deadlines(self.factory.get_clock)
+        self.dedicated_connections = DedicatedConnections(self.factory, reactor)
         self.command_queues = CommandQueues(
             self.factory, self.dedicated_connections, self._fail_unanswered, self._retry_or_fail
         )
@@ -101,29 +99,22 @@ class Session:
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
         self._burst_detector = BurstDetector()
-        self._previous_key: str | None = None  # the RPC key before the latest waiting ``auth``
         self._has_failed_call = False  # whether a call got no answer since the latest handshake
 
     @property
     def clock(self) -> IReactor:
         """The source of time."""
-        return self.factory._get_clock()
+        return self.factory.get_clock()
 
     @property
-    def open_connection(self) -> SerfProtocol | None:
+    def open_connection(self) -> OpenConnection | None:
         """The shared connection if it is open, else None."""
-        return self.factory.open_connection
-
-    @property
-    def multiplexer(self) -> Multiplexer | None:
-        """The multiplexer of `open_connection`, or None."""
-        connection = self.open_connection
-        return None if connection is None else connection._multiplexer
+        return self.factory.shared_connection
 
     @property
     def summary(self) -> str:
         """The hosts and the state, for a repr."""
-        return self.factory._summary
+        return self.factory.summary
 
     @property
     def timeout(self) -> float:
@@ -137,45 +128,32 @@ class Session:
     @property
     def why_disconnected(self) -> str:
         """Without an open connection: the hosts that have failed, and the one being tried."""
-        return self.factory._why_disconnected
-
-    @property
-    def connected_at(self) -> float | None:
-        """When the handshake of `open_connection` has succeeded, or None."""
-        connection = self.open_connection
-        return None if connection is None else connection._opened_at
-
-    @property
-    def last_host(self) -> Host:
-        """The host of the latest connection, or the first host if there has been none."""
-        return self.factory._last_host
+        return self.factory.why_disconnected
 
     @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
-        return self.factory._other_hosts
+        return self.factory.other_hosts
 
     def has_recovered_since(self, time: float) -> bool:
         """Return whether the connection was opened after *time*, and has ended an outage."""
-        if self.connected_at is None or self.connected_at <= time:
-            return False
-        return self.factory._policy.had_outage
+        return self.factory.has_recovered_since(time)
 
     def set_key_advice(self, advice: str) -> None:
         """Set what the error says to do if an agent requires an RPC key, and there is none."""
-        self.factory._key_advice = advice
+        self.factory.set_key_advice(advice)
 
-    def set_isolated_since(self, connection: SerfProtocol, time: float | None) -> None:
+    def set_isolated_since(self, connection: OpenConnection, time: float | None) -> None:
         """Record when an isolated agent last reached its cluster; None if it is not isolated."""
-        connection._multiplexer.isolated_since = time
+        connection.multiplexer.isolated_since = time
 
     def switch_to(self, host: Host, reason: SerfError) -> None:
         """Drop the connection because of *reason*, and try *host* next."""
-        self.factory._switch_to(host, reason)
+        self.factory.switch_to(host, reason)
 
     def timeout_error(self, message: str) -> RequestTimeout:
         """Return the error of a wait that took too long, and check an open connection."""
-        self.factory._call_timed_out()
+        self.factory.call_timed_out()
         connection = self.open_connection
         if connection is not None:
             return RequestTimeout(f"{message} (connected to {connection.host})")
@@ -209,23 +187,9 @@ class Session:
     def connect(self) -> None:
         """Begin to connect, unless the session is connected or already trying."""
         self._report_connection()
-        self._return_to_idle_host()
+        if not self._has_failed_call:  # the factory does not know about dedicated connections
+            self.factory.return_to_idle_host()
         self.factory.start()
-
-    def _return_to_idle_host(self) -> None:
-        """
-        Begin with `last_host` again if it has closed the connection with every call answered.
-
-        Its agent has probably restarted. A session that reconnects immediately would still find it
-        down, so that one continues with the next host.
-        """
-        reconnects = self.factory.maxRetries != 0
-        shared = self.factory._attempt.protocol
-        if reconnects or shared is None:
-            return
-        # The protocol knows about late answers and the heartbeat, but not about other connections.
-        if shared._ended_idle and not self._has_failed_call:
-            self.factory._policy.try_next(self.last_host)
 
     def _report_connection(self) -> None:
         if self.open_connection is None:
@@ -236,9 +200,9 @@ class Session:
     def check_capacity(self, number: int = 1) -> None:
         """Raise `Overloaded` if *number* more calls would exceed `constant.CALLS_LIMIT`."""
         pending = len(self._waiting) + len(self.command_queues.submitted)
-        connection = self.factory.open_connection
+        connection = self.open_connection
         if connection is not None:
-            pending += len(connection._multiplexer.calls)
+            pending += len(connection.multiplexer.calls)
 
         limit = constant.CALLS_LIMIT
         if limit is not None and pending + number > limit:
@@ -246,7 +210,7 @@ class Session:
 
     def pin(self, chain: Sequence[Exchange]) -> None:
         """
-        Tie ``tags``, ``join`` and ``leave`` to `last_host`, so that they reach no other agent.
+        Tie ``tags``, ``join`` and ``leave`` to the latest host, so that they reach no other agent.
 
         Without a connection, they may go to any agent, unless one of them was already answered or
         is ``leave``.
@@ -255,7 +219,7 @@ class Session:
         is_connected = self.open_connection is not None
         if is_connected or any(each.done or each.command is commands.LEAVE for each in changes):
             for change in changes:
-                change.pinned_host = self.last_host
+                change.pinned_host = self.factory.last_host
 
     def submit(self, exchanges: Sequence[Exchange]) -> None:
         """Send exchanges as soon as there is a connection."""
@@ -263,26 +227,25 @@ class Session:
             if exchange.command is commands.STREAM:
                 self.script_guard.stream_requested()
 
-        connection = self.factory.open_connection
+        connection = self.open_connection
         if connection is not None:
             self._send(connection, exchanges)
             return
         for exchange in exchanges:
             # The next connection has to send this RPC key with its handshake.
             if exchange.command is commands.AUTH:
-                self._previous_key = self.factory._assigned_key
-                self.factory.auth_key = exchange.values["AuthKey"]
+                self.factory.try_key(exchange.values["AuthKey"])
         self.command_queues.reserve(exchanges)
         self._waiting.update(dict.fromkeys(exchanges))
         self.connect()
 
-    def _send(self, connection: SerfProtocol, exchanges: Sequence[Exchange]) -> None:
+    def _send(self, connection: OpenConnection, exchanges: Sequence[Exchange]) -> None:
         """Send exchanges together, except for those that need a dedicated connection."""
         batch = []
         dedicated = []
         pinned_elsewhere = []
         for exchange in exchanges:
-            if exchange.pinned_host and exchange.pinned_host.label != self.last_host.label:
+            if exchange.pinned_host and exchange.pinned_host.label != self.factory.last_host.label:
                 pinned_elsewhere.append(exchange)
                 continue
             if exchange.command.is_handshake and self._reuse_handshake(connection, exchange):
@@ -306,16 +269,17 @@ class Session:
                 batch.append(exchange)
         if dedicated:
             self.command_queues.submit(dedicated)
-            connection._multiplexer.warn_if_worker_thread(dedicated)
+            connection.multiplexer.warn_if_worker_thread(dedicated)
         if batch:
-            connection._multiplexer.send(batch)
+            connection.multiplexer.send(batch)
         for exchange in pinned_elsewhere:  # last, because an errback may close the connection
             self._fail_pinned(exchange)
 
     def _fail_pinned(self, exchange: Exchange) -> None:
         assert exchange.pinned_host is not None
         host = exchange.pinned_host.label
-        message = f"not sent, because txserf has switched from {host} to {self.last_host.label}"
+        new_host = self.factory.last_host.label
+        message = f"not sent, because txserf has switched from {host} to {new_host}"
         self.fail([exchange], ConnectionLost(f"{exchange.command.name}: {message}", host=host))
 
     def _guard_stop(self, stop: Exchange) -> None:
@@ -336,9 +300,9 @@ class Session:
                 exchange.refused(exchange.command.make_error(_BAD_FILTER))
         self.fail(exchanges, reason)  # this skips those that are done
 
-    def _reuse_handshake(self, connection: SerfProtocol, exchange: Exchange) -> bool:
+    def _reuse_handshake(self, connection: OpenConnection, exchange: Exchange) -> bool:
         """Answer a handshake or ``auth`` that the agent has already accepted; else return False."""
-        for call in connection._handshake_calls:
+        for call in connection.handshake_calls:
             if call.command is exchange.command and call.values == exchange.values:
                 exchange.seq = call.seq
                 # In a later turn, because the caller may be a callback.
@@ -384,7 +348,7 @@ class Session:
         """Return whether an exchange may be repeated after a loss because of *reason*."""
         if isinstance(reason, Closed):
             return False  # this program closed the connection
-        if not self.factory._keeps_trying:
+        if not self.factory.keeps_trying:
             return False  # a retry would restart the factory, and without a backoff
         if exchange.invalid_reply:
             return False  # the agent would send the same invalid reply again
@@ -422,7 +386,7 @@ class Session:
         waiting = list(self._waiting)
         self._waiting = {}
         if any(exchange.command is commands.AUTH for exchange in waiting):
-            self.factory.auth_key = self._previous_key  # no agent has accepted the new key
+            self.factory.restore_key()  # no agent has accepted the new key
         self.fail(waiting, reason)
         self.deadlines.close()
 
@@ -468,8 +432,8 @@ class Session:
     def _sent_exchanges(self) -> list[Exchange]:
         """Return the program's unfinished requests, without those of guard and heartbeat."""
         sent = list(self.command_queues.submitted)
-        if self.multiplexer is not None:
-            sent += [*self.multiplexer.calls.values(), *self.multiplexer._streams.values()]
+        if self.open_connection is not None:
+            sent += self.open_connection.multiplexer.exchanges
         return [exchange for exchange in sent if not isinstance(exchange, RawCall)]
 
     def disconnect(self) -> Deferred[None]:

@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from txserf._core.connection.exchange import Exchange, RawCall
 from txserf._core.connection.hosts import UNNAMED_ENDPOINT
-from txserf._core.connection.protocol import SerfProtocol
+from txserf._core.connection.protocol import OpenConnection
 from txserf._core.rpc import codec, commands
 from txserf._core.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
 from txserf.errors import ConnectionLost, RpcError, SerfError
@@ -39,7 +39,7 @@ _turns: WeakValueDictionary[tuple[IReactorTime, str], Deferred[None]] = WeakValu
 
 
 def change_tags(
-    connection: SerfProtocol,
+    connection: OpenConnection,
     changes: Sequence[Exchange],
     take_newer: Callable[[], Sequence[Exchange]],
     reactor: IReactorTime,
@@ -63,7 +63,7 @@ def change_tags(
 
 
 async def _send_changes(
-    connection: SerfProtocol,
+    connection: OpenConnection,
     changes: Sequence[Exchange],
     take_newer: Callable[[], Sequence[Exchange]],
     reactor: IReactorTime,
@@ -88,7 +88,7 @@ async def _send_changes(
     error = ""
     if is_plain or values != _NO_CHANGE:
         for change in changes:
-            change.connection = connection._multiplexer
+            change.connection = connection.multiplexer
         error = await _send_tags(connection, values, changes[0].seq)
     if error == TAGS_TOO_LARGE:
         # The agent has already written the refused tags to its -tags-file, and could not restart.
@@ -104,7 +104,7 @@ async def _send_changes(
 
 
 async def _repeat_lost_withdrawal(
-    connection: SerfProtocol, withdrawn: Mapping[str, str], reactor: IReactorTime
+    connection: OpenConnection, withdrawn: Mapping[str, str], reactor: IReactorTime
 ) -> None:
     """
     Delete tags again if a concurrent request of another process has brought them back.
@@ -113,7 +113,8 @@ async def _repeat_lost_withdrawal(
     """
     for _ in range(_MAX_REPETITIONS):
         # This pause ends with the connection, so that closing leaves no timer behind.
-        await connection.when_closed().addTimeout(_READ_BACK_DELAY, reactor, lambda *_: None)
+        closed = connection.protocol.when_closed()
+        await closed.addTimeout(_READ_BACK_DELAY, reactor, lambda *_: None)
         if not connection.is_open:
             raise ConnectionLost("the tags could not be read back", host=connection.host)
 
@@ -124,9 +125,9 @@ async def _repeat_lost_withdrawal(
         await _send_tags(connection, {"Tags": {}, "DeleteTags": remaining})
 
 
-async def _read_tags(connection: SerfProtocol) -> Mapping[str, str]:
+async def _read_tags(connection: OpenConnection) -> Mapping[str, str]:
     call = RawCall(commands.STATS, {})
-    connection._multiplexer.send([call])
+    connection.multiplexer.send([call])
     reply = await call.result
     stats: Mapping[str, Mapping[str, str]] = commands.STATS.decode(codec.pack(reply.body))
     return stats.get("tags", {})
@@ -155,12 +156,12 @@ def _merge(
 
 
 async def _send_tags(
-    connection: SerfProtocol, values: Mapping[str, Any], seq: int | None = None
+    connection: OpenConnection, values: Mapping[str, Any], seq: int | None = None
 ) -> str:
     """Send ``tags``, and return the agent's error or an empty string."""
     call = RawCall(commands.TAGS, values)
     call.seq = seq
-    connection._multiplexer.send([call])
+    connection.multiplexer.send([call])
     try:
         await call.result
     except RpcError as refusal:

@@ -1,0 +1,123 @@
+"""The factory of a session, which keeps the shared connection open."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from txserf._core.connection.factory import ConnectionListener, SerfClientFactory
+from txserf._core.connection.hosts import Host, Hosts, needs_lookup, unreachable_text
+from txserf._core.connection.protocol import OpenConnection, ProtocolSettings
+from txserf._support.reactors import IReactor
+from txserf.errors import SerfError
+
+
+class SessionFactory(SerfClientFactory):
+    """
+    Reports its connections to a session, and lets the session influence the failover.
+
+    Programs get it as ``serf.factory``, but may only use what `SerfClientFactory` documents.
+    """
+
+    def __init__(self, hosts: Hosts, listener: ConnectionListener, **settings: Any) -> None:
+        super().__init__(hosts, **settings)
+        self.next_seq = self._next_seq
+        self._listener = listener
+        self._previous_key: str | None = None  # the RPC key before the latest `try_key`
+
+    # Choosing a host
+
+    @property
+    def last_host(self) -> Host:
+        """The host of the latest connection, or the first host if there has been none."""
+        return self._last_host
+
+    @property
+    def other_hosts(self) -> list[Host]:
+        """The hosts except for the connected one, in the order of a failover."""
+        current = self._current_host
+        return [host for host in self._policy.upcoming_hosts if host.label != current.label]
+
+    def switch_to(self, host: Host, reason: SerfError) -> None:
+        """Drop the connection because of *reason*, and try *host* next."""
+        if host not in self.hosts:
+            return  # a reload has replaced the host since the caller chose it
+        self._policy.try_next(host)
+        if self.shared_connection is not None:
+            self.shared_connection.abort(reason)
+
+    def call_timed_out(self) -> None:
+        """Check the open connection. Without one, do not return to this host after a disconnect."""
+        if self.shared_connection is None:
+            self._attempt.is_overdue = True
+        else:
+            self.shared_connection.heartbeat.wake_up()
+
+    def return_to_idle_host(self) -> None:
+        """
+        Begin with `last_host` again if it has closed the connection with every call answered.
+
+        Its agent has probably restarted. A session that reconnects immediately would still find it
+        down, so that one continues with the next host.
+        """
+        if self.maxRetries == 0 and self._attempt.ended_idle:
+            self._policy.try_next(self._last_host)
+
+    # Settings
+
+    def get_clock(self) -> IReactor:
+        """Return the source of time. This may install the global reactor."""
+        return self._get_clock()
+
+    def try_key(self, key: str) -> None:
+        """Send this RPC key with the next handshakes, until `restore_key`."""
+        self._previous_key = self._assigned_key
+        self.auth_key = key
+
+    def restore_key(self) -> None:
+        """Return to the RPC key from before `try_key`."""
+        self.auth_key = self._previous_key
+
+    def set_key_advice(self, advice: str) -> None:
+        """Set what the error says to do if an agent requires an RPC key, and there is none."""
+        self._key_advice = advice
+
+    def settings_for(self, host: Host) -> ProtocolSettings:
+        """Return the settings for a dedicated connection to *host*."""
+        return self._protocol_settings(self._assigned_key or host.auth_key)
+
+    # State
+
+    @property
+    def shared_connection(self) -> OpenConnection | None:
+        """The connection whose protocol is `open_connection`, or None."""
+        return None if self.open_connection is None else self._connection
+
+    @property
+    def keeps_trying(self) -> bool:
+        """Whether the factory is trying to connect, or is connected and would try after a loss."""
+        return self._keeps_trying
+
+    @property
+    def summary(self) -> str:
+        """The hosts and the state, for a repr."""
+        return self._summary
+
+    @property
+    def why_disconnected(self) -> str:
+        """Without an open connection: the hosts that have failed, and the one being tried."""
+        notes = []
+        if self._connection is None and self._policy.failures:
+            notes.append(unreachable_text(self._policy.failures))
+
+        if self._keeps_trying and not self._policy.last_round:
+            host = self._current_host
+            if self._attempt.protocol is None and needs_lookup(host):
+                notes.append(f"still looking up {host.label}, or connecting to it")
+            else:
+                notes.append(f"still connecting to {host.label}")
+        return "; ".join(notes)
+
+    def has_recovered_since(self, time: float) -> bool:
+        """Return whether the connection was opened after *time*, and has ended an outage."""
+        connection = self.shared_connection
+        return connection is not None and connection.opened_at > time and self._policy.had_outage
