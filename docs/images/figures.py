@@ -1,0 +1,272 @@
+"""Draw the figures of the manual, with Matplotlib: ``python -m docs.images.figures``."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import re
+from pathlib import Path
+
+from docs.images.canvas import BLUE, DASHED, DOTTED, GRAY, GREEN, NOTE, RED, Canvas, Color
+
+FOLDER = Path(__file__).parent
+
+
+def overview() -> Canvas:
+    """A program, its agent and the cluster, for the README and the first page."""
+    canvas = Canvas(height=256)
+    left, right, top, bottom = 396, 606, 72, 184
+    agents = {
+        "machine 1": (left, top),
+        "machine 2": (left, bottom),
+        "machine 3": (right, top),
+        "machine 4": (right, bottom),
+    }
+
+    for name, (x, y) in agents.items():
+        outward = -1 if y == top else 1
+        canvas.box(x, y + 12 * outward, 140, 80)
+        canvas.text(x, y + 34 * outward, name, NOTE)
+    for one, other in itertools.combinations(agents.values(), 2):
+        canvas.line(one, other, color=GREEN, style=DOTTED, width=2)
+    for x, y in agents.values():
+        canvas.box(x, y, 112, 34, "Serf agent", GREEN, size=15)
+    canvas.box((left + right) / 2, 128, 60, 26, color=NOTE, border=0)
+    canvas.text((left + right) / 2, 127, "gossip", GREEN, size=15)
+
+    canvas.box(94, 116, 140, 80)
+    canvas.text(94, 94, "your program", NOTE)
+    canvas.box(94, 128, 112, 34, "txserf", BLUE, size=16, bold=True)
+    canvas.arrow((150, 121), (196, 121), (196, top), (left - 57, top), color=BLUE, width=2)
+    canvas.text(258, top - 15, "RPC", BLUE, size=15)
+    spare = (150, 135), (196, 135), (196, bottom), (left - 57, bottom)
+    canvas.arrow(*spare, color=BLUE, style=DASHED)
+    canvas.text(258, bottom - 15, "failover", BLUE, size=15)
+    canvas.text(254, bottom + 25, "if the first agent\ngoes down", NOTE, size=13)
+    return canvas
+
+
+def connection() -> Canvas:
+    """The hooks and messages of a connection, from top to bottom."""
+    canvas = Canvas(height=590)
+    factory, protocol, first, second = 116, 322, 528, 636
+
+    def hook(x: float, y: float, name: str, color: Color = BLUE) -> None:
+        canvas.box(x, y, 192 if x == factory else 144, 26, name, color, size=13, code=True)
+
+    def message(start: float, end: float, y: float, text: str, color: Color = GRAY) -> None:
+        canvas.arrow((start, y), (end, y), color=color)
+        canvas.text(461, y - 11, text, color, size=13)
+
+    def connect(y: float, agent: float) -> None:
+        message(factory + 96, agent, y, "connect")
+        hook(factory, y, "startedConnecting()")
+        hook(factory, y + 38, "buildProtocol()")
+        canvas.arrow((factory + 96, y + 38), (protocol - 73, y + 38))
+        hook(protocol, y + 38, "connectionMade()")
+        message(protocol, agent, y + 80, "handshake, auth")
+
+    lifelines = [
+        (factory, 50, 574),
+        (protocol, 128, 352),
+        (protocol, 474, 574),
+        (first, 50, 318),
+        (second, 50, 574),
+    ]
+    for x, start, end in lifelines:
+        canvas.line((x, start), (x, end), color=NOTE, width=2)
+    canvas.box(factory, 36, 144, 32, "your factory", bold=True)
+    canvas.box(protocol, 36, 144, 32, "your protocol", bold=True)
+    canvas.box(first, 36, 88, 32, "agent 1", GREEN, bold=True)
+    canvas.box(second, 36, 88, 32, "agent 2", GREEN, bold=True)
+
+    connect(90, first)
+    canvas.text(protocol + 82, 128, "you call stream()", NOTE, align="left", size=13)
+    message(first, protocol, 200, "accepted", GREEN)
+    canvas.dot(factory, 215)
+    canvas.text(factory + 13, 215, "when_connected() fires", BLUE, align="left", size=13)
+    message(protocol, first, 230, "stream")
+    message(first, protocol + 73, 272, "events", GREEN)
+    canvas.box(protocol, 272, 144, 26, "your callbacks", BLUE, size=13)
+
+    canvas.cross(first, 318)
+    canvas.text(first + 14, 318, "goes down", RED, align="left", size=13)
+    hook(protocol, 352, "connectionLost()", RED)
+    canvas.text(protocol + 82, 352, "the stream ends", NOTE, align="left", size=13)
+    hook(factory, 390, "clientConnectionLost()", RED)
+
+    connect(436, second)
+    canvas.text(protocol + 82, 474, "a new protocol", NOTE, align="left", size=13)
+    canvas.text(461, 552, "and so on, as above", NOTE, size=13)
+    return canvas
+
+
+def states() -> Canvas:
+    """``_State`` of the factory, and the decision of ``retry()``."""
+    canvas = Canvas(height=330)
+    left, middle, right, top, bottom = 84, 330, 600, 48, 186
+
+    canvas.box(left, top, 120, 44, "IDLE", code=True, bold=True)
+    canvas.box(middle, top, 130, 44, "CONNECTING", code=True, bold=True)
+    canvas.box(right, top, 130, 44, "CONNECTED", BLUE, code=True, bold=True)
+    canvas.box(middle, bottom, 130, 44, "WAITING", code=True, bold=True)
+    canvas.text(middle, bottom + 44, "no delay within a round,\nbackoff between rounds", NOTE)
+    decision = GRAY._replace(fill=NOTE.fill)
+    canvas.box(right, bottom, 100, 36, "retry()", decision, radius=18, code=True)
+
+    canvas.arrow((left + 60, top), (middle - 66, top))
+    canvas.text(204, top - 14, "start()", code=True)
+    canvas.arrow((middle + 65, top), (right - 66, top), color=BLUE)
+    canvas.text(463, top - 14, "agent accepts", BLUE)
+    canvas.arrow((right, top + 22), (right, bottom - 19), color=RED)
+    canvas.text(right + 10, 117, "connection\nis lost", RED, align="left")
+    canvas.arrow((middle + 50, top + 22), (right - 42, bottom - 16), color=RED)
+    canvas.text(474, 104, "attempt fails", RED, align="left")
+    canvas.arrow((right - 50, bottom), (middle + 66, bottom))
+    canvas.text(468, bottom - 14, "tries again")
+    canvas.arrow((middle, bottom - 22), (middle, top + 23))
+    canvas.text(middle - 10, 117, "timer fires:\nthe next host", align="right")
+    canvas.arrow((right, bottom + 18), (right, 278), (left, 278), (left, top + 23))
+    canvas.text(342, 296, "gives up: all hosts refuse the RPC key, or maxRetries is exceeded")
+    return canvas
+
+
+def failover() -> Canvas:
+    """What a read, a change and a stream of a ``Serf`` see when the agent freezes."""
+    canvas = Canvas(height=330)
+    start, freeze, notice, resume, end = 120, 230, 420, 520, 680
+    agent, read, change, stream = 72, 140, 204, 268
+
+    for x, text in [(freeze, "agent 1\nfreezes"), (notice, "heartbeat\ntimes out")]:
+        canvas.text(x, 30, text, RED, size=13)
+    canvas.text(resume, 30, "agent 2\naccepts", GREEN, size=13)
+    for x in (freeze, notice, resume):
+        canvas.line((x, 90), (x, 312), color=NOTE, style=DASHED, width=1.2)
+
+    canvas.text(20, agent, "connection", align="left", bold=True)
+    for x1, x2, text, color in [
+        (start, freeze, "agent 1", GREEN),
+        (freeze, notice, "silent for 5 to 8 seconds", RED),
+        (notice, resume, "connecting", GRAY),
+        (resume, end, "agent 2", GREEN),
+    ]:
+        canvas.box((x1 + x2) / 2, agent, x2 - x1 - 4, 30, text, color)
+    for y, kind, call in [
+        (read, "a read", "members()"),
+        (change, "a change", "event()"),
+        (stream, "a stream", "gaps=True"),
+    ]:
+        canvas.text(20, y - 9, kind, align="left", bold=True)
+        canvas.text(20, y + 10, call, NOTE, align="left", size=13, code=True)
+
+    sent = freeze + 36
+    canvas.line((sent, read), (resume, read), color=BLUE, style=DOTTED, width=2)
+    canvas.arrow((resume, read), (end - 69, read), color=BLUE, width=2)
+    canvas.dot(resume, read)
+    canvas.text(resume + 10, read - 16, "sent again", BLUE, align="left", size=13)
+    canvas.box(end - 35, read, 66, 26, "result", BLUE)
+
+    canvas.line((sent, change), (notice, change), color=BLUE, style=DOTTED, width=2)
+    canvas.box(notice + 68, change, 136, 26, "ConnectionLost", RED, size=13, code=True)
+    canvas.text(notice + 146, change, "never sent again", NOTE, align="left", size=13)
+    for y in (read, change):
+        canvas.dot(sent, y)
+        canvas.text(sent, y - 16, "sent", BLUE, size=13)
+
+    canvas.line((start, stream), (freeze, stream), color=BLUE, width=2)
+    canvas.arrow((resume, stream), (end, stream), color=BLUE, width=2)
+    for x in (140, 172, 208, 602, 642):
+        canvas.dot(x, stream)
+    for x in (258, 300, 346, 392, 448, 490):
+        canvas.dot(x, stream, RED, hollow=True)
+    canvas.box(resume + 26, stream, 52, 26, "Gap", BLUE, size=13, code=True)
+    canvas.text(174, stream + 26, "events", BLUE, size=13)
+    canvas.text(325, stream + 26, "missed events", RED, size=13)
+    canvas.text(622, stream + 26, "events", BLUE, size=13)
+    return canvas
+
+
+def layers() -> Canvas:
+    """The packages in the order of ``tests/test_layers.py``, with the three APIs in blue."""
+    left, right, step, gap = 126, 680, 48, 8
+    # Every row has one or two packages. The number is the package's share of the width.
+    rows = [
+        [("_app/", "the txserf command and the service", GRAY, 1)],
+        [("aio/", "for asyncio", GRAY, 0.5), ("blocking/", "for threads", GRAY, 0.5)],
+        [("_cluster/", "views, discovery, templates and handlers", GRAY, 1)],
+        [("_core/serf/", "Serf", BLUE, 0.5), ("_core/client/", "Client", BLUE, 0.5)],
+        [("_core/session/", "retries, and connections for slow commands", GRAY, 1)],
+        [
+            ("_core/connection/", "SerfProtocol and its factory", BLUE, 0.68),
+            ("embedded/", "for tests", GRAY, 0.32),
+        ],
+        [("_core/rpc/", "Serf's RPC without I/O", GRAY, 1)],
+        [("_support/", "helpers that know nothing about Serf", GRAY, 1)],
+    ]
+    canvas = Canvas(height=len(rows) * step + 32)
+
+    for number, row in enumerate(rows):
+        x, y = float(left), 40 + number * step
+        for path, text, color, share in row:
+            width = (right - left + gap) * share - gap
+            canvas.box(x + width / 2, y, width, step - gap, color=color)
+            canvas.text(x + 14, y, path, color, align="left", code=True)
+            if color is BLUE:
+                canvas.text(x + width - 14, y, text, BLUE, align="right", bold=True)
+            else:
+                canvas.text(x + width - 14, y, text, NOTE, align="right")
+            if path == "_core/connection/":
+                canvas.text(18, y, "start here", BLUE, align="left", bold=True)
+                canvas.arrow((90, y), (left - 4, y), color=BLUE, width=2)
+            x += width + gap
+
+    canvas.text(62, 40, "imports go\ndownward", NOTE)
+    canvas.arrow((62, 68), (62, 150))
+    return canvas
+
+
+def speed() -> Canvas:
+    """The ranges in the first table of ``performance.rst``, which this reads."""
+    page = (FOLDER.parent / "performance.rst").read_text().replace("``", "")
+    ranges = r"(.+?) {2,}([\d.]+) to ([\d.]+) times"
+    calls = [(f"txserf.{api}", *rest) for api, *rest in re.findall(f"calls of {ranges}", page)]
+    events = re.findall(f"events of a stream, {ranges}", page)
+    assert calls and events, "the table has changed; adapt the patterns"
+    groups = [
+        ("Calls per second", "Serf's Go client", calls),
+        ("Events of a stream per second", "msgpack alone", events),
+    ]
+    canvas = Canvas(height=30 * len(calls + events) + 156)
+
+    def x_of(ratio: float) -> float:
+        return 248 + 286 * ratio
+
+    y = 28
+    for title, baseline, rows in groups:
+        top, bottom = y + 14, y + 30 * len(rows) + 18
+        canvas.text(20, y, title, align="left", bold=True)
+        canvas.text(x_of(1), y, f"{baseline} = 1")
+        for tick in (0, 0.5, 1, 1.5):
+            canvas.line((x_of(tick), top), (x_of(tick), bottom), color=GRAY if tick == 1 else NOTE)
+            canvas.text(x_of(tick), bottom + 13, str(tick), NOTE, size=13)
+
+        for label, low, high in rows:
+            y += 30
+            x1, x2 = x_of(float(low)), x_of(float(high))
+            canvas.text(20, y, label, align="left")
+            canvas.box((x1 + x2) / 2, y, x2 - x1, 14, color=BLUE._replace(fill=BLUE.line), radius=3)
+            canvas.text(x1 - 7, y, low, BLUE, align="right", size=13)
+            canvas.text(x2 + 5, y, high, BLUE, align="left", size=13)
+        y += 70
+    return canvas
+
+
+def main() -> None:
+    # Matplotlib would warn about every font that is only named for other systems.
+    logging.getLogger("matplotlib.font_manager").setLevel(logging.ERROR)
+    for draw in (overview, connection, states, failover, layers, speed):
+        draw().save(FOLDER / f"{draw.__name__}.svg")
+
+
+if __name__ == "__main__":
+    main()
