@@ -14,12 +14,17 @@ from tests.agents import HANG_TIMEOUT
 pytestmark = pytest.mark.subprocess
 
 MODULE = """
+import gc
+
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase
 
 from txserf import Serf
 from txserf.embedded import EmbeddedCluster
+
+# trial abandons its own coroutine after a timeout, and reports another error if that is collected.
+gc.disable()
 
 
 class QueryTests(TestCase):
