@@ -247,7 +247,7 @@ def _as_connect_error(failure: Failure, session: Session) -> Failure:
     error = failure.value
     if isinstance(error, errors.ConnectionLost):
         raise ConnectionLost(str(error), host=error.host)
-    if isinstance(error, errors.RequestTimeout) and session.open_connection is None:
+    if isinstance(error, errors.RequestTimeout) and session.shared_connection is None:
         raise RequestTimeout(str(error), responses=error.responses)
     return failure
 

@@ -49,7 +49,7 @@ class CommandContext:
 
         connect_timeout = None if timeout is None else min(timeout, constant.CONNECT_TIMEOUT)
         self.serf = Serf(hosts, reactor=reactor, timeout=timeout, connect_timeout=connect_timeout)
-        parts_of(self.serf).session.set_key_advice(KEY_ADVICE)
+        parts_of(self.serf).session.factory.set_key_advice(KEY_ADVICE)
 
     async def execute(self, command: Command) -> int:
         """Connect, run the command, and return its exit code."""

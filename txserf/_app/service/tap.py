@@ -162,7 +162,7 @@ def _make_serf(config: Config, cluster: EmbeddedCluster | None) -> Serf:
     else:  # scripts then receive an address that they can use
         ports = range(config.embedded_port, config.embedded_port + len(cluster.agents))
         serf = Serf([Host("127.0.0.1", port, "") for port in ports])
-    parts_of(serf).session.set_key_advice(KEY_ADVICE)
+    parts_of(serf).session.factory.set_key_advice(KEY_ADVICE)
     return serf
 
 

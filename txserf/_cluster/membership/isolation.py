@@ -229,12 +229,12 @@ class IsolationDetector:
     async def _fail_over(self, connection: OpenConnection) -> None:
         """Leave an isolated or standalone agent if another one reaches its cluster."""
         if not self.isolated and not self._standalone:
-            self._parts.session.set_isolated_since(connection, None)
+            connection.multiplexer.isolated_since = None
             return
         if len(self._serf.hosts) == 1:
             return
 
-        self._parts.session.set_isolated_since(connection, self._healthy_at)
+        connection.multiplexer.isolated_since = self._healthy_at
         if self.isolated and self._parts.pinned_by:
             return  # A stream would lose the events that this agent catches up on later.
         if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
@@ -254,7 +254,7 @@ class IsolationDetector:
         if connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
-            self._parts.session.switch_to(better_hosts[0], reason)
+            self._parts.session.factory.switch_to(better_hosts[0], reason)
 
 
 def _reaches_cluster(stats: Stats) -> bool:

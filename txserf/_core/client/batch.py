@@ -241,7 +241,7 @@ class Batch:
         """Handle the timeout: fail if an answer is missing, and stop collecting records."""
         overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
         timeout = self._current_timeout()
-        only_misses_records = not overdue and self.session.open_connection is None
+        only_misses_records = not overdue and self.session.shared_connection is None
         if timeout > self._timeout and not only_misses_records:
             self._extend_timeout(timeout)  # the time to connect does not count
             return
@@ -267,7 +267,7 @@ class Batch:
         if not self._has_default_timeout:
             return self._timeout
 
-        connection = self.session.open_connection
+        connection = self.session.shared_connection
         # Without a connection, the earliest time for one is now.
         connected_at = self.session.clock.seconds() if connection is None else connection.opened_at
         requested_at = self.deadline - self._timeout
@@ -321,7 +321,7 @@ class Batch:
             return
         self._pending_batches.discard(self)
         self.session.deadlines.discard(self)
-        if self.session.open_connection is None:
+        if self.session.shared_connection is None:
             # If a callback has outlasted ``close()``, nobody else would stop the timer.
             self.session.deadlines.close()
         for queued in list(self._unfinished):

@@ -292,7 +292,7 @@ class Client(BaseClient):
         self._pending_batches: set[Batch] = set()  # the end of a ``with`` block waits for them
 
     def __repr__(self) -> str:
-        return f"<Client: {self._session.summary}>"
+        return f"<Client: {self._session.factory.summary}>"
 
     @property
     def factory(self) -> SerfClientFactory:
@@ -342,7 +342,7 @@ class Client(BaseClient):
         stops = self._queued_stops()
         if not stops:
             return result
-        if self._session.open_connection is None and not self.factory.continueTrying:
+        if self._session.shared_connection is None and not self.factory.continueTrying:
             return result  # after `close`, sending a stop would open a new connection
         self._queued = [each for each in self._queued if each not in stops]
         batch = send_batch(self._session, stops, None, False, self._pending_batches)

@@ -26,6 +26,7 @@ import enum
 import itertools
 import typing
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import attrs
@@ -92,8 +93,7 @@ class _Attempt:
     @property
     def opened_at(self) -> float | None:
         """When the handshake succeeded; None if it has not."""
-        connection = None if self.protocol is None else self.protocol._open_connection
-        return None if connection is None else connection.opened_at
+        return None if self.protocol is None else self.protocol._opened_at
 
     @property
     def close_reason(self) -> SerfError | None:
@@ -219,8 +219,9 @@ class SerfClientFactory(ReconnectingClientFactory):
             return
 
         if self.connector is None:
+            get_clock = partial(clock_of, self)
             self.connector = FailoverConnector(
-                self, self._policy, self._reactor, self._get_clock, lambda: self.connect_timeout
+                self, self._policy, self._reactor, get_clock, lambda: self.connect_timeout
             )
         if self._connector_state in (_State.IDLE, _State.WAITING):
             self._policy.reset()
@@ -310,7 +311,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     ) -> ProtocolSettings:
         return ProtocolSettings(
             auth_key=auth_key,
-            reactor=self._get_clock(),
+            reactor=clock_of(self),
             connect_timeout=self.connect_timeout,
             heartbeat=self.heartbeat,
             next_seq=self._next_seq,
@@ -341,7 +342,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if self._listener is not None:
             self._listener.connection_made()
         if connection.is_open:  # the listener may have closed it
-            self._waiters.fire(connection.protocol)
+            self._waiters.fire(connection._protocol)
 
     # 4. The connection ends, or the attempt fails
 
@@ -351,7 +352,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if protocol is self._attempt.protocol:
             self._attempt.error = reason
         # After a failed handshake, there is no connection to lose.
-        if self._connection is not None and protocol is self._connection.protocol:
+        if self._connection is not None and protocol is self._connection._protocol:
             self._connection = None
             _log.info("{reason}", reason=reason_text(reason))
             if self._listener is not None:
@@ -398,7 +399,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             message = "cannot connect to {reasons}; trying again in {delay} s"
             _log.warn(message, reasons=reasons, delay=round(delay, 1))
         self._final_error = None
-        self._retry_timer = self._get_clock().callLater(delay, self._reconnect)
+        self._retry_timer = clock_of(self).callLater(delay, self._reconnect)
 
     def _choose_delay(self) -> float:
         """Return the seconds until the next attempt, or raise the reason to give up."""
@@ -418,7 +419,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if attempt.opened_at is None or attempt.key_was_refused:
             self._policy.attempt_failed(self._current_host, error)
         else:
-            uptime = self._get_clock().seconds() - attempt.opened_at
+            uptime = clock_of(self).seconds() - attempt.opened_at
             self._policy.connection_lost(error, uptime)
 
     def _reconnect(self) -> None:
@@ -470,7 +471,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
         protocol.close()
         # Wait one more turn of the reactor, so that ``clientConnectionLost`` has run, too.
-        return protocol.when_closed().addCallback(lambda _: deferLater(self._get_clock(), 0))
+        return protocol.when_closed().addCallback(lambda _: deferLater(clock_of(self), 0))
 
     def stopTrying(self) -> None:
         """
@@ -522,7 +523,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def open_connection(self) -> SerfProtocol | None:
         """The `SerfProtocol` if its handshake has succeeded and it is not closing, else None."""
         if self._connection is not None and self._connection.is_open:
-            return self._connection.protocol
+            return self._connection._protocol
         return None
 
     @property
@@ -552,12 +553,6 @@ class SerfClientFactory(ReconnectingClientFactory):
             commands.AUTH.body(commands.AUTH.arguments({"AuthKey": key}))  # raises if it is invalid
         self._assigned_key = key
 
-    def _get_clock(self) -> IReactor:
-        """Return Twisted's ``clock`` if it is set, else the reactor."""
-        if self.clock is not None:
-            return reactor_or_global(self.clock)
-        return reactor_or_global(self._reactor)
-
     def _hosts_in_use(self) -> tuple[Host, ...]:
         """Return the hosts of one round. Only after `start` can there be several."""
         if isinstance(self.connector, FailoverConnector):
@@ -585,6 +580,13 @@ class SerfClientFactory(ReconnectingClientFactory):
         hosts = self.hosts if self.connector is None else self._hosts_in_use()
         labels = ",".join(host.label for host in hosts)
         return f"{labels}, {state}"
+
+
+def clock_of(factory: SerfClientFactory) -> IReactor:
+    """Return Twisted's ``clock`` if it is set, else the reactor. This may install a reactor."""
+    if factory.clock is not None:
+        return reactor_or_global(factory.clock)
+    return reactor_or_global(factory._reactor)
 
 
 def _peer_of(protocol: SerfProtocol) -> object:

@@ -103,26 +103,53 @@ class ProtocolSettings:
     needs_tls: bool = False
 
 
-@attrs.frozen(eq=False)
 class OpenConnection:
-    """A connection whose handshake has succeeded, with the parts that programs must not see."""
+    """
+    A protocol whose handshake has succeeded, as a session sees it.
 
-    protocol: SerfProtocol
-    multiplexer: Multiplexer
-    heartbeat: Heartbeat
-    abort: Callable[[SerfError], None]  # pending calls fail with this reason
-    opened_at: float
-    handshake_calls: Sequence[RawCall]  # ``handshake``, and ``auth`` with an RPC key
+    This gives the session those parts of a `SerfProtocol` that programs must not see.
 
-    @property
-    def host(self) -> str:
-        """The agent's host, as errors and log lines show it."""
-        return self.protocol.host
+    :ivar host: the agent's host, as errors and log lines show it.
+    :ivar opened_at: when the handshake succeeded, by the reactor's clock.
+    :ivar handshake_calls: ``handshake``, and ``auth`` if there is an RPC key.
+    """
+
+    def __init__(
+        self, protocol: SerfProtocol, opened_at: float, handshake_calls: Sequence[RawCall]
+    ) -> None:
+        self._protocol = protocol
+        self.host = protocol.host
+        self.multiplexer = protocol._multiplexer
+        self.heartbeat = protocol._agent_heartbeat
+        self.opened_at = opened_at
+        self.handshake_calls = handshake_calls
 
     @property
     def is_open(self) -> bool:
-        """Whether the connection is still open."""
-        return self.protocol.is_open
+        """Whether the connection is neither closing nor closed."""
+        return self._protocol.close_reason is None
+
+    def call(
+        self,
+        command: str,
+        arguments: Mapping[str, Any] | None = None,
+        *,
+        on_record: OnRecord | None = None,
+    ) -> Deferred[Reply]:
+        """Send a command that is not repeated after a loss. See `SerfProtocol.call`."""
+        return self._protocol.call(command, arguments, on_record=on_record)
+
+    def close(self) -> None:
+        """Close the connection after sending all data."""
+        self._protocol.close()
+
+    def abort(self, reason: SerfError) -> None:
+        """Close the connection immediately. Pending calls fail with *reason*."""
+        self._protocol._abort_with(reason)
+
+    def when_closed(self) -> Deferred[SerfError]:
+        """Wait until the socket is closed, and return the reason."""
+        return self._protocol.when_closed()
 
 
 class ProtocolOwner(typing.Protocol):
@@ -187,7 +214,7 @@ class SerfProtocol(Protocol):
 
         # Fires after the handshake, or with the reason why the connection ended first.
         self._handshake_result: Deferred[OpenConnection | SerfError] = Deferred()
-        self._open_connection: OpenConnection | None = None  # stays after the connection has ended
+        self._opened_at: float | None = None  # when the handshake succeeded
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
         self._calls_with_records: WeakSet[RawCall] = WeakSet()  # also after their end
         self._close_waiters: Waiters[SerfError] = Waiters()
@@ -201,7 +228,7 @@ class SerfProtocol(Protocol):
     @property
     def is_open(self) -> bool:
         """Whether the handshake has succeeded, and the connection is not closing or closed."""
-        return self._open_connection is not None and self.close_reason is None
+        return self._opened_at is not None and self.close_reason is None
 
     # Connecting
 
@@ -269,18 +296,11 @@ class SerfProtocol(Protocol):
         """Shake hands, then check regularly that the agent still answers."""
         try:
             handshake_calls = await self._handshake()
-            self._open_connection = OpenConnection(
-                protocol=self,
-                multiplexer=self._multiplexer,
-                heartbeat=self._agent_heartbeat,
-                abort=self._abort_with,
-                opened_at=self._time_source.seconds(),
-                handshake_calls=handshake_calls,
-            )
+            self._opened_at = self._time_source.seconds()
             self._multiplexer.open()
             early_calls, self._early_calls = self._early_calls, []
             self._multiplexer.send(early_calls)
-            self._handshake_result.callback(self._open_connection)
+            self._handshake_result.callback(OpenConnection(self, self._opened_at, handshake_calls))
             await self._agent_heartbeat.check_periodically()
         except SerfError as reason:
             self._abort_with(reason)

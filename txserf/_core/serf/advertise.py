@@ -117,7 +117,7 @@ class AdvertisementState:
 
     @property
     def is_set(self) -> bool:
-        return self.connection is not None and self.connection is self._session.open_connection
+        return self.connection is not None and self.connection is self._session.shared_connection
 
     @property
     def is_busy(self) -> bool:
@@ -251,7 +251,7 @@ class Advertiser:
     async def _follow_tags(self, on_tags: Callable[[Mapping[str, str]], None]) -> None:
         """Read the node's tags again and again, until no withdrawal is pending."""
         while self._withdrawals:
-            if self._session.open_connection is None:
+            if self._session.shared_connection is None:
                 raise Disconnected("the agent is unreachable")
             stats = Call(self._session, commands.STATS, {}, None)
             self._session.submit([stats])
@@ -287,7 +287,7 @@ class Advertiser:
     def _stats_received(self, stats: Stats) -> None:
         """Check the tags after every reconnect, and whenever those of the node have changed."""
         self._forget_overridden()
-        current = (self._session.open_connection, stats.get("tags", {}))
+        current = (self._session.shared_connection, stats.get("tags", {}))
         for advertisement in self._advertisements:
             if advertisement.checked != current and advertisement.pending_check is None:
                 self._check(advertisement)
@@ -323,7 +323,7 @@ class Advertiser:
             if isinstance(error, RpcError):
                 message = "the agent refused {what!r}: {why}"
                 _log.warn(message, what=advertisement, why=reason_text(error))
-                advertisement.checked = (self._session.open_connection, found)
+                advertisement.checked = (self._session.shared_connection, found)
             advertisement.notify(error)
             return
         finally:
@@ -338,9 +338,9 @@ class Advertiser:
     def _record_result(self, advertisement: AdvertisementState, node_tags: dict[str, str]) -> None:
         """Record whether the node has the advertised tags."""
         advertisement.is_new = False
-        advertisement.checked = (self._session.open_connection, node_tags)
+        advertisement.checked = (self._session.shared_connection, node_tags)
         if self._effective_tags(advertisement).items() <= node_tags.items():
-            advertisement.connection = self._session.open_connection
+            advertisement.connection = self._session.shared_connection
             advertisement.notify()
         else:
             advertisement.connection = None
@@ -358,7 +358,7 @@ class Advertiser:
 
     def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
         """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
-        connection = self._session.open_connection
+        connection = self._session.shared_connection
         values = self._own_values[None if connection is None else connection.host]
         values -= {(name, old) for name, old in values if name == tag and old != current}
         values.add((tag, value))

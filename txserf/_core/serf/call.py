@@ -81,7 +81,7 @@ class Ping(Call):
     ) -> None:
         super().__init__(session, command, values, timeout)
         self.name = "ping"
-        shared = session.open_connection
+        shared = session.shared_connection
         self._sent_on: Connection | None = None if shared is None else shared.multiplexer
         self._sent_at = session.clock.seconds()
         self._round_trip = 0.0

@@ -162,8 +162,9 @@ class DurableStream:
     def _gap_received(self, gap: Gap) -> None:
         """Pass on a gap if it ends an outage."""
         was_starting, self._is_starting = self._is_starting, False
+        factory = parts_of(self._serf).session.factory
         if self._serf.state is not SerfState.CONNECTED:
             # A stream also delivers its gap when it fails, as after a refused RPC key.
             self._lost_at = gap.lost_at
-        elif not was_starting or parts_of(self._serf).session.has_recovered_since(gap.lost_at):
+        elif not was_starting or factory.has_recovered_since(gap.lost_at):
             self._on_event(gap)

@@ -16,7 +16,7 @@ _TIMEOUT = 2.0
 
 async def stats_of_other_agents(session: Session) -> list[tuple[Host, Stats]]:
     """Ask them at the same time, and return those that answer, in the order of a failover."""
-    hosts = session.other_hosts
+    hosts = session.factory.other_hosts
     calls = [Deferred.fromCoroutine(_call_stats(session, host)) for host in hosts]
     for call in calls:
         call.addTimeout(_TIMEOUT, session.clock)
@@ -37,6 +37,6 @@ async def stats_of_other_agents(session: Session) -> list[tuple[Host, Stats]]:
 async def _call_stats(session: Session, host: Host) -> Reply:
     connection = await session.dedicated_connections.open_to(host)
     try:
-        return await connection.protocol.call("stats")
+        return await connection.call("stats")
     finally:
-        connection.protocol.close()
+        connection.close()

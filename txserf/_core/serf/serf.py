@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, DeferredList, fail, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
 from txserf import constant
-from txserf._core.connection.factory import SerfClientFactory
+from txserf._core.connection.factory import SerfClientFactory, clock_of
 from txserf._core.connection.hosts import (
     Host,
     Hosts,
@@ -149,7 +149,7 @@ class Serf(Service):
         self._parts = SerfParts(self._session, watcher)
 
     def __repr__(self) -> str:
-        return f"<Serf: {self._session.summary}>"
+        return f"<Serf: {self._session.factory.summary}>"
 
     # Starting and stopping
 
@@ -290,16 +290,15 @@ class Serf(Service):
         As with all interfaces of Twisted, mypy needs the plugin mypy-zope to accept calls of its
         methods.
         """
-        return self._session.clock
+        return clock_of(self.factory)
 
     @property
     def why_disconnected(self) -> str | None:
         """The reason why there is no connection, or None if there is one."""
         if self.factory.open_connection is not None:
             return None
-        if self._session.why_disconnected:
-            return f"not connected: {self._session.why_disconnected}"
-        return "not connected"
+        details = self._session.factory.why_disconnected
+        return f"not connected: {details}" if details else "not connected"
 
     # Members
 
@@ -750,7 +749,7 @@ class Serf(Service):
         """
         if timeout is not None:
             check_seconds(timeout, "ping: timeout")
-        seq = self._session.next_seq()
+        seq = self._session.factory.next_seq()
         return self._call(commands.STOP, timeout, Ping, seq=seq).result
 
     # Internals

@@ -205,7 +205,7 @@ class MemberWatcher:
 
     async def _read_snapshot(self) -> Snapshot:
         listed = await self._serf.members()
-        connection = self._session.open_connection
+        connection = self._session.shared_connection
         stats = await self._serf.stats()
         if connection is None or not connection.is_open:
             raise ConnectionLost("the two answers may come from different agents")

@@ -33,7 +33,8 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
-from txserf._core.connection.protocol import CLOSE_TIMEOUT, SerfProtocol
+from txserf._core.connection.factory import clock_of
+from txserf._core.connection.protocol import CLOSE_TIMEOUT, OpenConnection
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
 from txserf._core.rpc.filters import EventFilter
@@ -115,7 +116,7 @@ class ScriptGuard:
 
     @property
     def _clock(self) -> IReactorTime:
-        return self._factory.get_clock()
+        return clock_of(self._factory)
 
     # What the session reports
 
@@ -225,8 +226,8 @@ class ScriptGuard:
         if streams:
             # We stop these streams at the agent early, but fail them for their readers only when
             # the connection closes. That is when the readers of all other streams see the shutdown.
-            assert self._factory.open_connection is not None
-            closed = self._factory.open_connection.when_closed()
+            assert self._factory.shared_connection is not None
+            closed = self._factory.shared_connection.when_closed()
             closed.addCallback(partial(self._fail, streams))
         stopped = self._stop_when_safe(streams)
         # An earlier wait may never end, because trial cancels the timers that a test leaves behind.
@@ -284,8 +285,8 @@ class ScriptGuard:
 
     async def _wait_for_scripts(self) -> None:
         clock = self._clock
-        assert self._factory.open_connection is not None
-        stats = self._factory.open_connection.call("stats")
+        assert self._factory.shared_connection is not None
+        stats = self._factory.shared_connection.call("stats")
         finding = stats.addCallback(self._find_overlaps, self._overlapping)
         scripts = await wait_for_host(finding, clock, CLOSE_TIMEOUT)
         if not self._overlapping_streams():
@@ -293,7 +294,7 @@ class ScriptGuard:
 
         # A connection can have only one monitor, and the program may want to monitor the shared
         # connection. So read the log on a dedicated connection.
-        connection = (await self._dedicated_connections.open()).protocol
+        connection = await self._dedicated_connections.open()
         try:
             await self._read_log_until_safe(connection, _ScriptLog(scripts, clock))
         except Exception:  # not ``finally``, because the event loop may be gone at GeneratorExit
@@ -301,7 +302,7 @@ class ScriptGuard:
             raise
         connection.close()
 
-    async def _read_log_until_safe(self, connection: SerfProtocol, log: _ScriptLog) -> None:
+    async def _read_log_until_safe(self, connection: OpenConnection, log: _ScriptLog) -> None:
         await connection.call("monitor", {"LogLevel": "DEBUG"}, on_record=log.record_received)
         while True:
             earlier_progress = log.progress

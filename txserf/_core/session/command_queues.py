@@ -20,6 +20,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from txserf._core.connection.exchange import Exchange
+from txserf._core.connection.factory import clock_of
 from txserf._core.connection.protocol import OpenConnection
 from txserf._core.connection.timeouts import is_timeout
 from txserf._core.rpc import commands
@@ -153,7 +154,7 @@ class CommandQueues:
         if job.exchanges:
             # An agent may close a connection to refuse a request, so ask whether it is still alive.
             if not await shared.heartbeat.check():
-                reason = await shared.protocol.when_closed()
+                reason = await shared.when_closed()
                 self._on_lost(self._put_back(job), reason)
             elif job.connection is None and is_timeout(reason):  # the agent was frozen for a while
                 self._on_lost(self._put_back(job), reason)
@@ -177,7 +178,7 @@ class CommandQueues:
         if shared.is_open and job.exchanges:
             if job.command is commands.TAGS:
                 take_newer = partial(self._take_waiting, job)
-                clock = self._factory.get_clock()
+                clock = clock_of(self._factory)
                 try:
                     await change_tags(connection, list(job.exchanges), take_newer, clock)
                 except SerfError as error:
@@ -185,8 +186,8 @@ class CommandQueues:
                     connection.abort(error)
             else:
                 multiplexer.send(list(job.exchanges))
-        multiplexer.when_answered().addCallback(lambda _: connection.protocol.close())
-        return await connection.protocol.when_closed()
+        multiplexer.when_answered().addCallback(lambda _: connection.close())
+        return await connection.when_closed()
 
     def _put_back(self, job: _Job) -> list[Exchange]:
         """Reserve the first places of the queue for the exchanges of a job, and return them."""
@@ -205,9 +206,9 @@ class CommandQueues:
         if connection.multiplexer.calls and job.command.ordered_by:
             # The agent is still carrying out this change, and the next change must not overtake it.
             # So wait for the answer for a while.
-            closed = connection.protocol.when_closed().addTimeout(
-                _ABANDONED_TIMEOUT, self._factory.get_clock()
+            closed = connection.when_closed().addTimeout(
+                _ABANDONED_TIMEOUT, clock_of(self._factory)
             )
-            closed.addErrback(lambda _: connection.protocol.close())
+            closed.addErrback(lambda _: connection.close())
         else:
-            connection.protocol.close()
+            connection.close()

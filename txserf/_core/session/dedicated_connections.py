@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IProtocol
 from twisted.python.failure import Failure
 
 from txserf._core.connection.connector import attempt_limit, connect_to
+from txserf._core.connection.factory import clock_of
 from txserf._core.connection.hosts import Host
 from txserf._core.connection.protocol import OpenConnection, ProtocolSettings, SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
@@ -77,7 +78,7 @@ class DedicatedConnections:
         limit, timeout_error = attempt_limit(host, timeout)
         attempt = connect_to(host, self._reactor, lambda _: protocol)
         timer = HostTimer()
-        timer.start(self._factory.get_clock(), limit, attempt.cancel)
+        timer.start(clock_of(self._factory), limit, attempt.cancel)
 
         def finish(result: IProtocol | Failure) -> IProtocol | Failure:
             if not timer.is_running:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from txserf._core.connection.factory import ConnectionListener, SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts, needs_lookup, unreachable_text
 from txserf._core.connection.protocol import OpenConnection, ProtocolSettings
-from txserf._support.reactors import IReactor
+from txserf._support.reactors import ReactorLike
 from txserf.errors import SerfError
 
 
@@ -18,8 +16,18 @@ class SessionFactory(SerfClientFactory):
     Programs get it as ``serf.factory``, but may only use what `SerfClientFactory` documents.
     """
 
-    def __init__(self, hosts: Hosts, listener: ConnectionListener, **settings: Any) -> None:
-        super().__init__(hosts, **settings)
+    def __init__(
+        self,
+        hosts: Hosts,
+        listener: ConnectionListener,
+        *,
+        reactor: ReactorLike | None,
+        connect_timeout: float | None,
+        heartbeat: float | None,
+    ) -> None:
+        super().__init__(
+            hosts, reactor=reactor, connect_timeout=connect_timeout, heartbeat=heartbeat
+        )
         self.next_seq = self._next_seq
         self._listener = listener
         self._previous_key: str | None = None  # the RPC key before the latest `try_key`
@@ -64,10 +72,6 @@ class SessionFactory(SerfClientFactory):
 
     # Settings
 
-    def get_clock(self) -> IReactor:
-        """Return the source of time. This may install the global reactor."""
-        return self._get_clock()
-
     def try_key(self, key: str) -> None:
         """Send this RPC key with the next handshakes, until `restore_key`."""
         self._previous_key = self._assigned_key
@@ -89,8 +93,10 @@ class SessionFactory(SerfClientFactory):
 
     @property
     def shared_connection(self) -> OpenConnection | None:
-        """The connection whose protocol is `open_connection`, or None."""
-        return None if self.open_connection is None else self._connection
+        """The shared connection if it is open, else None. `open_connection` is its protocol."""
+        if self._connection is not None and self._connection.is_open:
+            return self._connection
+        return None
 
     @property
     def keeps_trying(self) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -17,7 +18,8 @@ from twisted.internet.task import deferLater
 
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall
-from txserf._core.connection.hosts import Host, Hosts
+from txserf._core.connection.factory import clock_of
+from txserf._core.connection.hosts import Hosts
 from txserf._core.connection.protocol import OpenConnection
 from txserf._core.connection.timeouts import default_timeout
 from txserf._core.rpc import commands
@@ -58,7 +60,7 @@ class Session:
     :param timeout: seconds for every wait that has no limit of its own.
     :param report_state: called with the state of the connection whenever it may have changed.
     :param cautious: see `ScriptGuard`.
-    :ivar next_seq: returns the next Seq.
+    :ivar factory: keeps the shared connection open, and knows about the hosts.
     :ivar deadlines: the deadlines of exchanges and batches.
     :ivar script_guard: delays the end of a stream while that could crash the agent.
     :ivar query_ids: the IDs of the queries that a `Client` receives.
@@ -83,10 +85,9 @@ class Session:
         self.factory = SessionFactory(
             hosts, self, reactor=reactor, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
-        self.next_seq = self.factory.next_seq
         if not reconnect:
             self.factory.maxRetries = 0
-        self.deadlines = Deadlines(self.factory.get_clock)
+        self.deadlines = Deadlines(partial(clock_of, self.factory))
         self.dedicated_connections = DedicatedConnections(self.factory, reactor)
         self.command_queues = CommandQueues(
             self.factory, self.dedicated_connections, self._fail_unanswered, self._retry_or_fail
@@ -104,17 +105,12 @@ class Session:
     @property
     def clock(self) -> IReactor:
         """The source of time."""
-        return self.factory.get_clock()
+        return clock_of(self.factory)
 
     @property
-    def open_connection(self) -> OpenConnection | None:
+    def shared_connection(self) -> OpenConnection | None:
         """The shared connection if it is open, else None."""
         return self.factory.shared_connection
-
-    @property
-    def summary(self) -> str:
-        """The hosts and the state, for a repr."""
-        return self.factory.summary
 
     @property
     def timeout(self) -> float:
@@ -125,40 +121,14 @@ class Session:
         """Return the seconds for a call that has no limit of its own."""
         return default_timeout(command, values) if self._timeout is None else self._timeout
 
-    @property
-    def why_disconnected(self) -> str:
-        """Without an open connection: the hosts that have failed, and the one being tried."""
-        return self.factory.why_disconnected
-
-    @property
-    def other_hosts(self) -> list[Host]:
-        """The hosts except for the connected one, in the order of a failover."""
-        return self.factory.other_hosts
-
-    def has_recovered_since(self, time: float) -> bool:
-        """Return whether the connection was opened after *time*, and has ended an outage."""
-        return self.factory.has_recovered_since(time)
-
-    def set_key_advice(self, advice: str) -> None:
-        """Set what the error says to do if an agent requires an RPC key, and there is none."""
-        self.factory.set_key_advice(advice)
-
-    def set_isolated_since(self, connection: OpenConnection, time: float | None) -> None:
-        """Record when an isolated agent last reached its cluster; None if it is not isolated."""
-        connection.multiplexer.isolated_since = time
-
-    def switch_to(self, host: Host, reason: SerfError) -> None:
-        """Drop the connection because of *reason*, and try *host* next."""
-        self.factory.switch_to(host, reason)
-
     def timeout_error(self, message: str) -> RequestTimeout:
         """Return the error of a wait that took too long, and check an open connection."""
         self.factory.call_timed_out()
-        connection = self.open_connection
+        connection = self.shared_connection
         if connection is not None:
             return RequestTimeout(f"{message} (connected to {connection.host})")
-        if self.why_disconnected:
-            return RequestTimeout(f"{message} ({self.why_disconnected})")
+        if self.factory.why_disconnected:
+            return RequestTimeout(f"{message} ({self.factory.why_disconnected})")
         if self.factory.connector is None:  # only a `Client` can wait without having started
             return RequestTimeout(f"{message}; call connect() first")
         return RequestTimeout(message)
@@ -192,7 +162,7 @@ class Session:
         self.factory.start()
 
     def _report_connection(self) -> None:
-        if self.open_connection is None:
+        if self.shared_connection is None:
             self._report_state(SerfState.CONNECTING)
         else:
             self._report_state(SerfState.CONNECTED)
@@ -200,7 +170,7 @@ class Session:
     def check_capacity(self, number: int = 1) -> None:
         """Raise `Overloaded` if *number* more calls would exceed `constant.CALLS_LIMIT`."""
         pending = len(self._waiting) + len(self.command_queues.submitted)
-        connection = self.open_connection
+        connection = self.shared_connection
         if connection is not None:
             pending += len(connection.multiplexer.calls)
 
@@ -216,7 +186,7 @@ class Session:
         is ``leave``.
         """
         changes = [each for each in chain if each.command.changes_node and not each.pinned_host]
-        is_connected = self.open_connection is not None
+        is_connected = self.shared_connection is not None
         if is_connected or any(each.done or each.command is commands.LEAVE for each in changes):
             for change in changes:
                 change.pinned_host = self.factory.last_host
@@ -227,7 +197,7 @@ class Session:
             if exchange.command is commands.STREAM:
                 self.script_guard.stream_requested()
 
-        connection = self.open_connection
+        connection = self.shared_connection
         if connection is not None:
             self._send(connection, exchanges)
             return
@@ -251,7 +221,7 @@ class Session:
             if exchange.command.is_handshake and self._reuse_handshake(connection, exchange):
                 continue
             if exchange.seq is None:
-                exchange.seq = self.next_seq()
+                exchange.seq = self.factory.next_seq()
             self.script_guard.record_if_event(exchange)
             if exchange.command is commands.EVENT:
                 self._burst_detector.event_sent(self.clock.seconds())
@@ -371,7 +341,7 @@ class Session:
 
     def _send_waiting(self) -> None:
         """Send the waiting exchanges. If there is no connection, begin to connect."""
-        connection = self.open_connection
+        connection = self.shared_connection
         if connection is not None:
             waiting = list(self._waiting)
             self._waiting = {}
@@ -432,8 +402,9 @@ class Session:
     def _sent_exchanges(self) -> list[Exchange]:
         """Return the program's unfinished requests, without those of guard and heartbeat."""
         sent = list(self.command_queues.submitted)
-        if self.open_connection is not None:
-            sent += self.open_connection.multiplexer.exchanges
+        connection = self.shared_connection
+        if connection is not None:
+            sent += connection.multiplexer.exchanges
         return [exchange for exchange in sent if not isinstance(exchange, RawCall)]
 
     def disconnect(self) -> Deferred[None]:

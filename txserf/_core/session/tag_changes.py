@@ -113,7 +113,7 @@ async def _repeat_lost_withdrawal(
     """
     for _ in range(_MAX_REPETITIONS):
         # This pause ends with the connection, so that closing leaves no timer behind.
-        closed = connection.protocol.when_closed()
+        closed = connection.when_closed()
         await closed.addTimeout(_READ_BACK_DELAY, reactor, lambda *_: None)
         if not connection.is_open:
             raise ConnectionLost("the tags could not be read back", host=connection.host)
