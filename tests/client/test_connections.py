@@ -537,9 +537,34 @@ class HandshakeTests(ClientCase):
         agent.answer_handshake("Invalid authentication token")
         agent.finish_closing()
         self.assertIn("refused the RPC key", str(self.error_of(waiting, AuthenticationError)))
+        self.assert_the_next_key_is("good", client)
 
+    def assert_the_next_key_is(self, key: str, client: Client) -> None:
         client.members().request()
-        self.assertEqual(body_of(self.hosts[0].accept().answer_handshake()[1]), {"AuthKey": "good"})
+        self.assertEqual(body_of(self.hosts[0].accept().answer_handshake()[1]), {"AuthKey": key})
+
+    def test_the_key_from_before_two_waiting_auths_returns(self) -> None:
+        client = self.make_client([Host(endpoint=self.hosts[0], auth_key="good")])
+        requests = [client.auth(AuthKey=key).request() for key in ("first", "second")]
+        self.hosts[0].refuse()
+        for request in requests:
+            self.error_of(request, ConnectError)
+        self.assert_the_next_key_is("good", client)
+
+    def test_an_accepted_key_stays_if_a_later_auth_is_lost_and_connecting_fails(self) -> None:
+        client = self.make_client(self.hosts[:1], auto_reconnect=True)
+        client.auth(AuthKey="good").request()
+        agent = self.hosts[0].accept_and_handshake()
+        self.clock.advance(0)
+
+        lost = client.auth(AuthKey="other").request()
+        agent.lose()
+        self.clock.advance(0.5)
+        agent = self.hosts[0].accept()
+        agent.answer_handshake("Invalid authentication token")
+        agent.finish_closing()
+        self.error_of(lost, AuthenticationError)
+        self.assert_the_next_key_is("good", client)
 
     def test_commands_after_auth_wait_for_its_reply(self) -> None:
         client, agent = self.connect_client([Host(endpoint=self.hosts[0], auth_key="old")])

@@ -30,7 +30,7 @@ class SessionFactory(SerfClientFactory):
         )
         self.next_seq = self._next_seq
         self._listener = listener
-        self._previous_key: str | None = None  # the RPC key before the latest `try_key`
+        self._saved_key: str | None = None
 
     # Choosing a host
 
@@ -72,14 +72,13 @@ class SessionFactory(SerfClientFactory):
 
     # Settings
 
-    def try_key(self, key: str) -> None:
-        """Send this RPC key with the next handshakes, until `restore_key`."""
-        self._previous_key = self._assigned_key
-        self.auth_key = key
+    def save_key(self) -> None:
+        """Remember the assigned RPC key, or that every host has its own."""
+        self._saved_key = self._assigned_key
 
     def restore_key(self) -> None:
-        """Return to the RPC key from before `try_key`."""
-        self.auth_key = self._previous_key
+        """Return to the RPC key that `save_key` has remembered."""
+        self._assigned_key = self._saved_key
 
     def set_key_advice(self, advice: str) -> None:
         """Set what the error says to do if an agent requires an RPC key, and there is none."""
