@@ -69,7 +69,7 @@ class CommandMethodTests(ProtocolCase):
     def test_every_timeout_takes_effect(self) -> None:
         calls = [(name, REQUIRED.get(each.name, {})) for name, each in COMMANDS_BY_METHOD.items()]
         for name, given in [*calls, ("members", {"Status": "alive"})]:
-            if name == "query":
+            if name == "query":  # test_query.py has its timeout, which is the time for answers
                 continue
             with case(name, given):
                 protocol, _ = self.connect()
@@ -78,16 +78,6 @@ class CommandMethodTests(ProtocolCase):
                 self.assertNoResult(pending)
                 self.clock.advance(0.5)
                 self.failureResultOf(pending, RequestTimeout)
-
-    def test_a_query_lasts_for_its_timeout_and_fails_later_if_the_agent_is_frozen(self) -> None:
-        protocol, agent = self.connect()
-        query = protocol.query("load", timeout=2)
-        body: Any = agent.expect_request("query").body
-        self.assertEqual(body["Timeout"], 2 * 10**9)
-        self.clock.advance(6.5)
-        self.assertNoResult(query)
-        self.clock.advance(0.5)
-        self.failureResultOf(query, RequestTimeout)
 
     def test_members_sends_members_filtered_for_any_filter(self) -> None:
         protocol, agent = self.connect()
@@ -105,5 +95,5 @@ class CommandMethodTests(ProtocolCase):
             with case(empty), self.assertRaisesRegex(InvalidRequest, "empty"):
                 protocol.query(Name="restart", on_record=print, **empty)
             with case("call", empty), self.assertRaisesRegex(InvalidRequest, "empty"):
-                protocol.call("query", {"Name": "restart", **empty})
+                protocol.call("query", {"Name": "restart", **empty}, on_record=print)
         self.assertEqual(agent.read_requests(), [])

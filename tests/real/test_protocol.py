@@ -14,7 +14,7 @@ from tests.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time, new_encryp
 from tests.apps.program import run_program
 from tests.in_reactor import in_reactor, wait_for
 from tests.test_docs import documented_program, with_addresses
-from txserf import SerfClientFactory, SerfProtocol
+from txserf import ConnectionLost, SerfClientFactory, SerfProtocol, StopReceiveData
 
 GOSSIP_KEY = new_encrypt_key()
 
@@ -68,12 +68,24 @@ async def test_a_protocol_follows_the_log(protocol: SerfProtocol) -> None:
 
 @in_reactor
 async def test_a_protocol_answers_its_own_query(protocol: SerfProtocol) -> None:
-    records: DeferredQueue[dict[str, Any]] = DeferredQueue()
-    await protocol.stream("query", on_record=records.put)
-    query = protocol.query("load", RequestAck=False, timeout=HANG_TIMEOUT, on_record=records.put)
-    await protocol.respond((await records.get())["ID"], "0.31")
-    assert (await records.get())["Payload"] == b"0.31"
-    query.addErrback(lambda _: None).cancel()
+    def end_query(record: dict[str, Any]) -> None:
+        raise StopReceiveData
+
+    await protocol.stream("query", on_record=lambda record: protocol.respond(record["ID"], "0.31"))
+    query = protocol.query("load", RequestAck=False, timeout=HANG_TIMEOUT, on_record=end_query)
+    assert await query == [{"Type": "response", "From": "n1", "Payload": b"0.31"}]
+
+
+@in_reactor
+async def test_a_query_ends_with_done_after_its_timeout(protocol: SerfProtocol) -> None:
+    records = await protocol.query("load", RequestAck=False, timeout=0.1)
+    assert [record["Type"] for record in records] == ["done"]
+
+
+@in_reactor
+async def test_a_query_fails_if_its_agent_dies(protocol: SerfProtocol, agent: Agent) -> None:
+    with pytest.raises(ConnectionLost):
+        await protocol.query("load", timeout=HANG_TIMEOUT, on_record=lambda ack: agent.kill())
 
 
 @in_reactor

@@ -7,10 +7,12 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf._core.connection.hosts import Host
+from txserf._core.connection.timeouts import HostTimer
 from txserf._core.rpc import codec
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, CallbackChain
@@ -137,8 +139,7 @@ class RawCall(Exchange):
     :param callbacks: the chain of functions for every record, a dict.
     :param on_cancel: called with this exchange if its Deferred is cancelled, or if a callback
         raises `StopReceiveData`.
-    :ivar result: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses. That of
-        a query fires only when the callbacks have received its last record.
+    :ivar result: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses.
     """
 
     _records: CallbackChain[Mapping[str, Any]] | None = None
@@ -158,14 +159,20 @@ class RawCall(Exchange):
             # The records of a query need no limit, because the size of the cluster limits them.
             limit = constant.STREAM_BUFFER if command.subscribes else None
             self._records = CallbackChain(
-                callbacks, self._callback_failed, self._end_query, limit, self._log_overflow
+                callbacks, self._callback_failed, self._callbacks_done, limit, self._log_overflow
             )
+
+    def add_timeout(
+        self, seconds: float, clock: IReactorTime, make_error: Callable[[], SerfError]
+    ) -> None:
+        """Fail with the result of *make_error* if the agent needs more than *seconds*."""
+        self.result.addTimeout(seconds, clock, lambda *_: Failure(make_error()))
 
     def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
         assert self.seq is not None
         if error:
-            self.result.errback(self._refusal(error, body))
-        elif not self.command.end_marker:
+            self.lost(self._refusal(error, body))
+        else:
             self.result.callback(Reply(self.seq, body))
 
     def _refusal(self, error: str, body: Mapping[str, Any] | None) -> SerfError:
@@ -179,20 +186,15 @@ class RawCall(Exchange):
         if self._records is not None:
             self._records.put(*bodies)
 
-    def _end_query(self) -> None:
-        """Fire the Deferred of a query if it has ended."""
-        if (self.at_last_record or self.done) and not self.result.called:
-            assert self.seq is not None
-            self.result.callback(Reply(self.seq, None))
-
-    def _cancel(self) -> None:
-        self.stopped()
-        self._on_cancel(self)
+    def _callbacks_done(self) -> None:
+        """Handle the moment when no record is left for the callbacks."""
 
     def _callback_failed(self, failure: Failure) -> None:
         if failure.check(StopReceiveData):
             self._cancel()
-        elif not (self._was_closed and failure.check(Closed)):
+        elif self._was_closed and failure.check(Closed):
+            return  # the callback has waited for a call, which our own ``close`` has failed
+        else:
             message = "on_record() failed for a record of {command}"
             _log.failure(message, failure, command=self.command.name)
 
@@ -200,21 +202,68 @@ class RawCall(Exchange):
         message = "records of {command} are being discarded, because on_record() is too slow"
         _log.warn(message, command=self.command.name)
 
+    def _cancel(self) -> None:
+        self.stopped()
+        self._on_cancel(self)
+
     def stopped(self) -> None:
         if self._records is not None:
             self._records.close()
 
     def closed(self, reason: Closed) -> None:
         """Discard the waiting records, because the program has closed the connection."""
-        assert self._records is not None
         self._was_closed = True
-        has_backlog = self._records.backlog > 0
-        self._records.close()
-        if has_backlog:  # a query must not look complete, even if its last record has arrived
-            self.lost(reason)
-        else:
-            self._end_query()
+        self.stopped()
 
     def lost(self, reason: SerfError) -> None:
+        if self._records is not None and not self._records.busy:
+            # The chain refers to this call, and Twisted logs a failed call only when it is freed.
+            self._records = None
         if not self.result.called:
             self.result.errback(reason)
+
+
+class RawQuery(RawCall):
+    """
+    A query, whose Deferred fires only when its callbacks have received the last record.
+
+    Suppose that the agent has sent an answer and ``done``, and a callback is still busy with the
+    answer. A loss or a timeout then changes nothing, because all records are here. But ``close()``
+    discards ``done``, so the query fails.
+    """
+
+    def add_timeout(
+        self, seconds: float, clock: IReactorTime, make_error: Callable[[], SerfError]
+    ) -> None:
+        """Limit only the wait for the agent, and not the time that the callbacks take."""
+
+        def expire() -> None:
+            if not self.at_last_record:
+                self._cancel()
+                self.lost(make_error())
+
+        def cancel_timer(result: Reply | Failure) -> Reply | Failure:
+            timer.cancel()
+            return result
+
+        timer = HostTimer()
+        timer.start(clock, seconds, expire)
+        self.result.addBoth(cancel_timer)
+
+    def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
+        if error:  # otherwise, the query has only begun
+            super().reply_received(error, body)
+
+    def _callbacks_done(self) -> None:
+        has_ended = self.at_last_record or self.done  # `done` is set by `StopReceiveData`
+        if has_ended and not self.result.called:
+            assert self.seq is not None
+            self.result.callback(Reply(self.seq, None))
+
+    def closed(self, reason: Closed) -> None:
+        discards_records = self._records is not None and self._records.backlog > 0
+        super().closed(reason)
+        if discards_records:
+            self.lost(reason)
+        else:
+            self._callbacks_done()  # a callback that is busy with the last record may never return

@@ -91,6 +91,7 @@ class Multiplexer:
         """Return the pending exchanges of a session. Raw calls fail, as nobody retries them."""
         pending = self.calls | self._streams
         self.calls.clear()
+        self._streams.clear()
         self._current_call = None
 
         unanswered = []

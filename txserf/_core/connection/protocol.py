@@ -37,7 +37,7 @@ from zope.interface import implementer
 
 from txserf import constant
 from txserf._core.connection.certificates import require_alt_name
-from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.exchange import Exchange, RawCall, RawQuery, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import (
@@ -436,7 +436,11 @@ class SerfProtocol(Protocol):
         return self.call("monitor", {"LogLevel": LogLevel}, on_record=on_record, timeout=timeout)
 
     def stop(self, Stop: int, *, timeout: float | None = None) -> Deferred[Reply]:
-        """End a stream or monitor. *Stop* is the ``seq`` of its `Reply`."""
+        """
+        End a stream or monitor. *Stop* is the ``seq`` of its `Reply`.
+
+        Records that still wait for *on_record* are discarded immediately, also after a loss.
+        """
         return self.call("stop", {"Stop": Stop}, timeout=timeout)
 
     def leave(self, *, timeout: float | None = None) -> Deferred[Reply]:
@@ -452,7 +456,7 @@ class SerfProtocol(Protocol):
         FilterTags: Mapping[str, str] = {},
         RequestAck: bool = True,
         RelayFactor: int = 0,
-        on_record: OnRecord = (),
+        on_record: OnRecord | None = None,
         timeout: float | None = None,
     ) -> Deferred[list[dict[str, Any]]]:
         """
@@ -463,13 +467,15 @@ class SerfProtocol(Protocol):
             write ``^web$`` for the whole value.
         :param RequestAck: whether the nodes acknowledge the query.
         :param RelayFactor: through how many other nodes each answer is also sent.
-        :param on_record: receives every record as it arrives. Raise `StopReceiveData` there to end
-            the query with the records so far.
+        :param on_record: receives every record as it arrives, see `call`. Raise `StopReceiveData`
+            there to end the query with the records so far.
         :param timeout: seconds in which the nodes may answer; None for the agent's default. If you
             pass it, a frozen agent fails the query with `RequestTimeout` a few seconds later.
-        :returns: a Deferred of the records, which are dicts with ``Type`` (``ack``, ``response``,
-            and finally ``done``), ``From`` (the node) and ``Payload`` (bytes, or None if it is
-            empty). It fails if the connection ends first.
+        :returns: a Deferred of the list of records, which fires when *on_record* has received the
+            last one. Records are dicts with ``Type`` (``ack``, ``response``, and finally ``done``),
+            ``From`` (the node) and ``Payload`` (bytes, or None if it is empty). The Deferred fails
+            if the connection ends before ``done`` arrives, or if `close` discards records that
+            still wait for *on_record*.
         :raises InvalidRequest: immediately, if *FilterNodes* or a pattern in *FilterTags* is empty.
         """
         arguments: dict[str, Any] = {
@@ -543,19 +549,20 @@ class SerfProtocol(Protocol):
 
         :param command: the name of the :ref:`command <commands>` in Serf's RPC.
         :param arguments: the arguments, with Serf's own names.
-        :param timeout: seconds to wait for the reply. By default, there is no limit.
-        :param on_record: for ``stream``, ``monitor`` and ``query``: a function, or a list of
-            functions that are called in order with every :ref:`record <stream-records>`. If one
-            returns a Deferred or is a coroutine function, the next function and the next record
-            wait. Beyond `constant.STREAM_BUFFER` waiting records of a stream, the oldest is
-            discarded with a warning. `StopReceiveData` stops the stream, or ends the query early.
-            Other exceptions are logged.
-        :returns: a Deferred of the `Reply`. It fails with `RpcError` if the agent refuses the
-            command, or with `RequestTimeout`, `AuthenticationError`, `ProtocolError`,
-            `Disconnected`, `ConnectionLost` or `Overloaded`. That of a query fires after its last
-            record. If you cancel it, the connection remains usable and the records end. To end an
-            open stream, call ``stop`` with the ``seq`` of its reply. Like `close`, this discards
-            the records that still wait for *on_record*.
+        :param timeout: seconds to wait for the reply, or for the last record of a query. By
+            default, there is no limit.
+        :param on_record: a function, or a list of functions that are called in order with every
+            :ref:`record <stream-records>`. ``stream``, ``monitor`` and ``query`` require it, and
+            other commands refuse it. If a function returns a Deferred or is a coroutine function,
+            the next function and the next record wait. Beyond `constant.STREAM_BUFFER` waiting
+            records of a stream, the oldest is discarded with a warning. `StopReceiveData` stops the
+            stream, or ends the query early. Any other exception is logged, and the later functions
+            do not receive that record.
+        :returns: a Deferred of the `Reply`. For ``query``, it fires only after the last record. It
+            fails with `RpcError` if the agent refuses the command, or with `RequestTimeout`,
+            `AuthenticationError`, `ProtocolError`, `Disconnected`, `ConnectionLost` or
+            `Overloaded`. If you cancel it, the connection remains usable and the records end. To
+            end an open stream, call `stop` with the ``seq`` of its reply.
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
         known = _find_command(command)
@@ -563,12 +570,9 @@ class SerfProtocol(Protocol):
         if timeout is not None:
             check_seconds(timeout, "timeout")
         callbacks = _callback_chain(on_record)
-        if bool(callbacks) != known.streams:
-            problem = "needs" if known.streams else "has no records for"
-            raise InvalidRequest(f"{known.name} {problem} on_record")
-        call = RawCall(known, values, callbacks, self._cancel_call)
-        if callbacks:
-            self._calls_with_records.add(call)
+        _check_callbacks(known, callbacks)
+        call_class = RawQuery if known is commands.QUERY else RawCall
+        call = call_class(known, values, callbacks, self._cancel_call)
         if known is commands.STOP:
             self._discard_records(values["Stop"])
 
@@ -581,16 +585,18 @@ class SerfProtocol(Protocol):
             message = f"{limit} calls to {self.host} are pending; the limit is constant.CALLS_LIMIT"
             return fail(Overloaded(message))
 
-        def on_timeout(*_: object) -> None:
+        def timeout_error() -> RequestTimeout:
             self._agent_heartbeat.wake_up()  # find out whether the agent is still there
-            raise RequestTimeout(f"{known.name}: no answer from {self.host} within {timeout} s")
+            return RequestTimeout(f"{known.name}: no answer from {self.host} within {timeout} s")
 
+        if callbacks:
+            self._calls_with_records.add(call)
         if self.is_open:
             self._multiplexer.send([call])
         else:  # an agent that refuses the RPC key misreads the requests that follow it
             self._early_calls.append(call)
         if timeout is not None and timeout != math.inf:
-            call.result.addTimeout(timeout, self._time_source, on_timeout)
+            call.add_timeout(timeout, self._time_source, timeout_error)
         return call.result
 
     def _discard_records(self, seq: int) -> None:
@@ -755,11 +761,17 @@ def _find_command(command: str) -> Command:
 def _callback_chain(on_record: OnRecord | None) -> tuple[Callback[Any], ...]:
     if on_record is None:
         return ()
-    if callable(on_record):
-        return (on_record,)
     callbacks = tuple(on_record) if isinstance(on_record, Sequence) else (on_record,)
     check_callables(callbacks)
     return callbacks
+
+
+def _check_callbacks(command: Command, callbacks: Sequence[Callback[Any]]) -> None:
+    if command.streams and not callbacks:
+        raise InvalidRequest(f"{command.name}: pass on_record=, a function for its records")
+    if callbacks and not command.streams:
+        message = "only stream, monitor and query take on_record=; add a callback to the Deferred"
+        raise InvalidRequest(f"{command.name}: {message}")
 
 
 def _convert_arguments(command: Command, arguments: Mapping[str, Any]) -> dict[str, Any]:
