@@ -239,6 +239,19 @@ class FailoverTests(ViewCase):
         self.assertEqual([event.name for event in events], ["deploy"])
         self.serf.close()
 
+    def test_a_router_for_user_events_stays_with_an_isolated_agent(self) -> None:
+        router = Router()
+        router.user_event("deploy")(lambda event: None)
+        service = router.bind(self.serf)
+        service.startService()
+        self.addCleanup(service.stopService)
+        view = self.ready_view()
+
+        self.nodes.partition(["n1"])
+        self.run_for(30.0)
+        self.assertTrue(view.isolated)
+        self.assertEqual(self.serf.failovers, 0)
+
     def test_standalone_agents_are_skipped_before_the_view_is_ready(self) -> None:
         self.nodes.add("n4", join=False)
         self.nodes.add("n5", join=False)

@@ -208,6 +208,12 @@ class WaitTests(SerfCase):
         self.stop(JOIN, SLOW)
         self.assert_stops()
 
+    def test_stop_waits_for_the_first_line_of_the_log(self) -> None:
+        self.stop()
+        self.assert_waits(seconds=1)
+        self.write_log(JOIN)
+        self.assert_stops()
+
     def test_a_script_that_ended_long_ago_is_not_waited_for(self) -> None:
         self.stop(DEPLOY, ENDED)
         self.write_log(OTHER, time="12:00:05")
