@@ -121,6 +121,14 @@ class QueryTests(ProtocolCase):
         self.clock.advance(0.5)
         self.failureResultOf(query, RequestTimeout)
 
+    def test_a_timeout_discards_the_waiting_records(self) -> None:
+        query = self.protocol.query("load", timeout=2, on_record=self.slow_callback)
+        self.accept(FIRST, SECOND)
+        self.clock.advance(7)
+        self.running.callback(None)
+        self.failureResultOf(query, RequestTimeout)
+        self.slow_callback.assert_called_once()
+
     def test_a_slow_callback_does_not_cause_a_timeout(self) -> None:
         query = self.protocol.query("load", timeout=2, on_record=self.slow_callback)
         self.accept(FIRST, DONE)

@@ -6,6 +6,17 @@ from tests.fakes import user_event
 from tests.serf.serf_case import SerfCase
 from txserf import Gap, UserEvent
 from txserf._core.serf.durable_stream import DurableStream
+from txserf._core.serf.serf import parts_of
+
+
+class PinTests(SerfCase):
+    def test_only_a_stream_that_pins_its_agent_keeps_the_serf_there(self) -> None:
+        DurableStream(self.serf, print, pins_agent=False).follow("user")
+        self.accept_stream()
+        pinning = DurableStream(self.serf, print, pins_agent=True)
+        pinning.follow("user")
+        self.accept_stream()
+        self.assertEqual(parts_of(self.serf).pinned_by, {pinning.current})
 
 
 class OverlapTests(SerfCase):
