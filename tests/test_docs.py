@@ -448,15 +448,19 @@ def test_the_documented_tests_of_a_protocol_pass_with_trial(tmp_path: Path) -> N
     assert "PASSED (successes=2)" in run_command(command, tmp_path, environ)
 
 
+def run_factory_service(folder: Path, agent: Agent) -> AbstractContextManager[Program]:
+    """Run the recipe for a factory under twistd."""
+    classes, _, _ = documented_program("docs/protocol.rst", "class EventPrinter").partition("async")
+    code = PRELUDE + classes + documented_program("docs/protocol.rst", "FactoryService")
+    (folder / "printer.tac").write_text(code.replace("127.0.0.1:7373,127.0.0.1:7374", agent.rpc))
+    return run_program("twistd", "-ny", "printer.tac", folder=folder, agents=[])
+
+
 def test_the_documented_service_of_a_factory_waits_for_its_agent(
     tmp_path: Path, agent: Agent
 ) -> None:
-    classes, _, _ = documented_program("docs/protocol.rst", "class EventPrinter").partition("async")
-    code = PRELUDE + classes + documented_program("docs/protocol.rst", "FactoryService")
-    (tmp_path / "printer.tac").write_text(code.replace("127.0.0.1:7373,127.0.0.1:7374", agent.rpc))
-
     agent.kill()
-    with run_program("twistd", "-ny", "printer.tac", folder=tmp_path, agents=[]) as service:
+    with run_factory_service(tmp_path, agent) as service:
         service.wait_for_output("cannot connect")
         agent.start()
         service.wait_for_output("subscribed")
@@ -464,6 +468,24 @@ def test_the_documented_service_of_a_factory_waits_for_its_agent(
         service.wait_for_output("event 'deploy'")
         service.terminate()
         assert "this program closed the connection" in service.output
+
+
+def test_the_documented_service_of_a_factory_recovers_after_its_agent_had_another_rpc_key(
+    tmp_path: Path, auth_agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key = auth_agent.rpc_auth
+    assert key is not None
+    monkeypatch.setenv("SERF_RPC_AUTH", key)
+    with run_factory_service(tmp_path, auth_agent) as service:
+        service.wait_for_output("subscribed")
+        auth_agent.rpc_auth = "another key"
+        auth_agent.restart()
+        service.wait_for_output("gave up")
+
+        auth_agent.rpc_auth = key
+        auth_agent.restart()
+        assert holds_in_time(lambda: service.output.count("subscribed") == 2), service.output
+        service.terminate()
 
 
 @pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))
