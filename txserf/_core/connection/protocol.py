@@ -358,6 +358,8 @@ class SerfProtocol(Protocol):
         """
         Make the agent join a cluster. ``reply.body["Num"]`` is the number of joined addresses.
 
+        Give the factory only one host, because another agent would join after a failover.
+
         :param Existing: the ``-bind`` addresses of some members, as ``HOST:PORT``.
         :param Replay: whether the agent also delivers recent user events from before the join.
         """
@@ -390,7 +392,11 @@ class SerfProtocol(Protocol):
         DeleteTags: Iterable[str] = (),
         timeout: float | None = None,
     ) -> Deferred[Reply]:
-        """Delete *DeleteTags* from the agent's node, then set *Tags*. Its other tags stay."""
+        """
+        Delete *DeleteTags* from the agent's node, then set *Tags*. Its other tags stay.
+
+        Give the factory only one host, because this would change another node after a failover.
+        """
         return self.call("tags", {"Tags": Tags, "DeleteTags": DeleteTags}, timeout=timeout)
 
     def stream(
@@ -420,7 +426,11 @@ class SerfProtocol(Protocol):
         return self.call("stop", {"Stop": Stop}, timeout=timeout)
 
     def leave(self, *, timeout: float | None = None) -> Deferred[Reply]:
-        """Make the agent leave its cluster and exit."""
+        """
+        Make the agent leave its cluster and exit.
+
+        Give the factory only one host, because this would stop another agent after a failover.
+        """
         return self.call("leave", timeout=timeout)
 
     def query(
@@ -610,7 +620,8 @@ class SerfProtocol(Protocol):
         """
         Close the connection. Pending calls and queries fail with `Closed`.
 
-        A command that still waits for the handshake is never sent, so wait for its reply first.
+        A command that still waits for the handshake is never sent. So ``event()`` and then
+        ``close()`` in ``connectionMade`` sends nothing; wait for the reply before you close.
         """
         if self.close_reason is not None:
             return
