@@ -42,29 +42,35 @@ groups:
           summary: "txserf on {{ $labels.instance }} has refused its new configuration"
           description: It still uses the old one. Its log names a mistake, or asks for a restart.
 
+      # increase() misses a failure before the first scrape, so a new counter must also be 0.
       - alert: TxserfHandlerFailed
-        expr: increase(txserf_handler_results_total{job="txserf", result=~"failed|timeout"}[10m]) > 0
+        expr: >
+          increase(txserf_handler_results_total{job="txserf", result=~"failed|timeout"}[10m]) > 0
+          or txserf_handler_results_total{job="txserf", result=~"failed|timeout"} > 0
+          and time() - txserf_handler_results_created < 600
         annotations:
           summary: "a handler on {{ $labels.instance }} has failed: {{ $labels.handler }}"
-          description: The reason is in the log of txserf. This alert ends ten minutes later.
+          description: The reason is in the log of txserf. This alert ends by itself in ten minutes.
 
       - alert: TxserfRestarting
-        expr: changes(process_start_time_seconds{job="txserf"}[10m]) > 2
+        expr: changes(process_start_time_seconds{job="txserf"}[15m]) > 2
         annotations:
           summary: "txserf on {{ $labels.instance }} keeps restarting"
           description: It misses events while it is down. See journalctl -u txserf.
 
       # While one of the next two fires, Prometheus does not learn about further failures.
+      # Both look back a minute, so that a restart of txserf does not resolve them.
       - alert: SerfAgentUnreachable
-        # Without its agent, txserf is restarted, which must not resolve this alert.
         expr: last_over_time(serf_agent_up{job="txserf"}[1m]) == 0
         for: 1m
         annotations:
           summary: "txserf on {{ $labels.instance }} cannot reach its agent"
 
       - alert: TxserfDown
-        expr: up{job="txserf"} == 0
+        expr: avg_over_time(up{job="txserf"}[1m]) < 0.5
         for: 1m
         annotations:
           summary: "txserf on {{ $labels.instance }} does not answer"
-          description: With status 403, give it its host name as --http-allowed-host.
+          description: >
+            See systemctl status txserf. If the page Targets of Prometheus shows status 403,
+            give txserf the host name of this target with --http-allowed-host.

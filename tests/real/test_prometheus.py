@@ -1,7 +1,8 @@
 """
 A real Prometheus reads ``/sd``, scrapes ``/metrics``, evaluates the dashboard, and sends alerts.
 
-The test needs ``prometheus`` in ``$PROMETHEUS_BINARY`` or on PATH. Debian has a package for it.
+The tests need ``prometheus`` in ``$PROMETHEUS_BINARY`` or on PATH, and ``promtool`` beside it.
+Debian's package has both.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class FakeAlertmanager(Resource):
 class Prometheus:
     """A running Prometheus with the configuration of the example, but shorter intervals."""
 
-    def __init__(self, folder: Path, site: str, machines: int) -> None:
+    def __init__(self, folder: Path, site: str, machines: int, lookback: str) -> None:
         self._alertmanager = FakeAlertmanager()
         receiver = Site(self._alertmanager, timeout=None)
         self._port: Any = reactor.listenTCP(0, receiver, interface="127.0.0.1")
@@ -66,7 +67,7 @@ class Prometheus:
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text(text)
         alerts = (EXAMPLE / "alerts.yml").read_text()
-        alerts = alerts.replace("< 3", f"< {machines}").replace("[1m]", "[4s]")
+        alerts = alerts.replace("< 3", f"< {machines}").replace("[1m]", f"[{lookback}]")
         (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
 
         (port,) = free_ports(1)
@@ -122,8 +123,8 @@ class Prometheus:
 def prometheus(tmp_path: Path) -> Iterator[Callable[..., Prometheus]]:
     started: list[Prometheus] = []
 
-    def start(site: str, machines: int = 1) -> Prometheus:
-        started.append(Prometheus(tmp_path, site, machines))
+    def start(site: str, machines: int = 1, lookback: str = "4s") -> Prometheus:
+        started.append(Prometheus(tmp_path, site, machines, lookback))
         return started[0]
 
     yield start
@@ -255,3 +256,87 @@ async def test_alerts_fire_while_a_template_or_the_reload_fails(
     (tmp_path / "t.j2").write_text("{{ agent.address }}")
     service.process.signalProcess("HUP")
     await server.wait_for_alerts()
+
+
+@in_reactor
+async def test_an_alert_names_a_handler_that_has_failed_before_or_after_the_first_scrape(
+    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    handlers = ["--handler=user=true", "--handler=user=false", "--handler=query:load=exit 2"]
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT, *handlers)
+    site = await wait_for_base_url(service)
+    await service.wait_for_log("ready: ")
+    agent.serf("event", "-coalesce=false", "deploy")
+    await service.wait_for_log(" s: failed")
+
+    server = prometheus(site)
+    failed = f"a handler on {urlsplit(site).netloc} has failed"
+    await server.wait_for_alerts(f"{failed}: false")
+
+    agent.serf("query", "load")
+    await server.wait_for_alerts(f"{failed}: false", f"{failed}: exit 2")
+
+
+@in_reactor
+async def test_a_restart_loop_fires_an_alert_and_does_not_resolve_that_of_the_missing_agent(
+    start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    agent_port, port = free_ports(2)
+    server = prometheus(f"http://127.0.0.1:{port}", lookback="10m")
+    unreachable = 'ALERTS_FOR_STATE{alertname="SerfAgentUnreachable"}'  # the time that it began
+
+    for _ in range(4):
+        service = start_service("--agent", f"127.0.0.1:{agent_port}", "--http", str(port))
+        await server.poll_until("query", has_result, query=f"up == 1 and on () {unreachable}")
+        service.process.signalProcess("KILL")
+        await service.wait_for_exit()
+        await server.poll_until("query", has_result, query="up == 0")
+
+    await server.poll_until("query", has_result, query='ALERTS{alertname="TxserfRestarting"}')
+    data = await server.poll_until("query", has_result, query=f"changes({unreachable}[10m])")
+    assert data["result"][0]["value"][1] == "0"
+
+
+FAILURES = 'txserf_handler_results_total{job="txserf",result="failed"}'
+TIMEOUTS = 'txserf_handler_results_total{job="txserf",result="timeout"}'
+CREATED = 'txserf_handler_results_created{job="txserf",result="failed"}'
+STARTED = 'process_start_time_seconds{job="txserf"}'
+UP = 'up{job="txserf"}'
+
+
+# There are four scrapes a minute. "1x59" means 60 times the value 1, or a quarter of an hour.
+@pytest.mark.parametrize(
+    ("alert", "scrapes", "fires"),
+    [
+        pytest.param("HandlerFailed", {TIMEOUTS: "0x59 1x20"}, True, id="a timeout"),
+        pytest.param("HandlerFailed", {FAILURES: "1x80", CREATED: "0x80"}, False, id="long ago"),
+        pytest.param(
+            "HandlerFailed",
+            {FAILURES: "1x80", CREATED: "0x59 900x20"},
+            True,
+            id="long ago, and again directly after a restart",
+        ),
+        pytest.param(
+            "HandlerFailed",
+            {FAILURES: "1x59 0x20", CREATED: "0x59 900x20"},
+            False,
+            id="long ago, and then a restart",
+        ),
+        pytest.param("Restarting", {STARTED: "0x59 900x3 960x16"}, False, id="two restarts"),
+        pytest.param("Down", {UP: "1x75 0x3 1"}, False, id="a slow restart"),
+        pytest.param("Down", {UP: "0x78 1 0"}, True, id="an answer just before the next exit"),
+    ],
+)
+def test_an_alert_tells_a_lasting_or_recent_fault_from_a_past_one(
+    alert: str, scrapes: dict[str, str], fires: bool, tmp_path: Path
+) -> None:
+    firing = f'count(ALERTS{{alertname="Txserf{alert}",alertstate="firing"}}) or vector(0)'
+    check = {"expr": firing, "eval_time": "20m", "exp_samples": [{"value": int(fires)}]}
+    series = [{"series": name, "values": values} for name, values in scrapes.items()]
+    test = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
+    rules = [str(EXAMPLE / "alerts.yml")]
+    path = tmp_path / "test.json"
+    path.write_text(
+        json.dumps({"rule_files": rules, "evaluation_interval": "15s", "tests": [test]})
+    )
+    subprocess.run([Path(str(BINARY)).with_name("promtool"), "test", "rules", path], check=True)
