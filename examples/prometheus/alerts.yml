@@ -42,7 +42,7 @@ groups:
           summary: "txserf on {{ $labels.instance }} has refused its new configuration"
           description: It still uses the old one. Its log names a mistake, or asks for a restart.
 
-      # increase() misses a failure before the first scrape, so a new counter must also be 0.
+      # increase() misses a failure before the first scrape, so this also checks new counters.
       - alert: TxserfHandlerFailed
         expr: >
           increase(txserf_handler_results_total{job="txserf", result=~"failed|timeout"}[10m]) > 0
@@ -50,7 +50,7 @@ groups:
           and time() - txserf_handler_results_created < 600
         annotations:
           summary: "a handler on {{ $labels.instance }} has failed: {{ $labels.handler }}"
-          description: The reason is in the log of txserf. This alert ends by itself in ten minutes.
+          description: The reason is in the log of txserf. This alert ends within ten minutes.
 
       - alert: TxserfRestarting
         expr: changes(process_start_time_seconds{job="txserf"}[15m]) > 2
