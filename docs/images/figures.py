@@ -42,7 +42,7 @@ def overview() -> Canvas:
     spare = (150, 135), (196, 135), (196, bottom), (left - 57, bottom)
     canvas.arrow(*spare, color=BLUE, style=DASHED)
     canvas.text(258, bottom - 15, "failover", BLUE, size=15)
-    canvas.text(254, bottom + 25, "if the first agent\ngoes down", NOTE, size=13)
+    canvas.text(254, bottom + 25, "if you list\nseveral agents", NOTE, size=13)
     return canvas
 
 
@@ -102,7 +102,7 @@ def connection() -> Canvas:
 
 
 def states() -> Canvas:
-    """``_State`` of the factory, and the decision of ``retry()``."""
+    """The states of the factory, and the decision of ``retry()``."""
     canvas = Canvas(height=330)
     left, middle, right, top, bottom = 84, 330, 600, 48, 186
 
@@ -168,7 +168,8 @@ def failover() -> Canvas:
 
     canvas.line((sent, change), (notice, change), color=BLUE, style=DOTTED, width=2)
     canvas.box(notice + 68, change, 136, 26, "ConnectionLost", RED, size=13, code=True)
-    canvas.text(notice + 146, change, "never sent again", NOTE, align="left", size=13)
+    outcome = "never sent again;\nmay have happened"
+    canvas.text(notice + 146, change, outcome, NOTE, align="left", size=13)
     for y in (read, change):
         canvas.dot(sent, y)
         canvas.text(sent, y - 16, "sent", BLUE, size=13)
@@ -190,7 +191,7 @@ def layers() -> Canvas:
     """The packages in the order of ``tests/test_layers.py``, with the three APIs in blue."""
     left, right, step, gap = 126, 680, 48, 8
     # Every row has one or two packages. The number is the package's share of the width.
-    rows = [
+    rows: list[list[tuple[str, str, Color, float]]] = [
         [("_app/", "the txserf command and the service", GRAY, 1)],
         [("aio/", "for asyncio", GRAY, 0.5), ("blocking/", "for threads", GRAY, 0.5)],
         [("_cluster/", "views, discovery, templates and handlers", GRAY, 1)],
@@ -254,6 +255,7 @@ def speed() -> Canvas:
             y += 30
             x1, x2 = x_of(float(low)), x_of(float(high))
             canvas.text(20, y, label, align="left")
+            canvas.box(x1 - 20, y, 30, 18, color=NOTE, border=0)  # no grid line behind the number
             canvas.box((x1 + x2) / 2, y, x2 - x1, 14, color=BLUE._replace(fill=BLUE.line), radius=3)
             canvas.text(x1 - 7, y, low, BLUE, align="right", size=13)
             canvas.text(x2 + 5, y, high, BLUE, align="left", size=13)
