@@ -551,6 +551,23 @@ class HandshakeTests(ClientCase):
             self.error_of(request, ConnectError)
         self.assert_the_next_key_is("good", client)
 
+    def lose_and_refuse_the_next_key(self, agent: FakeAgent) -> None:
+        agent.lose()
+        self.clock.advance(0.5)
+        agent = self.hosts[0].accept()
+        agent.answer_handshake("Invalid authentication token")
+        agent.finish_closing()
+
+    def test_the_earlier_key_returns_if_auth_was_sent_and_lost_in_the_meantime(self) -> None:
+        hosts = [Host(endpoint=self.hosts[0], auth_key="good")]
+        client = self.make_client(hosts, auto_reconnect=True).connect()
+        agent = self.hosts[0].accept()
+        lost = client.auth(AuthKey="wrong").request()
+        agent.answer_handshake()
+        self.lose_and_refuse_the_next_key(agent)
+        self.error_of(lost, AuthenticationError)
+        self.assert_the_next_key_is("good", client)
+
     def test_an_accepted_key_stays_if_a_later_auth_is_lost_and_connecting_fails(self) -> None:
         client = self.make_client(self.hosts[:1], auto_reconnect=True)
         client.auth(AuthKey="good").request()
@@ -558,11 +575,7 @@ class HandshakeTests(ClientCase):
         self.clock.advance(0)
 
         lost = client.auth(AuthKey="other").request()
-        agent.lose()
-        self.clock.advance(0.5)
-        agent = self.hosts[0].accept()
-        agent.answer_handshake("Invalid authentication token")
-        agent.finish_closing()
+        self.lose_and_refuse_the_next_key(agent)
         self.error_of(lost, AuthenticationError)
         self.assert_the_next_key_is("good", client)
 

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from weakref import WeakSet
+
+from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import ConnectionListener, SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts, needs_lookup, unreachable_text
 from txserf._core.connection.protocol import OpenConnection, ProtocolSettings
@@ -30,7 +34,8 @@ class SessionFactory(SerfClientFactory):
         )
         self.next_seq = self._next_seq
         self._listener = listener
-        self._saved_key: str | None = None
+        self._tried_auths: WeakSet[Exchange] = WeakSet()  # see `try_key_of`
+        self._previous_key: str | None = None  # from before those of them that have no answer yet
 
     # Choosing a host
 
@@ -72,13 +77,17 @@ class SessionFactory(SerfClientFactory):
 
     # Settings
 
-    def save_key(self) -> None:
-        """Remember the assigned RPC key, or that every host has its own."""
-        self._saved_key = self._assigned_key
+    def try_key_of(self, auth: Exchange) -> None:
+        """Send the RPC key of a waiting ``auth`` with the next handshakes."""
+        if all(earlier.done for earlier in self._tried_auths):
+            self._previous_key = self._assigned_key
+        self._tried_auths.add(auth)
+        self.auth_key = auth.values["AuthKey"]
 
-    def restore_key(self) -> None:
-        """Return to the RPC key that `save_key` has remembered."""
-        self._assigned_key = self._saved_key
+    def restore_key(self, failed: Iterable[Exchange]) -> None:
+        """Undo `try_key_of` if its ``auth`` has failed, because no agent has accepted that key."""
+        if not self._tried_auths.isdisjoint(failed):
+            self._assigned_key = self._previous_key
 
     def set_key_advice(self, advice: str) -> None:
         """Set what the error says to do if an agent requires an RPC key, and there is none."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NoReturn, TypeVar
 
@@ -202,17 +202,11 @@ class Session:
             self._send(connection, exchanges)
             return
         for exchange in exchanges:
-            self._add_waiting(exchange)
-            if exchange.command is commands.AUTH:  # the next handshake has to send this RPC key
-                self.factory.auth_key = exchange.values["AuthKey"]
+            if exchange.command is commands.AUTH:
+                self.factory.try_key_of(exchange)
         self.command_queues.reserve(exchanges)
+        self._waiting.update(dict.fromkeys(exchanges))
         self.connect()
-
-    def _add_waiting(self, exchange: Exchange) -> None:
-        """Keep an exchange for the next connection."""
-        if exchange.command is commands.AUTH and not _contains_auth(self._waiting):
-            self.factory.save_key()  # `connection_failed` returns to it
-        self._waiting[exchange] = None
 
     def _send(self, connection: OpenConnection, exchanges: Sequence[Exchange]) -> None:
         """Send exchanges together, except for those that need a dedicated connection."""
@@ -339,7 +333,7 @@ class Session:
     def _requeue(self, exchange: Exchange) -> None:
         lost_connection = exchange.connection
         exchange.connection = None
-        self._add_waiting(exchange)
+        self._waiting[exchange] = None
         if exchange.opened:
             assert lost_connection is not None
             exchange.interrupted(lost_connection.gap_start)
@@ -360,8 +354,7 @@ class Session:
         self.script_guard.connection_ended()
         waiting = list(self._waiting)
         self._waiting = {}
-        if _contains_auth(waiting):
-            self.factory.restore_key()  # no agent has accepted the new key
+        self.factory.restore_key(waiting)
         self.fail(waiting, reason)
         self.deadlines.close()
 
@@ -434,7 +427,3 @@ class Session:
             self.deadlines.close()
 
         return shield(Deferred.fromCoroutine(finish_closing()))
-
-
-def _contains_auth(exchanges: Iterable[Exchange]) -> bool:
-    return any(exchange.command is commands.AUTH for exchange in exchanges)
