@@ -84,7 +84,7 @@ class QueryTests(ProtocolCase):
     def test_a_failure_without_an_errback_is_logged_immediately(self) -> None:
         gc.disable()  # an idle program may not collect its garbage for hours
         self.addCleanup(gc.enable)
-        self.protocol.query("load", timeout=2)
+        self.protocol.query("load", timeout=2, on_record=self.slow_callback)
         self.accept(FIRST)
         self.agent.lose()
         self.assertEqual(len(self.flushLoggedErrors(ConnectionLost)), 1)
@@ -102,6 +102,24 @@ class QueryTests(ProtocolCase):
         self.protocol.close()
         self.running.callback(None)
         self.failureResultOf(query, Closed)
+
+    def test_close_fails_a_query_whose_second_callback_has_not_received_done(self) -> None:
+        query = self.protocol.query("load", on_record=[self.slow_callback, print])
+        self.accept(DONE)
+        self.protocol.close()
+        self.failureResultOf(query, Closed)
+
+    def test_close_discards_all_records_before_it_runs_an_errback(self) -> None:
+        # Each errback lets the callback of the other query continue, as releasing a lock would.
+        pauses: list[Deferred[None]] = [Deferred(), Deferred()]
+        callbacks = [mock.Mock(return_value=pause) for pause in pauses]
+        for seq, callback, other_pause in zip((1, 2), callbacks, reversed(pauses), strict=True):
+            query = self.protocol.query("load", on_record=callback)
+            query.addErrback(lambda _, pause: pause.callback(None), other_pause)
+            self.agent.send(header(seq), reply(seq, FIRST), reply(seq, DONE))
+        self.protocol.close()
+        self.assertEqual([callback.call_count for callback in callbacks], [1, 1])
+        self.assertEqual([pause.called for pause in pauses], [True, True])
 
     def test_close_does_not_wait_for_a_callback_that_has_received_done(self) -> None:
         query = self.protocol.query("load", on_record=self.slow_callback)

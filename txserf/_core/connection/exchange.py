@@ -171,7 +171,7 @@ class RawCall(Exchange):
     def reply_received(self, error: str, body: Mapping[str, Any] | None) -> None:
         assert self.seq is not None
         if error:
-            self.lost(self._refusal(error, body))
+            self.result.errback(self._refusal(error, body))
         else:
             self.result.callback(Reply(self.seq, body))
 
@@ -210,15 +210,15 @@ class RawCall(Exchange):
         if self._records is not None:
             self._records.close()
 
-    def closed(self, reason: Closed) -> None:
-        """Discard the waiting records, because the program has closed the connection."""
+    def closing(self) -> None:
+        """Discard the waiting records, because the program is closing the connection."""
         self._was_closed = True
         self.stopped()
 
+    def closed(self, reason: Closed) -> None:
+        """Handle the end of ``close()``. A call that waits for the agent fails later, in `lost`."""
+
     def lost(self, reason: SerfError) -> None:
-        if self._records is not None and not self._records.busy:
-            # The chain refers to this call, and Twisted logs a failed call only when it is freed.
-            self._records = None
         if not self.result.called:
             self.result.errback(reason)
 
@@ -231,6 +231,18 @@ class RawQuery(RawCall):
     answer. A loss or a timeout then changes nothing, because all records are here. But ``close()``
     discards ``done``, so the query fails.
     """
+
+    _has_delivered_all = False
+
+    def __init__(
+        self,
+        command: Command,
+        values: Mapping[str, Any],
+        callbacks: Sequence[Callback[Mapping[str, Any]]],
+        on_cancel: Callable[[RawCall], None],
+    ) -> None:
+        *earlier, last = callbacks
+        super().__init__(command, values, [*earlier, self._before_last_callback, last], on_cancel)
 
     def add_timeout(
         self, seconds: float, clock: IReactorTime, make_error: Callable[[], SerfError]
@@ -254,16 +266,22 @@ class RawQuery(RawCall):
         if error:  # otherwise, the query has only begun
             super().reply_received(error, body)
 
+    def _before_last_callback(self, record: Mapping[str, Any]) -> None:
+        self._has_delivered_all = record.get("Type") == self.command.end_marker
+
     def _callbacks_done(self) -> None:
-        has_ended = self.at_last_record or self.done  # `done` is set by `StopReceiveData`
-        if has_ended and not self.result.called:
-            assert self.seq is not None
-            self.result.callback(Reply(self.seq, None))
+        was_stopped = self.done  # by `StopReceiveData`
+        if was_stopped or (self.at_last_record and not self._was_closed):
+            self._succeed()
 
     def closed(self, reason: Closed) -> None:
-        discards_records = self._records is not None and self._records.backlog > 0
-        super().closed(reason)
-        if discards_records:
+        """Fire now if the agent has ended the query, because a busy callback may never return."""
+        if self._has_delivered_all:
+            self._succeed()
+        elif self.at_last_record:
             self.lost(reason)
-        else:
-            self._callbacks_done()  # a callback that is busy with the last record may never return
+
+    def _succeed(self) -> None:
+        if not self.result.called:
+            assert self.seq is not None
+            self.result.callback(Reply(self.seq, None))

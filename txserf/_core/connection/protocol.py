@@ -585,7 +585,18 @@ class SerfProtocol(Protocol):
         call = call_class(known, values, callbacks, self._cancel_call)
         if known is commands.STOP:
             self._discard_records(values["Stop"])
+        if not callbacks:
+            return self._send_call(call, timeout)
 
+        self._calls_with_records.add(call)
+        # Twisted logs a failed Deferred only when it is freed, but this call and its callback chain
+        # refer to each other. So return a Deferred that the call does not keep.
+        sent = self._send_call(call, timeout)
+        result: Deferred[Reply] = Deferred(lambda _: sent.cancel())
+        sent.chainDeferred(result)
+        return result
+
+    def _send_call(self, call: RawCall, timeout: float | None) -> Deferred[Reply]:
         if self.close_reason is not None:
             return fail(Disconnected(f"not connected: {self.close_reason}"))
         if self.transport is None:
@@ -597,10 +608,9 @@ class SerfProtocol(Protocol):
 
         def timeout_error() -> RequestTimeout:
             self._agent_heartbeat.wake_up()  # find out whether the agent is still there
-            return RequestTimeout(f"{known.name}: no answer from {self.host} within {timeout} s")
+            message = f"no answer from {self.host} within {timeout} s"
+            return RequestTimeout(f"{call.command.name}: {message}")
 
-        if callbacks:
-            self._calls_with_records.add(call)
         if self.is_open:
             self._multiplexer.send([call])
         else:  # an agent that refuses the RPC key misreads the requests that follow it
@@ -657,12 +667,15 @@ class SerfProtocol(Protocol):
             self._close_waiters.fire(self.close_reason)
             return
 
+        calls = list(self._calls_with_records)
+        for call in calls:  # first, because an errback below could let another callback continue
+            call.closing()
         self._multiplexer.flush()
         self._multiplexer.close()
         # An unreachable agent never takes the remaining data, so the socket would stay open.
         self._socket_timer.start(self._time_source, CLOSE_TIMEOUT, self._abort_transport)
         self.transport.loseConnection()
-        for call in list(self._calls_with_records):
+        for call in calls:
             call.closed(copy.copy(self.close_reason))
 
     def _abort_with(self, reason: SerfError) -> None:
