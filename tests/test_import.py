@@ -36,6 +36,16 @@ assert all(call.called for call in calls)
 serf.close()
 """
 
+_EXIT_DURING_A_WAIT = """import txserf
+from twisted.internet.defer import Deferred
+async def main():
+    try:
+        await txserf.SerfProtocol().when_closed()
+    except txserf.Disconnected:
+        pass
+waiting = Deferred.fromCoroutine(main())
+"""
+
 
 class ImportTests(SynchronousTestCase):
     def test_importing_txserf_loads_only_the_constants(self) -> None:
@@ -70,6 +80,10 @@ class ImportTests(SynchronousTestCase):
         self.assertIn("txserf.embedded", loaded)
         self.assertNotIn("twisted.internet.reactor", loaded)
         self.assertIn("embedded", dir(txserf))
+
+    def test_a_coroutine_that_still_waits_at_the_exit_can_name_an_error(self) -> None:
+        argv = [sys.executable, "-c", _EXIT_DURING_A_WAIT]
+        self.assertEqual(subprocess.run(argv, cwd=ROOT, capture_output=True).stderr, b"")
 
     def test_no_import_installs_a_reactor(self) -> None:
         statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"
