@@ -141,7 +141,11 @@ class BaseClient:
 
     @_command
     def tags(self, *, Tags: Mapping[str, str] = {}, DeleteTags: Iterable[str] = ()) -> Self:
-        """Queue ``tags``: delete, then set tags of the agent's node."""
+        """
+        Queue ``tags``: delete, then set tags of the agent's node.
+
+        After the error "timeout waiting for update broadcast", the tags are set nevertheless.
+        """
 
     @_command
     def stream(self, *, Type: str = "*") -> Self:

@@ -416,6 +416,8 @@ class SerfProtocol(Protocol):
         Delete *DeleteTags* from the agent's node, then set *Tags*. Its other tags stay.
 
         Give the factory only one host, because this would change another node after a failover.
+
+        After the `RpcError` "timeout waiting for update broadcast", the tags are set nevertheless.
         """
         return self.call("tags", {"Tags": Tags, "DeleteTags": DeleteTags}, timeout=timeout)
 
@@ -474,7 +476,7 @@ class SerfProtocol(Protocol):
 
         :param FilterNodes: the names of the nodes to ask; None for all.
         :param FilterTags: a regular expression for each tag. It matches any part of the value, so
-            write ``^web$`` for the whole value.
+            write ``^web$`` for the whole value. An invalid pattern selects no node.
         :param RequestAck: whether the nodes acknowledge the query.
         :param RelayFactor: through how many other nodes each answer is also sent.
         :param on_record: receives every record as it arrives, see `call`. Raise `StopReceiveData`
