@@ -168,8 +168,8 @@ class BaseClient:
         """
         Queue ``leave``: make the agent leave its cluster and exit.
 
-        If txserf :ref:`switches agents <client-failover>` after ``request()``, the request fails
-        with `ConnectionLost`. After an earlier switch, this stops the new agent.
+        If txserf :ref:`switches agents <chains-and-failover>` after ``request()``, the request
+        fails with `ConnectionLost`. After an earlier switch, this stops the new agent.
         """
 
     @_command
