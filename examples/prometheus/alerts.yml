@@ -60,6 +60,7 @@ groups:
 
       # While one of the next two fires, Prometheus does not learn about further failures.
       # Both look back a minute, so that a restart of txserf does not resolve them.
+      # If your scrape_interval is a minute or more, widen [1m], or they resolve between scrapes.
       - alert: SerfAgentUnreachable
         expr: last_over_time(serf_agent_up{job="txserf"}[1m]) == 0
         for: 1m
