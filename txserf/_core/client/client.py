@@ -141,7 +141,11 @@ class BaseClient:
 
     @_command
     def tags(self, *, Tags: Mapping[str, str] = {}, DeleteTags: Iterable[str] = ()) -> Self:
-        """Queue ``tags``: delete, then set tags of the agent's node."""
+        """
+        Queue ``tags``: delete, then set tags of the agent's node.
+
+        After the error "timeout waiting for update broadcast", the tags are set nevertheless.
+        """
 
     @_command
     def stream(self, *, Type: str = "*") -> Self:
@@ -164,8 +168,8 @@ class BaseClient:
         """
         Queue ``leave``: make the agent leave its cluster and exit.
 
-        If txserf :ref:`switches agents <client-failover>` after ``request()``, the request fails
-        with `ConnectionLost`. After an earlier switch, this stops the new agent.
+        If txserf :ref:`switches agents <chains-and-failover>` after ``request()``, the request
+        fails with `ConnectionLost`. After an earlier switch, this stops the new agent.
         """
 
     @_command
