@@ -53,7 +53,7 @@ class Exchange:
     :ivar connection: the multiplexer that has sent the request; None while it waits for one.
     :ivar done: whether nobody waits for an answer any more. Late answers are ignored.
     :ivar opened: whether an agent has accepted this stream, on this connection or an earlier one.
-    :ivar at_last_record: whether the current record is the last one.
+    :ivar at_last_record: whether the last record of a query has arrived.
     :ivar invalid_reply: whether the answer broke the rules of the protocol. The request is not
         retried then, because the answer would be the same.
     :ivar decodes_bodies: whether it receives bytes and decodes them itself, instead of dicts.
@@ -210,12 +210,12 @@ class RawCall(Exchange):
         if self._records is not None:
             self._records.close()
 
-    def closing(self) -> None:
+    def before_close(self) -> None:
         """Discard the waiting records, because the program is closing the connection."""
         self._was_closed = True
         self.stopped()
 
-    def closed(self, reason: Closed) -> None:
+    def after_close(self, reason: Closed) -> None:
         """Handle the end of ``close()``. A call that waits for the agent fails later, in `lost`."""
 
     def lost(self, reason: SerfError) -> None:
@@ -232,7 +232,7 @@ class RawQuery(RawCall):
     discards ``done``, so the query fails.
     """
 
-    _has_delivered_all = False
+    _done_was_delivered = False  # to the last callback, which may still be busy with it
 
     def __init__(
         self,
@@ -241,6 +241,7 @@ class RawQuery(RawCall):
         callbacks: Sequence[Callback[Mapping[str, Any]]],
         on_cancel: Callable[[RawCall], None],
     ) -> None:
+        # Our own step precedes the last callback, because that callback may call ``close()``.
         *earlier, last = callbacks
         super().__init__(command, values, [*earlier, self._before_last_callback, last], on_cancel)
 
@@ -267,16 +268,16 @@ class RawQuery(RawCall):
             super().reply_received(error, body)
 
     def _before_last_callback(self, record: Mapping[str, Any]) -> None:
-        self._has_delivered_all = record.get("Type") == self.command.end_marker
+        self._done_was_delivered = record.get("Type") == self.command.end_marker
 
     def _callbacks_done(self) -> None:
         was_stopped = self.done  # by `StopReceiveData`
         if was_stopped or (self.at_last_record and not self._was_closed):
             self._succeed()
 
-    def closed(self, reason: Closed) -> None:
+    def after_close(self, reason: Closed) -> None:
         """Fire now if the agent has ended the query, because a busy callback may never return."""
-        if self._has_delivered_all:
+        if self._done_was_delivered:
             self._succeed()
         elif self.at_last_record:
             self.lost(reason)

@@ -107,7 +107,8 @@ class OpenConnection:
     """
     A protocol whose handshake has succeeded, as a session sees it.
 
-    This gives the session those parts of a `SerfProtocol` that programs must not see.
+    A session uses this instead of the protocol, because it also needs parts that programs must not
+    see, such as the multiplexer.
 
     :ivar host: the agent's host, as errors and log lines show it.
     :ivar opened_at: when the handshake succeeded, by the reactor's clock.
@@ -500,7 +501,8 @@ class SerfProtocol(Protocol):
         }
         if FilterNodes is not None:
             arguments["FilterNodes"] = FilterNodes
-        if timeout is not None:  # the agent sends ``done`` only after the timeout
+        if timeout is not None:
+            # The agent sends ``done`` only after the timeout. Wait for that as for a heartbeat.
             timeout += connect_timeout_or_default(self._connect_timeout)
 
         records: list[dict[str, Any]] = []
@@ -572,9 +574,9 @@ class SerfProtocol(Protocol):
             do not receive that record.
         :returns: a Deferred of the `Reply`. For ``query``, it fires only after the last record. It
             fails with `RpcError` if the agent refuses the command, or with `RequestTimeout`,
-            `AuthenticationError`, `ProtocolError`, `Disconnected`, `ConnectionLost` or
-            `Overloaded`. If you cancel it, the connection remains usable and the records end. To
-            end an open stream, call `stop` with the ``seq`` of its reply.
+            `AuthenticationError`, `ProtocolError`, `Overloaded` or `Disconnected` (also as
+            `ConnectionLost` or `Closed`). If you cancel it, the connection remains usable and the
+            records end. To end an open stream, call `stop` with the ``seq`` of its reply.
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
         known = _find_command(command)
@@ -671,14 +673,14 @@ class SerfProtocol(Protocol):
 
         calls = list(self._calls_with_records)
         for call in calls:  # first, because an errback below could let another callback continue
-            call.closing()
+            call.before_close()
         self._multiplexer.flush()
         self._multiplexer.close()
         # An unreachable agent never takes the remaining data, so the socket would stay open.
         self._socket_timer.start(self._time_source, CLOSE_TIMEOUT, self._abort_transport)
         self.transport.loseConnection()
         for call in calls:
-            call.closed(copy.copy(self.close_reason))
+            call.after_close(copy.copy(self.close_reason))
 
     def _abort_with(self, reason: SerfError) -> None:
         """Close the connection immediately. Pending calls fail with *reason*."""

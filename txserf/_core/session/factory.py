@@ -35,7 +35,7 @@ class SessionFactory(SerfClientFactory):
         self.next_seq = self._next_seq
         self._listener = listener
         self._tried_auths: WeakSet[Exchange] = WeakSet()  # see `try_key_of`
-        self._previous_key: str | None = None  # from before those of them that have no answer yet
+        self._previous_key: str | None = None  # the key to restore if they fail
 
     # Choosing a host
 

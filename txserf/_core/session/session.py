@@ -109,7 +109,7 @@ class Session:
 
     @property
     def shared_connection(self) -> OpenConnection | None:
-        """The shared connection if it is open, else None."""
+        """The shared connection if it is open, else None, for the layers above."""
         return self.factory.shared_connection
 
     @property
@@ -124,7 +124,7 @@ class Session:
     def timeout_error(self, message: str) -> RequestTimeout:
         """Return the error of a wait that took too long, and check an open connection."""
         self.factory.call_timed_out()
-        connection = self.shared_connection
+        connection = self.factory.shared_connection
         if connection is not None:
             return RequestTimeout(f"{message} (connected to {connection.host})")
         if self.factory.why_disconnected:
@@ -162,7 +162,7 @@ class Session:
         self.factory.start()
 
     def _report_connection(self) -> None:
-        if self.shared_connection is None:
+        if self.factory.shared_connection is None:
             self._report_state(SerfState.CONNECTING)
         else:
             self._report_state(SerfState.CONNECTED)
@@ -170,7 +170,7 @@ class Session:
     def check_capacity(self, number: int = 1) -> None:
         """Raise `Overloaded` if *number* more calls would exceed `constant.CALLS_LIMIT`."""
         pending = len(self._waiting) + len(self.command_queues.submitted)
-        connection = self.shared_connection
+        connection = self.factory.shared_connection
         if connection is not None:
             pending += len(connection.multiplexer.calls)
 
@@ -186,7 +186,7 @@ class Session:
         is ``leave``.
         """
         changes = [each for each in chain if each.command.changes_node and not each.pinned_host]
-        is_connected = self.shared_connection is not None
+        is_connected = self.factory.shared_connection is not None
         if is_connected or any(each.done or each.command is commands.LEAVE for each in changes):
             for change in changes:
                 change.pinned_host = self.factory.last_host
@@ -197,7 +197,7 @@ class Session:
             if exchange.command is commands.STREAM:
                 self.script_guard.stream_requested()
 
-        connection = self.shared_connection
+        connection = self.factory.shared_connection
         if connection is not None:
             self._send(connection, exchanges)
             return
@@ -340,7 +340,7 @@ class Session:
 
     def _send_waiting(self) -> None:
         """Send the waiting exchanges. If there is no connection, begin to connect."""
-        connection = self.shared_connection
+        connection = self.factory.shared_connection
         if connection is not None:
             waiting = list(self._waiting)
             self._waiting = {}
@@ -400,7 +400,7 @@ class Session:
     def _sent_exchanges(self) -> list[Exchange]:
         """Return the program's unfinished requests, without those of guard and heartbeat."""
         sent = list(self.command_queues.submitted)
-        connection = self.shared_connection
+        connection = self.factory.shared_connection
         if connection is not None:
             sent += connection.multiplexer.exchanges
         return [exchange for exchange in sent if not isinstance(exchange, RawCall)]
