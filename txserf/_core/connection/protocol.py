@@ -789,6 +789,8 @@ def _find_command(command: str) -> Command:
 def _callback_chain(on_record: OnRecord | None) -> tuple[Callback[Any], ...]:
     if on_record is None:
         return ()
+    if callable(on_record):  # even if it is also a list, as a recorder in a test may be
+        return (on_record,)
     callbacks = tuple(on_record) if isinstance(on_record, Sequence) else (on_record,)
     check_callables(callbacks)
     return callbacks
