@@ -61,12 +61,17 @@ class MetricsCase(RouterCase):
 
 
 class FormatTests(MetricsCase):
+    def exposition(self, accept: str) -> tuple[bytes, str]:
+        """Return the body and its type, without the values of the process, which keep changing."""
+        body, content_type = self.metrics.exposition(accept)
+        return re.sub(rb"(?m)^process_.*", b"", body), content_type
+
     def test_an_invalid_accept_header_gets_the_default_format(self) -> None:
-        _, default = self.metrics.exposition("")
+        default = self.exposition("")
         for media_type in ("text/plain", "application/openmetrics-text"):
             for version in ("a.b.c", "\xff", "\xb2", "9" * 5000):
                 accept = f"{media_type}; version={version}; escaping=\xff"
-                self.assertEqual(self.metrics.exposition(accept)[1], default, accept)
+                self.assertEqual(self.exposition(accept), default, accept)
 
 
 class ConnectionTests(MetricsCase):
