@@ -113,8 +113,7 @@ async def _repeat_lost_withdrawal(
     """
     for _ in range(_MAX_REPETITIONS):
         # This pause ends with the connection, so that closing leaves no timer behind.
-        closed = connection.when_closed()
-        await closed.addTimeout(_READ_BACK_DELAY, reactor, lambda *_: None)
+        await connection.when_closed().addTimeout(_READ_BACK_DELAY, reactor, lambda *_: None)
         if not connection.is_open:
             raise ConnectionLost("the tags could not be read back", host=connection.host)
 
