@@ -10,12 +10,13 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.task import deferLater
 
 import txserf
 from tests.agents import Agent
 from tests.apps.program import run_program
 from tests.fakes import case
-from tests.in_reactor import in_reactor
+from tests.in_reactor import in_reactor, reactor
 from tests.real.conftest import NewClient
 from tests.real.helpers import ResponseRecorder, fails, round_trip
 from tests.test_docs import documented_program, with_addresses
@@ -119,6 +120,8 @@ async def test_disconnecting_without_an_agent_leaves_nothing_behind(
         agent.kill()
     waiting = client.members().request()
     await fails(client.members().request(timeout=0.01), txserf.RequestTimeout)
+    while client.factory.open_connection:  # on a busy machine, the timeout can precede the loss
+        await deferLater(reactor, 0)
     connected = client.connect().when_connected()
 
     client.disconnect()
