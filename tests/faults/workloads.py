@@ -272,7 +272,7 @@ class ClientWorkload(Workload):
     """The workload for two `Client` objects, of which only the main one reconnects by itself."""
 
     def _set_up(self) -> None:
-        self._last_connection: object = None
+        self._last_connection = 0
         self._main_client = self._create_client(auto_reconnect=True)
         self._main_client.factory.maxDelay = 0.2
         self._other_client = self._create_client(auto_reconnect=False)
@@ -328,8 +328,8 @@ class ClientWorkload(Workload):
             return  # `_raise_if_refused` reports it
 
         # Callbacks are not notified of gaps, but events may only be missing between connections.
-        connection = self._main_client.factory._connection
-        if connection is not self._last_connection:
+        connection = self._main_client.factory.connections
+        if connection != self._last_connection:
             self._last_connection = connection
             self.delivered.append(GAP)
         self.delivered.append(response.body.get("Name"))

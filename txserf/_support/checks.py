@@ -1,4 +1,4 @@
-"""Checks of the numbers that a program passes."""
+"""Checks of what a program passes."""
 
 from __future__ import annotations
 
@@ -38,3 +38,9 @@ def check_positive_int(value: Any, name: str) -> int:
     if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
         return value
     raise InvalidRequest(f"{name} must be an int of at least 1, not {value!r}")
+
+
+def require_init(instance: object, attribute: str) -> None:
+    """Raise a clear error if a subclass has not called ``__init__``, which sets *attribute*."""
+    if not hasattr(instance, attribute):
+        raise TypeError(f"{type(instance).__name__}.__init__() has to call its base class")

@@ -2,19 +2,19 @@
 The ``ReconnectingClientFactory``. Its methods are in the order in which they are called:
 
 1. `start` tells the `FailoverConnector` to connect. It takes the next host, and calls `doStart`.
-2. When the socket is connected, the new protocol calls `_add_protocol` and shakes hands.
-3. `_connection_made` fires the Deferreds of `when_connected`.
-4. When the agent is lost, the protocol calls `_protocol_closed`.
+2. When the socket is connected, the new protocol calls `_protocol_connected` for its settings.
+3. After the handshake, it calls `_protocol_opened`, which fires the Deferreds of `when_connected`.
+4. When the agent is lost, it calls `_protocol_closed`.
 5. `clientConnectionLost` or `clientConnectionFailed` calls `retry`, which asks the
    `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
 
 `_connector_state` says where in these steps the factory is.
 
 With ``connectTCP()``, Twisted's own connector takes the place of ours. With ``endpoint.connect()``,
-there is no connector, and nobody calls `retry`.
+there is no connector, and nobody calls `retry`. ``route.py`` tells these three ways apart.
 
 Subclasses often replace ``buildProtocol`` and ``startedConnecting`` without calling the base class.
-That is why these steps rely on `doStart`, `_add_protocol` and `doStop` instead.
+That is why these steps rely on `doStart`, `_protocol_connected` and `doStop` instead.
 
 `Serf` and `Client` use a subclass, which is in ``_core/session/factory.py``.
 """
@@ -24,31 +24,27 @@ from __future__ import annotations
 import copy
 import enum
 import itertools
-import typing
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-import attrs
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
 from twisted.internet.protocol import ReconnectingClientFactory
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from txserf._core.connection.attempt import Attempt
 from txserf._core.connection.connector import FailoverConnector
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.hosts import Host, Hosts, dialled_host, parse_hosts, peer_label
 from txserf._core.connection.policy import FailoverPolicy
-from txserf._core.connection.protocol import (
-    OpenConnection,
-    ProtocolSettings,
-    SerfProtocol,
-    factory_of,
-    require_init,
-)
+from txserf._core.connection.protocol import Loss, OpenConnection, ProtocolSettings, SerfProtocol
+from txserf._core.connection.route import Route, find_route
 from txserf._core.connection.timeouts import check_timeouts
+from txserf._core.connection.transports import factory_of, peer_of
 from txserf._core.rpc import commands
+from txserf._support.checks import require_init
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
 from txserf._support.reasons import failures_text, reason_text
@@ -59,8 +55,8 @@ from txserf.errors import AuthenticationError, Closed, ConnectError, SerfError
 _log = Logger(namespace="txserf.connection")
 
 
-class ConnectionListener(typing.Protocol):
-    """What the factory tells the ``Session`` of a `Serf` or `Client`."""
+class FactoryListener:
+    """Receives the reports of a factory, before `when_connected` fires. This base ignores them."""
 
     def connection_made(self) -> None:
         """Handle a new connection."""
@@ -79,48 +75,6 @@ class _State(enum.Enum):
     CONNECTING = enum.auto()  # until the handshake has succeeded
     CONNECTED = enum.auto()  # until the socket is closed
     WAITING = enum.auto()  # until `_retry_timer` begins the next attempt
-
-
-@attrs.define
-class _Attempt:
-    """An attempt to connect to one host. If it succeeds, it lasts until its connection ends."""
-
-    protocol: SerfProtocol | None = None  # None until the socket is connected
-    error: BaseException | None = None  # why the attempt has failed, or its connection has ended
-    restart: bool = False  # whether `start` was called while the connection was still closing
-    is_overdue: bool = False  # whether a call has timed out before the end of the handshake
-
-    @property
-    def opened_at(self) -> float | None:
-        """When the handshake succeeded; None if it has not."""
-        return None if self.protocol is None else self.protocol._opened_at
-
-    @property
-    def close_reason(self) -> SerfError | None:
-        """Why its socket is closing or closed; None if it is open, or was never connected."""
-        return None if self.protocol is None else self.protocol.close_reason
-
-    @property
-    def key_was_refused(self) -> bool:
-        """Whether the RPC key is wrong or missing. A missing one only shows after the handshake."""
-        return isinstance(self.close_reason, AuthenticationError)
-
-    @property
-    def has_failed(self) -> bool:
-        """Whether the host has failed or is too slow. Our own ``close`` does not count."""
-        if self.close_reason is not None and not isinstance(self.close_reason, Closed):
-            return True
-        return self.is_overdue and self.opened_at is None
-
-    @property
-    def ended_idle(self) -> bool:
-        """Whether the agent has closed the connection, with every call answered."""
-        return self.protocol is not None and self.protocol._ended_idle
-
-    @property
-    def ended_at_exit(self) -> bool:
-        """Whether the connection has ended because the reactor has stopped."""
-        return self.protocol is not None and self.protocol._ended_at_exit
 
 
 class SerfClientFactory(ReconnectingClientFactory):
@@ -194,9 +148,9 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._assigned_key: str | None = None  # see `auth_key`
         self._key_advice = "pass it as auth_key=, or set $SERF_RPC_AUTH"
         self._next_seq: Callable[[], int] = itertools.count().__next__
-        self._listener: ConnectionListener | None = None  # only a session's factory has one
+        self._factory_listener = FactoryListener()  # a session replaces this
         self._policy = FailoverPolicy(self, self._hosts_in_use)
-        self._attempt = _Attempt()
+        self._attempt = Attempt()
         self._connection: OpenConnection | None = None  # from its handshake until it is closed
         self._connection_count = 0
         self._failover_count = 0
@@ -253,13 +207,13 @@ class SerfClientFactory(ReconnectingClientFactory):
     def doStart(self) -> None:
         """Begin an attempt. Every connector calls this, also that of an endpoint."""
         require_init(self, "_policy")
-        if self.connector is None:
+        if not self._host_route.has_connector:
             self._policy.reset()  # the program may have changed ``initialDelay``
         self._begin_attempt()
         super().doStart()
 
     def _begin_attempt(self) -> None:
-        self._attempt = _Attempt()
+        self._attempt = Attempt()
         self._final_error = None
         self._cancel_retry()  # a subclass may have connected before the end of the delay
 
@@ -286,25 +240,16 @@ class SerfClientFactory(ReconnectingClientFactory):
             protocol.host = peer_label(addr)
         return protocol
 
-    def _add_protocol(self, protocol: SerfProtocol) -> None:
-        """Configure a protocol just before its ``connectionMade``, and wait for its handshake."""
-        protocol._reports_to = self
+    def _protocol_connected(self, protocol: SerfProtocol) -> ProtocolSettings:
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
             self.connector = protocol.transport.connector
-        if self.connector is None:  # with an endpoint, only the transport knows the address
-            host = dialled_host(_peer_of(protocol), self.hosts[0].auth_key)
-        else:
-            host = self._current_host
-            protocol.host = host.label
 
-        # A program's own connector or endpoint may lead to any of the hosts.
-        candidates = [host] if isinstance(self.connector, FailoverConnector) else self.hosts
-        needs_tls = any(each.tls is not None for each in candidates)
-        settings = self._protocol_settings(self.auth_key, self._policy.time_share, needs_tls)
-        protocol._take_settings(settings)
-
-        self._attempt = _Attempt(protocol)  # a new one, in case a hook has skipped `doStart`
-        protocol._handshake_result.addCallback(self._handshake_ended, host)
+        route = self._host_route
+        if route.has_connector:
+            protocol.host = route.current_host.label
+        settings = self._protocol_settings(self.auth_key, self._policy.time_share, route.needs_tls)
+        self._attempt = Attempt(protocol, has_socket=True)
+        return settings
 
     def _protocol_settings(
         self, auth_key: str | None, handshake_share: float = 1, needs_tls: bool = False
@@ -321,15 +266,13 @@ class SerfClientFactory(ReconnectingClientFactory):
             needs_tls=needs_tls,
         )
 
-    # 3. The handshake ends
+    # 3. The handshake succeeds
 
-    def _handshake_ended(self, result: OpenConnection | SerfError, host: Host) -> None:
-        if isinstance(result, OpenConnection):
-            self._connection_made(result, host)
-        elif self.connector is None:  # with an endpoint, nobody calls `retry`, which would log it
-            _log.warn("{reason}", reason=reason_text(result))
+    def _protocol_opened(self, connection: OpenConnection) -> None:
+        if connection.protocol is self._attempt.protocol:
+            self._attempt.opened_at = connection.opened_at
 
-    def _connection_made(self, connection: OpenConnection, host: Host) -> None:
+        host = self._host_of(connection.protocol)
         # Compare only the labels, because an agent with a new RPC key is still the same agent.
         if self._connection_count > 0 and host.label != self._last_host.label:
             self._failover_count += 1
@@ -339,26 +282,33 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._last_host = host
 
         _log.info("connected to {host}", host=connection.host)
-        if self._listener is not None:
-            self._listener.connection_made()
+        self._factory_listener.connection_made()
         if connection.is_open:  # the listener may have closed it
-            self._waiters.fire(connection._protocol)
+            self._waiters.fire(connection.protocol)
+
+    def _host_of(self, protocol: SerfProtocol) -> Host:
+        route = self._host_route
+        if route.has_connector:
+            return route.current_host
+        return dialled_host(peer_of(protocol.transport, protocol.host), self.hosts[0].auth_key)
 
     # 4. The connection ends, or the attempt fails
 
-    def _protocol_closed(
-        self, protocol: SerfProtocol, reason: SerfError, unanswered: Sequence[Exchange]
-    ) -> None:
+    def _protocol_closed(self, protocol: SerfProtocol, loss: Loss) -> None:
         if protocol is self._attempt.protocol:
-            self._attempt.error = reason
-        # After a failed handshake, there is no connection to lose.
-        if self._connection is not None and protocol is self._connection._protocol:
+            self._attempt.end(loss)
+        if loss.at_exit:
+            return
+
+        if self._connection is not None and protocol is self._connection.protocol:
             self._connection = None
-            _log.info("{reason}", reason=reason_text(reason))
-            if self._listener is not None:
-                self._listener.connection_lost(reason, unanswered)
-        if self.connector is None and isinstance(reason, AuthenticationError):  # with an endpoint
-            self._give_up(reason)
+            _log.info("{reason}", reason=reason_text(loss.reason))
+            self._factory_listener.connection_lost(loss.reason, loss.unanswered)
+        elif not self._host_route.has_connector:  # otherwise, `retry` logs the failure
+            _log.warn("{reason}", reason=reason_text(loss.reason))
+
+        if isinstance(loss.reason, AuthenticationError) and not self._host_route.has_connector:
+            self._give_up(loss.reason)
 
     def clientConnectionLost(self, connector: IConnector, reason: Failure) -> None:
         """Call `retry`. Twisted's own method has no types, so mypy would refuse a call of it."""
@@ -366,7 +316,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         """Record why there is no connection, and call `retry`."""
-        self._attempt = _Attempt(error=reason.value)
+        self._attempt = Attempt(error=reason.value)
         super().clientConnectionFailed(connector, reason)
 
     # 5. The next attempt
@@ -414,10 +364,10 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._report_to_policy(self._attempt)
         return self._policy.next_delay()
 
-    def _report_to_policy(self, attempt: _Attempt) -> None:
+    def _report_to_policy(self, attempt: Attempt) -> None:
         error: Any = attempt.error or ConnectError("the connection failed")
         if attempt.opened_at is None or attempt.key_was_refused:
-            self._policy.attempt_failed(self._current_host, error)
+            self._policy.attempt_failed(self._host_route.current_host, error)
         else:
             uptime = clock_of(self).seconds() - attempt.opened_at
             self._policy.connection_lost(error, uptime)
@@ -445,12 +395,12 @@ class SerfClientFactory(ReconnectingClientFactory):
             return
 
         attempt = self._attempt
-        if attempt.protocol is not None:
-            attempt.protocol._require_connection_lost()
-        if attempt.ended_at_exit:
-            return
+        if attempt.protocol is not None and attempt.has_socket:
+            _repair_connection_lost(attempt.protocol)
+        if not attempt.ended_at_exit:
+            self._give_up_unless_retrying(attempt.error)
 
-        error = attempt.error
+    def _give_up_unless_retrying(self, error: BaseException | None) -> None:
         is_undecided = self._connector_state is _State.IDLE and self._final_error is None
         if not self.continueTrying:  # the program has called `stopTrying`
             stopped = Closed("closed before a connection was made")
@@ -464,9 +414,9 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def disconnect(self) -> Deferred[None]:
         """Close the connection or stop connecting. The Deferred fires when it is closed."""
-        protocol = self._attempt.protocol
+        protocol = self._attempt.protocol if self._attempt.has_socket else None
         self.stopTrying()
-        if protocol is None or not protocol._has_socket:
+        if protocol is None:
             return succeed(None)
 
         protocol.close()
@@ -481,7 +431,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         """
         in_attempt = self._connector_state in (_State.CONNECTING, _State.CONNECTED)
         if in_attempt and not self._attempt.has_failed:
-            self._policy.try_next(self._current_host)
+            self._policy.try_next(self._host_route.current_host)
         self._cancel_retry()
         super().stopTrying()
         if not in_attempt:  # otherwise, `doStop` gives up when the attempt has ended
@@ -491,8 +441,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         """Tell all who wait that there will be no connection, after failures or `stopTrying`."""
         self._final_error = reason
         waiters, self._waiters = self._waiters, Waiters()  # the listener may start again
-        if self._listener is not None:
-            self._listener.connection_failed(reason)
+        self._factory_listener.connection_failed(reason)
         waiters.fail(reason)
 
     # State and settings
@@ -523,7 +472,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def open_connection(self) -> SerfProtocol | None:
         """The `SerfProtocol` if its handshake has succeeded and it is not closing, else None."""
         if self._connection is not None and self._connection.is_open:
-            return self._connection._protocol
+            return self._connection.protocol
         return None
 
     @property
@@ -544,7 +493,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     @property
     def auth_key(self) -> str | None:
         """The RPC key for the latest attempt. If you assign a key, it is used for all hosts."""
-        return self._assigned_key or self._current_host.auth_key
+        return self._assigned_key or self._host_route.current_host.auth_key
 
     @auth_key.setter
     @hides_arguments
@@ -553,19 +502,12 @@ class SerfClientFactory(ReconnectingClientFactory):
             commands.AUTH.body(commands.AUTH.arguments({"AuthKey": key}))  # raises if it is invalid
         self._assigned_key = key
 
-    def _hosts_in_use(self) -> tuple[Host, ...]:
-        """Return the hosts of one round. Only after `start` can there be several."""
-        if isinstance(self.connector, FailoverConnector):
-            return self.hosts
-        if self.connector is None:  # an endpoint does not tell its address
-            return self.hosts[:1]
-        return (dialled_host(self.connector.getDestination(), self.hosts[0].auth_key),)
-
     @property
-    def _current_host(self) -> Host:
-        if isinstance(self.connector, FailoverConnector):
-            return self.connector.target
-        return self._hosts_in_use()[0]
+    def _host_route(self) -> Route:
+        return find_route(self.connector, self.hosts)
+
+    def _hosts_in_use(self) -> tuple[Host, ...]:
+        return self._host_route.hosts
 
     @property
     def _summary(self) -> str:
@@ -577,7 +519,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         else:
             state = "not trying"
 
-        hosts = self.hosts if self.connector is None else self._hosts_in_use()
+        hosts = self._host_route.hosts if self._host_route.has_connector else self.hosts
         labels = ",".join(host.label for host in hosts)
         return f"{labels}, {state}"
 
@@ -589,8 +531,7 @@ def clock_of(factory: SerfClientFactory) -> IReactor:
     return reactor_or_global(factory._reactor)
 
 
-def _peer_of(protocol: SerfProtocol) -> object:
-    try:
-        return protocol.transport.getPeer()
-    except NotImplementedError:  # the transport of a process, such as an SSH tunnel
-        return protocol.host
+def _repair_connection_lost(protocol: SerfProtocol) -> None:
+    """End a protocol whose socket is closed, although its subclass has not passed that on."""
+    _log.error("{name}.connectionLost() has to call its base class", name=type(protocol).__name__)
+    SerfProtocol.connectionLost(protocol)

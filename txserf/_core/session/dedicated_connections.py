@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from txserf._core.connection.connector import attempt_limit, connect_to
 from txserf._core.connection.factory import clock_of
 from txserf._core.connection.hosts import Host
-from txserf._core.connection.protocol import OpenConnection, ProtocolSettings, SerfProtocol
+from txserf._core.connection.protocol import Loss, OpenConnection, ProtocolSettings, SerfProtocol
 from txserf._core.connection.timeouts import HostTimer, connect_timeout_or_default
 from txserf._core.session.factory import SessionFactory
 from txserf._support.reactors import ReactorLike, time_source
@@ -24,7 +24,15 @@ class DedicatedProtocol(SerfProtocol):
 
     def __init__(self, host: Host, settings: ProtocolSettings) -> None:
         super().__init__(host=host.label, heartbeat=math.inf)
+        self._handshake_result: Deferred[OpenConnection | SerfError] = Deferred()
         self._take_settings(settings)
+
+    def _report_open(self, connection: OpenConnection) -> None:
+        self._handshake_result.callback(connection)
+
+    def _report_closed(self, loss: Loss) -> None:
+        if not self._handshake_result.called and not loss.at_exit:
+            self._handshake_result.callback(loss.reason)
 
     async def wait_until_open(self, attempt: Deferred[IProtocol]) -> OpenConnection:
         """Wait for the socket and the handshake. Closing the protocol cancels the attempt."""

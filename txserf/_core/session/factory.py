@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from weakref import WeakSet
 
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.factory import ConnectionListener, SerfClientFactory
+from txserf._core.connection.factory import FactoryListener, SerfClientFactory
 from txserf._core.connection.hosts import Host, Hosts, needs_lookup, unreachable_text
 from txserf._core.connection.protocol import OpenConnection, ProtocolSettings
 from txserf._support.reactors import ReactorLike
@@ -23,7 +23,7 @@ class SessionFactory(SerfClientFactory):
     def __init__(
         self,
         hosts: Hosts,
-        listener: ConnectionListener,
+        listener: FactoryListener,
         *,
         reactor: ReactorLike | None,
         connect_timeout: float | None,
@@ -33,7 +33,7 @@ class SessionFactory(SerfClientFactory):
             hosts, reactor=reactor, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
         self.next_seq = self._next_seq
-        self._listener = listener
+        self._factory_listener = listener
         self._tried_auths: WeakSet[Exchange] = WeakSet()  # see `try_key_of`
         self._previous_key: str | None = None  # the key to restore if they fail
 
@@ -47,7 +47,7 @@ class SessionFactory(SerfClientFactory):
     @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
-        current = self._current_host
+        current = self._host_route.current_host
         return [host for host in self._policy.upcoming_hosts if host.label != current.label]
 
     def switch_to(self, host: Host, reason: SerfError) -> None:
@@ -124,7 +124,7 @@ class SessionFactory(SerfClientFactory):
             notes.append(unreachable_text(self._policy.failures))
 
         if self._keeps_trying and not self._policy.last_round:
-            host = self._current_host
+            host = self._host_route.current_host
             if self._attempt.protocol is None and needs_lookup(host):
                 notes.append(f"still looking up {host.label}, or connecting to it")
             else:

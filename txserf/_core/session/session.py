@@ -18,7 +18,7 @@ from twisted.internet.task import deferLater
 
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, RawCall
-from txserf._core.connection.factory import clock_of
+from txserf._core.connection.factory import FactoryListener, clock_of
 from txserf._core.connection.hosts import Hosts
 from txserf._core.connection.protocol import OpenConnection
 from txserf._core.connection.timeouts import default_timeout
@@ -51,7 +51,7 @@ _BAD_FILTER = (
 _T = TypeVar("_T")
 
 
-class Session:
+class Session(FactoryListener):
     """
     The requests of one client, which are sent on whichever connection is open.
 
