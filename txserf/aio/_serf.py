@@ -247,6 +247,7 @@ class Serf(Wrapper[serf.Serf]):
         service._twisted.startService()
         try:
             await service.when_active()
+            router_service.stop_at_shutdown(service._twisted)
             yield service
         finally:
             await from_twisted(service._twisted.stopService())

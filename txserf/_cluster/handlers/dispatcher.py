@@ -176,7 +176,7 @@ class Dispatcher:
                 sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
             await self._wait_unless_aborted(sent)
         elif isinstance(event, UserEvent):
-            if result is Outcome.CANCELLED:
+            if result is Outcome.CANCELLED or any(task.was_interrupted for task in tasks):
                 self._deduplicator.discard(event)
             else:
                 self._deduplicator.mark_finished(event)

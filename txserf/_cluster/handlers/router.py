@@ -105,7 +105,8 @@ class Router(Generic[T]):
             return cast(T, current)
         if self._serf is None:
             raise NotStarted(
-                "the router has no connection yet; call router.bind(serf), or use 'txserf run'"
+                "the router has no connection yet; call router.bind(serf) first, or with "
+                "'txserf run', start your code with reactor.callWhenRunning()"
             )
         return self._serf
 
@@ -255,8 +256,9 @@ class Router(Generic[T]):
         :param concurrency: how many events may be handled at the same time. With 1, they are
             handled as they arrive. Queries do not wait for events. For each handler of queries,
             this is the number of queries at the same time.
-        :param handler_timeout: seconds for each handler. After that it is cancelled, and a script
-            is killed with SIGKILL. The default is `constant.HANDLER_TIMEOUT`.
+        :param handler_timeout: seconds for each handler. After that, a script is killed with
+            SIGKILL, and a function is cancelled and has two seconds to clean up. The default is
+            `constant.HANDLER_TIMEOUT`.
         :param drain_timeout: seconds in which ``stopService()`` may finish the events that have
             arrived. The default is `constant.DRAIN_TIMEOUT`.
         :param buffer: how many events may wait. Beyond that, the oldest is dropped and counted in

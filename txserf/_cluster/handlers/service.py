@@ -17,9 +17,10 @@ from txserf._cluster.handlers.dispatcher import Dispatcher
 from txserf._cluster.handlers.handler import Context
 from txserf._cluster.handlers.observer import Observer, notify
 from txserf._cluster.handlers.routes import Routes
+from txserf._cluster.handlers.task import CLEANUP_TIMEOUT
 from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
-from txserf._core.connection.protocol import OpenConnection
+from txserf._core.connection.protocol import CLOSE_TIMEOUT, OpenConnection
 from txserf._core.rpc.model import Event, Gap
 from txserf._core.serf.durable_stream import DurableStream
 from txserf._core.serf.serf import Serf, parts_of
@@ -28,6 +29,7 @@ from txserf._core.session.state import SerfState
 from txserf._support.callbacks import close_at_exit
 from txserf._support.checks import check_positive_int, check_time_limit
 from txserf._support.log import Logger
+from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text
 from txserf._support.waiters import Waiters, shield
 from txserf.errors import Closed, Disconnected, SerfError
@@ -69,6 +71,7 @@ class RouterService(Service):
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
         self._stopped: Deferred[None] = succeed(None)
+        self._shutdown_trigger = ShutdownTrigger(self._before_shutdown)  # see `stop_at_shutdown`
 
         self._deduplicator = Deduplicator(serf, state)
         self._tracker = MemberTracker()
@@ -187,6 +190,9 @@ class RouterService(Service):
         """
         if self.running:
             super().stopService()
+            if self.in_progress:
+                message = "waiting up to {seconds} s for the handlers to finish"
+                _log.info(message, seconds=self._drain_timeout)
             self._drained = Deferred()
             self._stopped = Deferred.fromCoroutine(self._drain_and_close())
 
@@ -207,6 +213,7 @@ class RouterService(Service):
         if self.running:  # the service was started again in the meantime
             return
 
+        self._shutdown_trigger.remove()
         self._deduplicator.close()
 
     @property
@@ -234,10 +241,25 @@ class RouterService(Service):
         except BaseException:
             self.stopService()
             raise
+        stop_at_shutdown(self)
         return self
 
     async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
         await close_at_exit(self.stopService, exc_type)
+
+    def _before_shutdown(self) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._stop_for_shutdown())
+
+    async def _stop_for_shutdown(self) -> None:
+        def with_limit(wait: Deferred[None]) -> Deferred[None]:
+            # The wait may never end, because trial cancels the timers that a test leaves behind.
+            limit = self._drain_timeout + CLEANUP_TIMEOUT + CLOSE_TIMEOUT
+            return wait.addTimeout(limit, self._serf.clock, lambda *_: None)
+
+        # An agent holds events back while its own scripts run, so take those before stopping.
+        await with_limit(self._parts.session.script_guard.when_safe())
+        await with_limit(self.stopService())
+        await self._parts.advertiser.close()  # the last handlers may have advertised tags
 
     # -- settings
 
@@ -337,6 +359,11 @@ class RouterService(Service):
 
         waiting = Deferred.fromCoroutine(wait())
         return self._parts.session.add_timeout(waiting, timeout, f"{self!r}: not subscribed")
+
+
+def stop_at_shutdown(service: RouterService) -> None:
+    """Let the reactor's shutdown wait for the handlers of a service that no application stops."""
+    service._shutdown_trigger.add_to(service._serf.clock)
 
 
 def replace_routes(service: RouterService, routes: Routes) -> None:

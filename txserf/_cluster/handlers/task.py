@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import types
 from collections.abc import Callable, Coroutine, Generator
@@ -9,7 +10,7 @@ from inspect import iscoroutine
 from typing import Any, cast
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
@@ -40,6 +41,9 @@ _MAX_LOGGED_MEMBERS = 5
 # Seconds for which a handler may block the reactor without a warning.
 _BLOCKING_THRESHOLD = 1.0
 
+#: Seconds for which a cancelled handler may clean up, as in a ``finally`` block.
+CLEANUP_TIMEOUT = 2.0
+
 
 class HandlerFailed(SerfError):
     """A handler returned something invalid."""
@@ -69,6 +73,7 @@ class HandlerTask:
         self._failure: Failure | None = None
         self._cancel_outcome: Outcome | None = None
         self._finished: Deferred[None] = Deferred()
+        self._cleanup_timer: IDelayedCall | None = None
 
     async def run(self, timeout: float) -> tuple[Outcome, float]:
         """
@@ -101,11 +106,29 @@ class HandlerTask:
         return Outcome.OK, duration
 
     def cancel(self, outcome: Outcome) -> None:
-        """Cancel the handler. If it continues anyway, ignore its result."""
-        self._cancel_outcome = outcome
-        self._call.cancel()
-        if not self._finished.called:
-            self._finished.callback(None)
+        """Cancel the handler, and give it a moment to clean up. Its result is ignored."""
+        if self._finished.called:  # the cancellation of another handler has let this one end
+            return
+
+        if self._cancel_outcome is not Outcome.CANCELLED:  # a stop overrides a timeout
+            self._cancel_outcome = outcome
+        if self._cleanup_timer is None:
+            self._cleanup_timer = self._context.clock.callLater(CLEANUP_TIMEOUT, self._abandon)
+            self._call.cancel()
+
+    def _abandon(self) -> None:
+        _log.warn(
+            "{event}: {handler} has not ended {duration:g} s after it was cancelled",
+            **self._log_fields(CLEANUP_TIMEOUT),
+        )
+        self._finished.callback(None)
+
+    @property
+    def was_interrupted(self) -> bool:
+        """Whether asyncio has cancelled the handler, as it does with all tasks at an exit."""
+        if self._cancel_outcome is not None or self._failure is None:
+            return False
+        return isinstance(self._failure.value, asyncio.CancelledError)
 
     def status(self) -> Response | None:
         """Return the answer that says how the handler has ended. A function may have none."""
@@ -158,7 +181,9 @@ class HandlerTask:
 
     def _call_ended(self, result: object) -> None:
         if self._finished.called:
-            return  # the handler was cancelled, but has continued until now
+            return  # the handler was abandoned, but has continued until now
+        if self._cleanup_timer is not None:
+            self._cleanup_timer.cancel()
         if isinstance(result, Failure):
             self._failure = result
         self._finished.callback(None)

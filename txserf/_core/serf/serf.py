@@ -78,6 +78,7 @@ class SerfParts:
 
     session: Session
     watcher: MemberWatcher
+    advertiser: Advertiser
     close_hooks: list[Callable[[], Awaitable[None]]] = attrs.Factory(list)
     pinned_by: set[EventStream] = attrs.Factory(set)
 
@@ -146,7 +147,7 @@ class Serf(Service):
         )
         watcher = MemberWatcher(self, self._session)
         self._advertiser = Advertiser(self._session, watcher)
-        self._parts = SerfParts(self._session, watcher)
+        self._parts = SerfParts(self._session, watcher, self._advertiser)
 
     def __repr__(self) -> str:
         return f"<Serf: {self._session.factory.summary}>"
@@ -595,7 +596,8 @@ class Serf(Service):
         Run the handlers of a `Router` in the block ``async with serf.handling(router):``.
 
         The block begins once the router has subscribed to its events. At its end, the block waits
-        for the handlers to finish, for up to ``drain_timeout`` seconds (10 by default).
+        for the handlers to finish, for up to ``drain_timeout`` seconds (10 by default). So does the
+        reactor's shutdown, as after Ctrl-C or SIGTERM.
 
         :param options: the other arguments of `Router.bind`, such as ``concurrency=4``.
         :returns: the service of the router.
