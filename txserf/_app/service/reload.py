@@ -112,7 +112,8 @@ class Reloader(Service):
             _log.warn("{reason}", reason=warning)  # Twisted reserves the field "warning".
         if config.app is not None:
             _log.info("new Python code in {app} needs a restart", app=config.app)
-        _log.info("reloaded: handling {types}", types=str(routes))
+        message = "reloaded: handling {types}; templates: {count}"
+        _log.info(message, types=str(routes), count=len(config.template))
 
 
 def _has_terminal() -> bool:
