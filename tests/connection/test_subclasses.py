@@ -227,6 +227,16 @@ class HookTests(SynchronousTestCase):
         reactor.advance(0)
         self.assertEqual(len(reactor.connectors), 2)
 
+    def test_the_connected_host_is_not_that_of_a_later_connector(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory(reactor=reactor)
+        agent = reactor.connectTCP("127.0.0.1", 7400, factory).accept()
+        reactor.connectTCP("127.0.0.1", 7401, factory).accept()
+        agent.answer_handshake()
+
+        assert factory.connected_host is not None
+        self.assertEqual(factory.connected_host.port, 7400)
+
     def test_a_factory_keeps_only_one_of_several_connectors(self) -> None:
         reactor = Reactor()
         factory = SerfClientFactory(reactor=reactor)

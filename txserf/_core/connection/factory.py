@@ -244,15 +244,22 @@ class SerfClientFactory(ReconnectingClientFactory):
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
             self.connector = protocol.transport.connector
 
+        # Take the host now, because the route may have changed by the end of the handshake.
         route = self._host_route
         if route.has_connector:
-            protocol.host = route.current_host.label
-        settings = self._protocol_settings(self.auth_key, self._policy.time_share, route.needs_tls)
+            host = route.current_host
+            protocol.host = host.label
+        else:  # with an endpoint, only the transport knows the address
+            host = dialled_host(peer_of(protocol.transport, protocol.host), self.hosts[0].auth_key)
+
+        settings = self._protocol_settings(
+            host, self.auth_key, self._policy.time_share, route.needs_tls
+        )
         self._attempt = Attempt(protocol, has_socket=True)
         return settings
 
     def _protocol_settings(
-        self, auth_key: str | None, handshake_share: float = 1, needs_tls: bool = False
+        self, host: Host, auth_key: str | None, handshake_share: float = 1, needs_tls: bool = False
     ) -> ProtocolSettings:
         return ProtocolSettings(
             auth_key=auth_key,
@@ -264,6 +271,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             can_fail_over=lambda: len(self._hosts_in_use()) > 1,
             handshake_share=handshake_share,
             needs_tls=needs_tls,
+            target=host,
         )
 
     # 3. The handshake succeeds
@@ -272,7 +280,8 @@ class SerfClientFactory(ReconnectingClientFactory):
         if connection.protocol is self._attempt.protocol:
             self._attempt.opened_at = connection.opened_at
 
-        host = self._host_of(connection.protocol)
+        host = connection.target
+        assert host is not None
         # Compare only the labels, because an agent with a new RPC key is still the same agent.
         if self._connection_count > 0 and host.label != self._last_host.label:
             self._failover_count += 1
@@ -285,12 +294,6 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._factory_listener.connection_made()
         if connection.is_open:  # the listener may have closed it
             self._waiters.fire(connection.protocol)
-
-    def _host_of(self, protocol: SerfProtocol) -> Host:
-        route = self._host_route
-        if route.has_connector:
-            return route.current_host
-        return dialled_host(peer_of(protocol.transport, protocol.host), self.hosts[0].auth_key)
 
     # 4. The connection ends, or the attempt fails
 

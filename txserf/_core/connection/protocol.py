@@ -43,6 +43,7 @@ from txserf._core.connection.certificates import require_alt_name
 from txserf._core.connection.command_methods import CommandMethods, OnRecord, make_call
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
+from txserf._core.connection.hosts import Host
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import (
     HostTimer,
@@ -245,6 +246,8 @@ class SerfProtocol(CommandMethods, Protocol):
                 self._multiplexer,
                 self._agent_heartbeat,
                 abort=self._abort_with,
+                host=self.host,
+                target=self._owner_settings.target,
                 opened_at=self._time_source.seconds(),
                 handshake_calls=handshake_calls,
             )
@@ -535,6 +538,7 @@ class ProtocolSettings:
     can_fail_over: Callable[[], bool] = lambda: False  # the hosts may change at any time
     handshake_share: float = 1  # the part of ``connect_timeout`` for the handshake
     needs_tls: bool = False
+    target: Host | None = None  # the protocol only hands this back, in its `OpenConnection`
 
 
 @attrs.frozen(eq=False)
@@ -543,6 +547,8 @@ class OpenConnection:
     A protocol whose handshake has succeeded, with the parts that programs must not see.
 
     :ivar abort: closes the connection immediately. Pending calls fail with the given reason.
+    :ivar host: the agent's host, as errors and log lines show it.
+    :ivar target: the `Host` to which the owner has connected this protocol.
     :ivar opened_at: when the handshake succeeded, by the reactor's clock.
     :ivar handshake_calls: ``handshake``, and ``auth`` if there is an RPC key.
     """
@@ -551,13 +557,10 @@ class OpenConnection:
     multiplexer: Multiplexer
     heartbeat: Heartbeat
     abort: Callable[[SerfError], None]
+    host: str
+    target: Host | None
     opened_at: float
     handshake_calls: Sequence[RawCall]
-
-    @property
-    def host(self) -> str:
-        """The agent's host, as errors and log lines show it."""
-        return self.protocol.host
 
     @property
     def is_open(self) -> bool:

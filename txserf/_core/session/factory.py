@@ -95,7 +95,7 @@ class SessionFactory(SerfClientFactory):
 
     def settings_for(self, host: Host) -> ProtocolSettings:
         """Return the settings for a dedicated connection to *host*."""
-        return self._protocol_settings(self._assigned_key or host.auth_key)
+        return self._protocol_settings(host, self._assigned_key or host.auth_key)
 
     # State
 
