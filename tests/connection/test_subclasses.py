@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
-from twisted.internet.protocol import Protocol, ReconnectingClientFactory
+from twisted.internet.protocol import ClientFactory, Protocol, ReconnectingClientFactory
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -205,6 +205,21 @@ class HookTests(SynchronousTestCase):
         transport = mock.Mock()
         SerfProtocol(reactor=reactor).makeConnection(transport)
         self.assertIn(b"handshake", transport.write.call_args.args[0])
+
+    def test_a_factory_may_have_its_own_methods_for_its_protocols(self) -> None:
+        names = ["_protocol_connected", "_protocol_opened", "_protocol_closed"]
+        for base in (ClientFactory, SerfClientFactory):
+            with case(base):
+                own_method = mock.Mock()
+                methods = dict.fromkeys(names, own_method)
+                protocol = SerfProtocol(reactor=Reactor())
+                protocol.factory = type("Factory", (base,), methods)()
+                agent = FakeAgent(protocol)
+                agent.answer_handshake()
+                self.assertTrue(protocol.is_open)
+
+                agent.lose()
+                own_method.assert_not_called()
 
     def test_a_refused_key_is_reported_although_no_hook_retries(self) -> None:
         reactor = Reactor()

@@ -2,9 +2,9 @@
 The ``ReconnectingClientFactory``. Its methods are in the order in which they are called:
 
 1. `start` tells the `FailoverConnector` to connect. It takes the next host, and calls `doStart`.
-2. When the socket is connected, the new protocol calls `_protocol_connected` for its settings.
-3. After the handshake, it calls `_protocol_opened`, which fires the Deferreds of `when_connected`.
-4. When the agent is lost, it calls `_protocol_closed`.
+2. When the socket is connected, the new protocol calls `_txserf_connected` for its settings.
+3. After the handshake, it calls `_txserf_opened`, which fires the Deferreds of `when_connected`.
+4. When the agent is lost, it calls `_txserf_closed`.
 5. `clientConnectionLost` or `clientConnectionFailed` calls `retry`, which asks the
    `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
 
@@ -14,7 +14,7 @@ With ``connectTCP()``, Twisted's own connector takes the place of ours. With ``e
 there is no connector, and nobody calls `retry`. ``route.py`` tells these three ways apart.
 
 Subclasses often replace ``buildProtocol`` and ``startedConnecting`` without calling the base class.
-That is why these steps rely on `doStart`, `_protocol_connected` and `doStop` instead.
+That is why these steps rely on `doStart`, `_txserf_connected` and `doStop` instead.
 
 `Serf` and `Client` use a subclass, which is in ``_core/session/factory.py``.
 """
@@ -240,7 +240,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             protocol.host = peer_label(addr)
         return protocol
 
-    def _protocol_connected(self, protocol: SerfProtocol) -> ProtocolSettings:
+    def _txserf_connected(self, protocol: SerfProtocol) -> ProtocolSettings:
         if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
             self.connector = protocol.transport.connector
 
@@ -276,7 +276,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     # 3. The handshake succeeds
 
-    def _protocol_opened(self, connection: OpenConnection) -> None:
+    def _txserf_opened(self, connection: OpenConnection) -> None:
         if connection.protocol is self._attempt.protocol:
             self._attempt.opened_at = connection.opened_at
 
@@ -297,7 +297,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     # 4. The connection ends, or the attempt fails
 
-    def _protocol_closed(self, protocol: SerfProtocol, loss: Loss) -> None:
+    def _txserf_closed(self, protocol: SerfProtocol, loss: Loss) -> None:
         if protocol is self._attempt.protocol:
             self._attempt.end(loss)
         if loss.at_exit:

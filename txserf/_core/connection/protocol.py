@@ -200,9 +200,9 @@ class SerfProtocol(CommandMethods, Protocol):
         if self.factory is None:  # as in Twisted's how-to, whose ``buildProtocol`` omits it
             self.factory = factory_of(self.transport)
         # Any other factory can build this protocol, too.
-        if ismethod(getattr(self.factory, "_protocol_connected", None)):
+        if ismethod(getattr(self.factory, "_txserf_connected", None)):
             owner: ProtocolOwner = self.factory
-            self._take_settings(owner._protocol_connected(self))
+            self._take_settings(owner._txserf_connected(self))
             self._reports_to = owner
 
     def _take_settings(self, settings: ProtocolSettings) -> None:
@@ -286,7 +286,7 @@ class SerfProtocol(CommandMethods, Protocol):
 
     def _report_open(self, connection: OpenConnection) -> None:
         if self._reports_to is not None:
-            self._reports_to._protocol_opened(connection)
+            self._reports_to._txserf_opened(connection)
 
     def handshakeCompleted(self) -> None:
         """Check the certificate. Twisted calls this after TLS's handshake, before it sends data."""
@@ -484,7 +484,7 @@ class SerfProtocol(CommandMethods, Protocol):
 
     def _report_closed(self, loss: Loss) -> None:
         if self._reports_to is not None:
-            self._reports_to._protocol_closed(self, loss)
+            self._reports_to._txserf_closed(self, loss)
 
     def _explain_loss(self, reason: Failure) -> ConnectionLost:
         message = reason_text(reason)
@@ -512,15 +512,19 @@ class SerfProtocol(CommandMethods, Protocol):
 
 
 class ProtocolOwner(typing.Protocol):
-    """The methods of ``SerfClientFactory`` that a protocol calls, in this order."""
+    """
+    The methods of ``SerfClientFactory`` that a protocol calls, in this order.
 
-    def _protocol_connected(self, protocol: SerfProtocol) -> ProtocolSettings:
+    Their prefix keeps them apart from the methods of a program's own factory.
+    """
+
+    def _txserf_connected(self, protocol: SerfProtocol) -> ProtocolSettings:
         """Return the settings for a protocol, just before its ``connectionMade``."""
 
-    def _protocol_opened(self, connection: OpenConnection) -> None:
+    def _txserf_opened(self, connection: OpenConnection) -> None:
         """Handle the success of the handshake."""
 
-    def _protocol_closed(self, protocol: SerfProtocol, loss: Loss) -> None:
+    def _txserf_closed(self, protocol: SerfProtocol, loss: Loss) -> None:
         """Handle the end of the socket, also after a failed handshake."""
 
 
