@@ -206,12 +206,31 @@ class HookTests(SynchronousTestCase):
         SerfProtocol(reactor=reactor).makeConnection(transport)
         self.assertIn(b"handshake", transport.write.call_args.args[0])
 
+    def test_the_factory_of_a_protocol_can_be_a_mock(self) -> None:
+        for factory in (mock.Mock(), mock.Mock(spec=SerfClientFactory)):
+            with case(factory):
+                protocol = SerfProtocol(reactor=Reactor())
+                protocol.factory = factory
+                FakeAgent(protocol).answer_handshake()
+                self.assertTrue(protocol.is_open)
+
+    def test_an_error_in_the_factory_is_logged_and_does_not_prevent_the_heartbeat(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory(reactor=reactor, heartbeat=2.0)
+        self.patch(factory, "_txserf_opened", mock.Mock(side_effect=ZeroDivisionError))
+        agent = reactor.connectTCP("127.0.0.1", 7400, factory).accept()
+        agent.answer_handshake()
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+
+        reactor.advance(2.0)
+        agent.expect_request("stop")
+
     def test_a_factory_may_have_its_own_methods_for_its_protocols(self) -> None:
         names = ["_protocol_connected", "_protocol_opened", "_protocol_closed"]
+        calls: list[object] = []
+        methods = dict.fromkeys(names, lambda *arguments: calls.append(arguments))
         for base in (ClientFactory, SerfClientFactory):
             with case(base):
-                own_method = mock.Mock()
-                methods = dict.fromkeys(names, own_method)
                 protocol = SerfProtocol(reactor=Reactor())
                 protocol.factory = type("Factory", (base,), methods)()
                 agent = FakeAgent(protocol)
@@ -219,7 +238,7 @@ class HookTests(SynchronousTestCase):
                 self.assertTrue(protocol.is_open)
 
                 agent.lose()
-                own_method.assert_not_called()
+                self.assertEqual(calls, [])
 
     def test_a_refused_key_is_reported_although_no_hook_retries(self) -> None:
         reactor = Reactor()

@@ -12,11 +12,11 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from txserf._core.connection.exchange import RawCall, RawQuery, Reply
-from txserf._core.connection.timeouts import connect_timeout_or_default
 from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import check_query_filters, timeout_to_nanoseconds
 from txserf._core.rpc.commands import Command
 from txserf._support.callbacks import Callback, check_callables
+from txserf._support.checks import check_seconds
 from txserf._support.text import did_you_mean
 from txserf._support.tracebacks import hides_arguments
 from txserf.errors import InvalidRequest
@@ -28,9 +28,12 @@ OnRecord = Callback[dict[str, Any]] | Sequence[Callback[dict[str, Any]]]
 class CommandMethods:
     """The methods of `SerfProtocol` for Serf's commands, with Serf's own argument names."""
 
-    # `SerfProtocol` has these.
+    # `SerfProtocol` implements these two methods.
     call: Callable[..., Deferred[Reply]]
-    _connect_timeout: float | None
+
+    def _get_connect_timeout(self) -> float:
+        """Return the seconds after which a silent agent counts as lost."""
+        raise NotImplementedError
 
     def event(
         self,
@@ -184,7 +187,7 @@ class CommandMethods:
             arguments["FilterNodes"] = FilterNodes
         if timeout is not None:
             # The agent sends ``done`` only after the timeout. Wait for that as for a heartbeat.
-            timeout += connect_timeout_or_default(self._connect_timeout)
+            timeout += self._get_connect_timeout()
 
         records: list[dict[str, Any]] = []
         callbacks = [records.append, *_callback_chain(on_record)]
@@ -232,12 +235,15 @@ class CommandMethods:
 def make_call(
     name: str,
     arguments: Mapping[str, Any] | None,
+    timeout: float | None,
     on_record: OnRecord | None,
     on_cancel: Callable[[RawCall], None],
 ) -> RawCall:
     """Check the arguments of ``SerfProtocol.call``, and return the exchange for them."""
     command = _find_command(name)
     values = _convert_arguments(command, arguments or {})
+    if timeout is not None:
+        check_seconds(timeout, "timeout")
     callbacks = _callback_chain(on_record)
     _check_callbacks(command, callbacks)
     call_class = RawQuery if command is commands.QUERY else RawCall

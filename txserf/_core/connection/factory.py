@@ -207,7 +207,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def doStart(self) -> None:
         """Begin an attempt. Every connector calls this, also that of an endpoint."""
         require_init(self, "_policy")
-        if not self._host_route.has_connector:
+        if not self._find_route().has_connector:
             self._policy.reset()  # the program may have changed ``initialDelay``
         self._begin_attempt()
         super().doStart()
@@ -245,7 +245,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             self.connector = protocol.transport.connector
 
         # Take the host now, because the route may have changed by the end of the handshake.
-        route = self._host_route
+        route = self._find_route()
         if route.has_connector:
             host = route.current_host
             protocol.host = host.label
@@ -307,10 +307,10 @@ class SerfClientFactory(ReconnectingClientFactory):
             self._connection = None
             _log.info("{reason}", reason=reason_text(loss.reason))
             self._factory_listener.connection_lost(loss.reason, loss.unanswered)
-        elif not self._host_route.has_connector:  # otherwise, `retry` logs the failure
+        elif not self._find_route().has_connector:  # otherwise, `retry` logs the failure
             _log.warn("{reason}", reason=reason_text(loss.reason))
 
-        if isinstance(loss.reason, AuthenticationError) and not self._host_route.has_connector:
+        if isinstance(loss.reason, AuthenticationError) and not self._find_route().has_connector:
             self._give_up(loss.reason)
 
     def clientConnectionLost(self, connector: IConnector, reason: Failure) -> None:
@@ -370,7 +370,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _report_to_policy(self, attempt: Attempt) -> None:
         error: Any = attempt.error or ConnectError("the connection failed")
         if attempt.opened_at is None or attempt.key_was_refused:
-            self._policy.attempt_failed(self._host_route.current_host, error)
+            self._policy.attempt_failed(self._find_route().current_host, error)
         else:
             uptime = clock_of(self).seconds() - attempt.opened_at
             self._policy.connection_lost(error, uptime)
@@ -434,7 +434,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         """
         in_attempt = self._connector_state in (_State.CONNECTING, _State.CONNECTED)
         if in_attempt and not self._attempt.has_failed:
-            self._policy.try_next(self._host_route.current_host)
+            self._policy.try_next(self._find_route().current_host)
         self._cancel_retry()
         super().stopTrying()
         if not in_attempt:  # otherwise, `doStop` gives up when the attempt has ended
@@ -496,7 +496,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     @property
     def auth_key(self) -> str | None:
         """The RPC key for the latest attempt. If you assign a key, it is used for all hosts."""
-        return self._assigned_key or self._host_route.current_host.auth_key
+        return self._assigned_key or self._find_route().current_host.auth_key
 
     @auth_key.setter
     @hides_arguments
@@ -505,12 +505,11 @@ class SerfClientFactory(ReconnectingClientFactory):
             commands.AUTH.body(commands.AUTH.arguments({"AuthKey": key}))  # raises if it is invalid
         self._assigned_key = key
 
-    @property
-    def _host_route(self) -> Route:
+    def _find_route(self) -> Route:
         return find_route(self.connector, self.hosts)
 
     def _hosts_in_use(self) -> tuple[Host, ...]:
-        return self._host_route.hosts
+        return self._find_route().hosts
 
     @property
     def _summary(self) -> str:
@@ -522,7 +521,8 @@ class SerfClientFactory(ReconnectingClientFactory):
         else:
             state = "not trying"
 
-        hosts = self._host_route.hosts if self._host_route.has_connector else self.hosts
+        route = self._find_route()
+        hosts = route.hosts if route.has_connector else self.hosts
         labels = ",".join(host.label for host in hosts)
         return f"{labels}, {state}"
 

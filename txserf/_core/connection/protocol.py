@@ -20,13 +20,12 @@ import math
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from inspect import ismethod
 from typing import Any
 from weakref import WeakSet
 
 import attrs
 from twisted.internet import error as network
-from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import (
     IHandshakeListener,
     IReactorTime,
@@ -54,7 +53,7 @@ from txserf._core.connection.timeouts import (
 )
 from txserf._core.connection.transports import factory_of, is_disconnecting
 from txserf._core.rpc import commands
-from txserf._support.checks import check_seconds, require_init
+from txserf._support.checks import require_init
 from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, time_source
 from txserf._support.reasons import reason_text
@@ -92,6 +91,10 @@ class _Phase(enum.Enum):
     HANDSHAKE = enum.auto()
     OPEN = enum.auto()
     CLOSED = enum.auto()
+
+    @property
+    def has_socket(self) -> bool:
+        return self in (_Phase.HANDSHAKE, _Phase.OPEN)
 
 
 @implementer(IHandshakeListener)
@@ -157,10 +160,6 @@ class SerfProtocol(CommandMethods, Protocol):
         """Whether the handshake has succeeded, and the connection is not closing or closed."""
         return self._socket_phase is _Phase.OPEN and self.close_reason is None
 
-    @property
-    def _has_socket(self) -> bool:
-        return self._socket_phase in (_Phase.HANDSHAKE, _Phase.OPEN)
-
     # Connecting
 
     def makeConnection(self, transport: ITransport) -> None:
@@ -199,11 +198,13 @@ class SerfProtocol(CommandMethods, Protocol):
     def _find_owner(self) -> None:
         if self.factory is None:  # as in Twisted's how-to, whose ``buildProtocol`` omits it
             self.factory = factory_of(self.transport)
-        # Any other factory can build this protocol, too.
-        if ismethod(getattr(self.factory, "_txserf_connected", None)):
-            owner: ProtocolOwner = self.factory
-            self._take_settings(owner._txserf_connected(self))
-            self._reports_to = owner
+        if not hasattr(self.factory, "_txserf_connected"):
+            return  # any other factory can build this protocol, too
+
+        settings = self.factory._txserf_connected(self)
+        if isinstance(settings, ProtocolSettings):  # a Mock has the method, but no settings
+            self._take_settings(settings)
+            self._reports_to = self.factory
 
     def _take_settings(self, settings: ProtocolSettings) -> None:
         """Take the settings of an owner, except where the protocol has its own."""
@@ -229,6 +230,9 @@ class SerfProtocol(CommandMethods, Protocol):
         )
         self._reactor_was_running = getattr(self._time_source, "running", False)
 
+    def _get_connect_timeout(self) -> float:
+        return connect_timeout_or_default(self._connect_timeout)
+
     def _get_heartbeat_interval(self) -> float:
         can_fail_over = self._owner_settings.can_fail_over()
         return heartbeat_or_default(self._heartbeat_interval, can_fail_over=can_fail_over)
@@ -251,7 +255,7 @@ class SerfProtocol(CommandMethods, Protocol):
                 opened_at=self._time_source.seconds(),
                 handshake_calls=handshake_calls,
             )
-            maybeDeferred(self._report_open, connection)  # an error must not prevent the heartbeat
+            self._report_open(connection)
             await self._agent_heartbeat.check_periodically()
         except SerfError as reason:
             self._abort_with(reason)
@@ -263,7 +267,7 @@ class SerfProtocol(CommandMethods, Protocol):
             message = f"the connection to {self.host} has no TLS; only start() uses Host(tls=)"
             raise AuthenticationError(message, host=self.host)
 
-        timeout = connect_timeout_or_default(self._connect_timeout) * settings.handshake_share
+        timeout = self._get_connect_timeout() * settings.handshake_share
         self._socket_timer.start(
             self._time_source, timeout, partial(self._abort_handshake, timeout)
         )
@@ -285,8 +289,12 @@ class SerfProtocol(CommandMethods, Protocol):
         return calls
 
     def _report_open(self, connection: OpenConnection) -> None:
-        if self._reports_to is not None:
+        if self._reports_to is None:
+            return
+        try:
             self._reports_to._txserf_opened(connection)
+        except Exception:  # the connection is open nevertheless, and needs its heartbeat
+            _log.failure("the factory failed after connecting to {host}", host=self.host)
 
     def handshakeCompleted(self) -> None:
         """Check the certificate. Twisted calls this after TLS's handshake, before it sends data."""
@@ -335,9 +343,7 @@ class SerfProtocol(CommandMethods, Protocol):
             records end. To end an open stream, call `stop` with the ``seq`` of its reply.
         :raises InvalidRequest: immediately, if the command or an argument is not valid.
         """
-        call = make_call(command, arguments, on_record, self._cancel_call)
-        if timeout is not None:
-            check_seconds(timeout, "timeout")
+        call = make_call(command, arguments, timeout, on_record, self._cancel_call)
         if call.command is commands.STOP:
             self._discard_records(call.values["Stop"])
         if not call.command.streams:
@@ -452,8 +458,8 @@ class SerfProtocol(CommandMethods, Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the pending calls, and fire `when_closed`. A subclass has to call this."""
-        if not self._has_socket:  # `_abort_transport` has called this, or `close` came first
-            return
+        if not self._socket_phase.has_socket:
+            return  # `_abort_transport` has called this, or `close` came first
 
         was_idle = self.close_reason is None and not self._multiplexer.calls
         if self.close_reason is None:
@@ -502,7 +508,7 @@ class SerfProtocol(CommandMethods, Protocol):
         :returns: a Deferred of `close_reason`. Like pending calls, it does not fire if the reactor
             stops first.
         """
-        if self.close_reason is not None and not self._has_socket:
+        if self.close_reason is not None and not self._socket_phase.has_socket:
             return succeed(self.close_reason)
 
         return self._close_waiters.wait()

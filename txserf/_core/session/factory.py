@@ -47,7 +47,7 @@ class SessionFactory(SerfClientFactory):
     @property
     def other_hosts(self) -> list[Host]:
         """The hosts except for the connected one, in the order of a failover."""
-        current = self._host_route.current_host
+        current = self._find_route().current_host
         return [host for host in self._policy.upcoming_hosts if host.label != current.label]
 
     def switch_to(self, host: Host, reason: SerfError) -> None:
@@ -124,7 +124,7 @@ class SessionFactory(SerfClientFactory):
             notes.append(unreachable_text(self._policy.failures))
 
         if self._keeps_trying and not self._policy.last_round:
-            host = self._host_route.current_host
+            host = self._find_route().current_host
             if self._attempt.protocol is None and needs_lookup(host):
                 notes.append(f"still looking up {host.label}, or connecting to it")
             else:
