@@ -106,9 +106,9 @@ class _Relay(Protocol):
     def connectionMade(self) -> None:
         self.wrappedProtocol.makeConnection(self.transport)
         if isinstance(self.wrappedProtocol, SerfProtocol):
-            self.wrappedProtocol.when_closed().addCallback(self._txserf_closed)
+            self.wrappedProtocol.when_closed().addCallback(self._protocol_closed)
 
-    def _txserf_closed(self, _: object) -> None:
+    def _protocol_closed(self, _: object) -> None:
         if self.connected:  # the transport of a process cannot abort, and may stay open
             self._on_lost(connectionDone)
 
