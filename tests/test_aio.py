@@ -26,6 +26,7 @@ import txserf
 from tests.agents import HANG_TIMEOUT
 from tests.fakes import case
 from tests.mistakes import MESSAGES
+from txserf._cluster.handlers.state_file import StateFile
 from txserf._support.asyncio_reactor import LoopReactor
 from txserf.aio import ClusterView, QueryEvent, Serf, from_twisted
 from txserf.embedded import EmbeddedCluster
@@ -483,6 +484,32 @@ asyncio.run(call())
     assert output == ""
     assert "--- Logging error ---" in log
     assert "RequestTimeout" not in log
+
+
+def test_an_event_whose_handler_is_cancelled_at_the_exit_is_not_saved(tmp_path: Path) -> None:
+    program = f"""
+import sys
+router = txserf.Router()
+router.user_event("quick")(lambda event: None)
+
+@router.user_event("slow")
+async def slow(event):
+    asyncio.get_running_loop().call_soon(sys.exit)
+    await asyncio.Future()
+
+async def main():
+    cluster = txserf.embedded.EmbeddedCluster()
+    async with txserf.aio.Serf(cluster.endpoints()) as serf:
+        async with serf.handling(router, state={str(tmp_path / "state")!r}):
+            await serf.event("quick")
+            await serf.event("slow")
+            await asyncio.Future()
+
+asyncio.run(main())
+"""
+    _, log = run_program(program)
+    saved, _ = StateFile(tmp_path / "state").read()
+    assert [event.ltime for event in saved] == [1], log
 
 
 def test_an_open_serf_is_refused_on_another_loop() -> None:

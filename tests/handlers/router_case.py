@@ -24,8 +24,10 @@ class RouterCase(SynchronousTestCase):
     :ivar log: the log events of the test.
     """
 
+    clock_class: type[Clock] = Clock
+
     def setUp(self) -> None:
-        self.clock = Clock()
+        self.clock = self.clock_class()
         self.cluster = EmbeddedCluster(self.clock, nodes=2, seed=1)
         self.serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
         self.serf.factory.jitter = 0  # reconnect without a random delay

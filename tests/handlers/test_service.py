@@ -78,40 +78,6 @@ class LifecycleTests(RouterCase):
         self.assertEqual(self.received_names(), [])
         self.assert_logged("events dropped: 1")
 
-    def test_a_cancelled_handler_can_clean_up_before_the_stop_ends(self) -> None:
-        @self.router.user_event()
-        async def deploy(event: object) -> None:
-            try:
-                await Deferred()
-            finally:
-                await deferLater(self.clock, 1.0)
-                self.received.append(event)
-
-        service = self.bind(drain_timeout=2.0)
-        self.send("a")
-        stopped = service.stopService()
-        self.advance(2.9)
-        self.assertNoResult(stopped)
-
-        self.advance(0.2)
-        self.successResultOf(stopped)
-        self.assertEqual(self.received_names(), ["a"])
-
-    def test_the_stop_gives_up_on_a_handler_that_ignores_its_cancellation(self) -> None:
-        @self.router.user_event()
-        async def deploy(event: object) -> None:
-            try:
-                await Deferred()
-            except CancelledError:
-                await deferLater(self.clock, 10.0)
-
-        service = self.bind(drain_timeout=2.0)
-        self.send("a")
-        stopped = service.stopService()
-        self.advance(4.1)
-        self.successResultOf(stopped)
-        self.assert_logged("has not ended 2 s after it was cancelled")
-
     def test_cancelling_one_stop_does_not_affect_the_others(self) -> None:
         pending = self.add_slow_handler()
         service = self.bind()

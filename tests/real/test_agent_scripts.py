@@ -36,6 +36,24 @@ async def main(reactor):
 react(main)
 """
 
+ROUTER = """
+import txserf
+from twisted.internet.defer import Deferred
+from twisted.internet.task import react
+from txserf._cluster.handlers import service
+
+async def main(reactor):
+    async with txserf.Serf() as serf, serf.handling(router, drain_timeout=0.1):
+        print("ready")
+        await Deferred()
+
+# No limit of the drain may shorten the wait for the agent.
+service.CLEANUP_TIMEOUT = service.CLOSE_TIMEOUT = 0
+router = txserf.Router()
+router.user_event("deploy")(lambda event: print("handled", event.payload.decode()))
+react(main)
+"""
+
 SLOW_CLEANUP = """
 import time, txserf
 from twisted.internet.task import react
@@ -326,6 +344,19 @@ def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, n
     node.assert_handles_events()
     assert node.output.count("-event-handler") == (2 if name == "two-serfs" else 1)
     assert "Unhandled" not in node.output
+
+
+def test_a_router_handles_the_events_that_a_script_holds_back_at_sigterm(node: Node) -> None:
+    program = node.start(["-c", PRELUDE + ROUTER], until="ready")
+    node.hold_script("event -coalesce=false deploy v1")
+    node.agent.serf("event", "-coalesce=false", "deploy", "v2")
+
+    program.terminate()
+    with pytest.raises(subprocess.TimeoutExpired):
+        program.wait(0.6)
+    node.release_script()
+    assert program.wait() == 0
+    assert node.output == "ready\nhandled v1\nhandled v2\n"
 
 
 @pytest.mark.parametrize("name", ["events", "page", "aio", "blocking", "blocking-client"])

@@ -83,6 +83,30 @@ queries.when_active().addCallback(lambda _: print("ready", flush=True))
 reactor.run()
 """
 
+#: A program that gets a signal while its handler runs. Tests replace SIGNAL with its number.
+BUSY_ROUTER = """\
+import signal
+from twisted.internet import reactor
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater, react
+import txserf
+
+router = txserf.Router()
+
+@router.query("deploy")
+async def deploy(event):
+    signal.raise_signal(SIGNAL)
+    await deferLater(reactor, 0.1)
+    return (await router.serf.me()).name
+
+async def main(reactor):
+    async with txserf.Serf() as serf, serf.handling(router):
+        print("ready", flush=True)
+        await Deferred()
+
+react(main)
+"""
+
 #: The pages whose first program uses a part of txserf that `BUSY_PROGRAM` does not use.
 PAGES = ["docs/client.rst", "docs/discovery.rst", "docs/handlers.rst"]
 
@@ -170,6 +194,21 @@ def test_a_handler_that_stops_the_reactor_still_answers(two_agents: list[Agent])
         with blocking.Serf(two_agents[0].rpc) as serf:
             result = serf.query("quit", expect=1, timeout=HANG_TIMEOUT)
     assert result.responses == {"n1": b"goodbye"}
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.usefixtures("long_timeouts")
+def test_a_running_handler_finishes_and_answers_under_react(
+    number: signal.Signals, shared_cluster: list[Agent], tmp_path: Path
+) -> None:
+    agents = shared_cluster[:1]
+    code = PRELUDE + BUSY_ROUTER.replace("SIGNAL", str(int(number)))
+    with run_program(sys.executable, "-c", code, folder=tmp_path, agents=agents) as program:
+        program.wait_for_output("ready")
+        with blocking.Serf(agents[0].rpc) as serf:
+            query = serf.query("deploy", expect=1, timeout=HANG_TIMEOUT)
+        assert (program.process.wait(HANG_TIMEOUT), program.output) == (0, "ready\n")
+    assert query.responses == {"n1": b"n1"}
 
 
 def test_an_unanswered_change_is_not_an_error(two_agents: list[Agent], tmp_path: Path) -> None:

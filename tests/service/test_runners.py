@@ -91,6 +91,20 @@ def stop_after_writing():
 stop_after_writing()
 """
 
+USES_SERF_AT_IMPORT = """
+import pathlib, txserf
+from twisted.internet import reactor
+
+router = txserf.Router()
+try:
+    router.serf
+except txserf.Disconnected as error:
+    pathlib.Path("error").write_text(str(error))
+
+reactor.callWhenRunning(lambda: print("running with", router.serf))
+reactor.callWhenRunning(reactor.callLater, 0, reactor.stop)
+"""
+
 # This gives up root as ``twistd --euid`` does.
 WITH_EUID = """
 from twisted.internet.task import react
@@ -124,6 +138,14 @@ def test_a_port_in_use_fails_the_start(runner: list[str], option: str, tmp_path:
     assert result.returncode == 1
     assert f"127.0.0.1:{port}" in result.stderr
     assert "Traceback" not in result.stderr
+
+
+@pytest.mark.parametrize("runner", [["-m", "txserf", "run"], [*TWISTD, "-n", "txserf"]])
+def test_the_advice_for_using_the_serf_at_import_works(runner: list[str], tmp_path: Path) -> None:
+    (tmp_path / "ops.py").write_text(USES_SERF_AT_IMPORT)
+    result = run_python(tmp_path, *runner, "--embedded", "1", "--app", "ops:router")
+    assert "reactor.callWhenRunning()" in (tmp_path / "error").read_text()
+    assert "running with <Serf" in result.stdout + result.stderr
 
 
 def test_zsh_completes_the_options_of_the_plugin(tmp_path: Path) -> None:

@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Literal
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, TimeoutError, fail, succeed
 from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
 from txserf import constant
 from txserf._cluster.handlers.deduplication import Deduplicator
@@ -182,8 +183,8 @@ class RouterService(Service):
         """
         Stop following the events, and finish those that have arrived.
 
-        After the *drain_timeout* of `Router.bind`, running handlers are cancelled, and waiting
-        events are dropped. The `Serf` stays open.
+        After the *drain_timeout* of `Router.bind`, waiting events are dropped. Running handlers are
+        cancelled, and have two more seconds to clean up. The `Serf` stays open.
 
         :returns: a Deferred that fires when the service has stopped. Cancelling it does not affect
             the service.
@@ -191,7 +192,7 @@ class RouterService(Service):
         if self.running:
             super().stopService()
             if self.in_progress:
-                message = "waiting up to {seconds} s for the handlers to finish"
+                message = "waiting up to {seconds:g} s for the handlers to finish"
                 _log.info(message, seconds=self._drain_timeout)
             self._drained = Deferred()
             self._stopped = Deferred.fromCoroutine(self._drain_and_close())
@@ -251,15 +252,20 @@ class RouterService(Service):
         return Deferred.fromCoroutine(self._stop_for_shutdown())
 
     async def _stop_for_shutdown(self) -> None:
-        def with_limit(wait: Deferred[None]) -> Deferred[None]:
-            # The wait may never end, because trial cancels the timers that a test leaves behind.
-            limit = self._drain_timeout + CLEANUP_TIMEOUT + CLOSE_TIMEOUT
-            return wait.addTimeout(limit, self._serf.clock, lambda *_: None)
+        """Stop as at the end of the block, which Ctrl-C and SIGTERM never reach."""
+        # An agent holds events back while its own scripts run, so receive those before stopping.
+        script_guard = self._parts.session.script_guard
+        await script_guard.when_safe_to_exit()
 
-        # An agent holds events back while its own scripts run, so take those before stopping.
-        await with_limit(self._parts.session.script_guard.when_safe())
-        await with_limit(self.stopService())
-        await self._parts.advertiser.close()  # the last handlers may have advertised tags
+        # An earlier stop may never end, because trial cancels the timers that a test leaves behind.
+        limit = self._drain_timeout + CLEANUP_TIMEOUT + CLOSE_TIMEOUT
+        stopped = self.stopService().addTimeout(limit, self._serf.clock)
+        await stopped.addErrback(Failure.trap, TimeoutError)
+
+        # The `Serf` has already prepared for the exit, but the last handlers may have advertised
+        # tags or sent events since then.
+        await self._parts.advertiser.close()
+        await script_guard.when_safe_to_exit()
 
     # -- settings
 

@@ -229,9 +229,8 @@ class ScriptGuard:
             assert self._factory.shared_connection is not None
             closed = self._factory.shared_connection.when_closed()
             closed.addCallback(partial(self._fail, streams))
-        stopped = self._stop_when_safe(streams)
-        # An earlier wait may never end, because trial cancels the timers that a test leaves behind.
-        return stopped.addTimeout(_MAX_WAIT, self._clock).addErrback(Failure.trap, TimeoutError)
+        self._stop_when_safe(streams)
+        return self.when_safe_to_exit()
 
     def _stop_when_safe(self, streams: list[Exchange]) -> Deferred[None]:
         def send_stops(_: None) -> None:
@@ -262,6 +261,12 @@ class ScriptGuard:
     def when_safe(self) -> Deferred[None]:
         """Wait until the agent would survive the end of the streams. This stops no stream."""
         return shield(self._shared_wait())
+
+    def when_safe_to_exit(self) -> Deferred[None]:
+        """Like `when_safe`, for the reactor's shutdown."""
+        # An earlier wait may never end, because trial cancels the timers that a test leaves behind.
+        limited = self.when_safe().addTimeout(_MAX_WAIT, self._clock)
+        return limited.addErrback(Failure.trap, TimeoutError)
 
     def _shared_wait(self) -> Deferred[None]:
         """Return the wait that is under way, or begin one if a stream must not end now."""
