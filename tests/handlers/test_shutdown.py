@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.fakes import StoppableClock
+from tests.fakes import StoppableClock, case
 from tests.handlers.router_case import RouterCase
 from txserf import UserEvent
 
@@ -57,16 +57,18 @@ class CleanupTests(RouterCase):
         self.successResultOf(stopped)
         self.assert_logged("has not ended 2 s after it was cancelled")
 
-    def test_no_further_handler_starts_if_the_drain_ends_during_a_cleanup(self) -> None:
+    def test_no_further_handler_starts_if_a_timeout_and_the_drain_both_cancel(self) -> None:
         self.add_stuck_handler(cleanup=1.5)
         self.router.user_event("deploy")(lambda event: self.received.append("second handler"))
-        service = self.bind(handler_timeout=1.0, drain_timeout=1.0)
 
-        self.send("deploy")
-        stopped = service.stopService()
-        self.advance(3.0)
-        self.successResultOf(stopped)
-        self.assertNotIn("second handler", self.received)
+        for first, handler_timeout in (("timeout", 1.0), ("drain", 2.0)):
+            with case(first):
+                service = self.bind(handler_timeout=handler_timeout, drain_timeout=1.0)
+                self.send("deploy")
+                stopped = service.stopService()
+                self.advance(3.0)
+                self.successResultOf(stopped)
+                self.assertNotIn("second handler", self.received)
 
     def test_the_cancellation_of_a_handler_may_end_another_one(self) -> None:
         # The handlers are cancelled in any order, so each of them ends the other.
@@ -129,6 +131,12 @@ class ShutdownTests(RouterCase):
         self.enter_block()
         self.successResultOf(self.clock.begin_shutdown())
 
+    def test_a_block_that_has_ended_leaves_no_trigger_in_the_reactor(self) -> None:
+        self.serf.stream()  # which has a trigger of its own
+        earlier_triggers = list(self.clock.shutdown_triggers)
+        self.enter_block().cancel()
+        self.assertEqual(self.clock.shutdown_triggers, earlier_triggers)
+
     def test_a_block_that_still_waits_for_its_agent_does_not_fail(self) -> None:
         self.router.user_event()(self.received.append)
         self.cluster.agents["n1"].pause()
@@ -144,9 +152,9 @@ class ShutdownTests(RouterCase):
         program = self.enter_block(drain_timeout=1.0)
         self.send("a")
         program.cancel()
-        for timer in list(self.clock.getDelayedCalls()):
-            if timer.getTime() == self.clock.seconds() + 1.0:
-                timer.cancel()
+        drain_end = self.clock.seconds() + 1.0
+        (timer,) = [each for each in self.clock.getDelayedCalls() if each.getTime() == drain_end]
+        timer.cancel()
 
         shutdown = self.clock.begin_shutdown()
         self.advance(4.1)

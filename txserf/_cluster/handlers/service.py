@@ -262,8 +262,8 @@ class RouterService(Service):
         stopped = self.stopService().addTimeout(limit, self._serf.clock)
         await stopped.addErrback(Failure.trap, TimeoutError)
 
-        # The `Serf` has already prepared for the exit, but the last handlers may have advertised
-        # tags or sent events since then.
+        # The shutdown triggers of the `Serf` have already run, but the last handlers may have
+        # advertised tags or sent events since then.
         await self._parts.advertiser.close()
         await script_guard.when_safe_to_exit()
 

@@ -110,7 +110,8 @@ class HandlerTask:
         if self._finished.called:  # the cancellation of another handler has let this one end
             return
 
-        if self._cancel_outcome is not Outcome.CANCELLED:  # a stop overrides a timeout
+        # A stop replaces a timeout, but not the reverse, because it also skips the next handlers.
+        if self._cancel_outcome is not Outcome.CANCELLED:
             self._cancel_outcome = outcome
         if self._cleanup_timer is None:
             self._cleanup_timer = self._context.clock.callLater(CLEANUP_TIMEOUT, self._abandon)
@@ -125,7 +126,7 @@ class HandlerTask:
 
     @property
     def was_interrupted(self) -> bool:
-        """Whether asyncio has cancelled the handler, as it does with all tasks at an exit."""
+        """Whether the handler has ended with asyncio's cancellation, as tasks do at an exit."""
         if self._cancel_outcome is not None or self._failure is None:
             return False
         return isinstance(self._failure.value, asyncio.CancelledError)

@@ -16,7 +16,7 @@ class Attempt:
     has_socket: bool = False
     opened_at: float | None = None  # when the handshake succeeded
     error: BaseException | None = None  # why the attempt has failed, or its connection has ended
-    ended_idle: bool = False  # whether the agent has closed it, with every call answered
+    ended_idle: bool = False  # whether it was lost while no call was pending
     ended_at_exit: bool = False  # whether it has ended because the reactor has stopped
     restart: bool = False  # whether ``start`` was called while the connection was still closing
     is_overdue: bool = False  # whether a call has timed out before the end of the handshake

@@ -4,7 +4,7 @@ The ``ReconnectingClientFactory``. Its methods are in the order in which they ar
 1. `start` tells the `FailoverConnector` to connect. It takes the next host, and calls `doStart`.
 2. When the socket is connected, the new protocol calls `_txserf_connected` for its settings.
 3. After the handshake, it calls `_txserf_opened`, which fires the Deferreds of `when_connected`.
-4. When the agent is lost, it calls `_txserf_closed`.
+4. When the socket is closed, for any reason, it calls `_txserf_closed`.
 5. `clientConnectionLost` or `clientConnectionFailed` calls `retry`, which asks the
    `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
 
@@ -241,7 +241,8 @@ class SerfClientFactory(ReconnectingClientFactory):
         return protocol
 
     def _txserf_connected(self, protocol: SerfProtocol) -> ProtocolSettings:
-        if factory_of(protocol.transport) is self:  # a subclass may replace `startedConnecting`
+        # Remember the connector here too, because a subclass may replace `startedConnecting`.
+        if factory_of(protocol.transport) is self:
             self.connector = protocol.transport.connector
 
         # Take the host now, because the route may have changed by the end of the handshake.
@@ -307,7 +308,8 @@ class SerfClientFactory(ReconnectingClientFactory):
             self._connection = None
             _log.info("{reason}", reason=reason_text(loss.reason))
             self._factory_listener.connection_lost(loss.reason, loss.unanswered)
-        elif not self._find_route().has_connector:  # otherwise, `retry` logs the failure
+        elif not self._find_route().has_connector:
+            # The handshake has failed. With a connector, `retry` logs that.
             _log.warn("{reason}", reason=reason_text(loss.reason))
 
         if isinstance(loss.reason, AuthenticationError) and not self._find_route().has_connector:

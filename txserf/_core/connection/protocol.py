@@ -85,7 +85,7 @@ _NOT_SERF_HINT = "is it another program or a TLS proxy?"
 
 
 class _Phase(enum.Enum):
-    """The life of the socket. Beside it, ``close_reason`` says whether the protocol is closing."""
+    """The life of the socket. Closing is not a phase: ``close_reason`` shows it."""
 
     NEW = enum.auto()
     HANDSHAKE = enum.auto()
@@ -289,11 +289,12 @@ class SerfProtocol(CommandMethods, Protocol):
         return calls
 
     def _report_open(self, connection: OpenConnection) -> None:
+        """Tell the owner. ``DedicatedProtocol`` overrides this and `_report_closed`."""
         if self._reports_to is None:
             return
         try:
             self._reports_to._txserf_opened(connection)
-        except Exception:  # the connection is open nevertheless, and needs its heartbeat
+        except BaseException:  # the connection is open nevertheless, and needs its heartbeat
             _log.failure("the factory failed after connecting to {host}", host=self.host)
 
     def handshakeCompleted(self) -> None:
@@ -459,7 +460,7 @@ class SerfProtocol(CommandMethods, Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the pending calls, and fire `when_closed`. A subclass has to call this."""
         if not self._socket_phase.has_socket:
-            return  # `_abort_transport` has called this, or `close` came first
+            return  # `_abort_transport` has already called this, or `close` came before the socket
 
         was_idle = self.close_reason is None and not self._multiplexer.calls
         if self.close_reason is None:
@@ -602,7 +603,7 @@ class Loss:
     The end of a connection.
 
     :ivar unanswered: the pending requests of a session, which may send them again.
-    :ivar was_idle: whether the agent has closed the connection, with every call answered.
+    :ivar was_idle: whether the connection was lost while no call was pending.
     :ivar at_exit: whether the reactor has stopped. Nothing fails or reconnects then.
     """
 

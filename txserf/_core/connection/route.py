@@ -34,7 +34,7 @@ def find_route(connector: Any, hosts: tuple[Host, ...]) -> Route:
 
     # The program has chosen the address, which may lead to any of the hosts.
     needs_tls = any(host.tls is not None for host in hosts)
-    if connector is None:  # endpoint.connect(factory), which does not tell its address
+    if connector is None:  # endpoint.connect(), which does not tell its address, or no start yet
         return Route(hosts[:1], hosts[0], needs_tls, has_connector=False)
 
     host = dialled_host(connector.getDestination(), hosts[0].auth_key)  # reactor.connectTCP()
