@@ -448,10 +448,13 @@ def test_the_documented_tests_of_a_protocol_pass_with_trial(tmp_path: Path) -> N
     assert "PASSED (successes=2)" in run_command(command, tmp_path, environ)
 
 
-def run_factory_service(folder: Path, agent: Agent) -> AbstractContextManager[Program]:
+def run_factory_service(
+    folder: Path, agent: Agent, extra_code: str = ""
+) -> AbstractContextManager[Program]:
     """Run the recipe for a factory under twistd."""
     classes, _, _ = documented_program("docs/protocol.rst", "class EventPrinter").partition("async")
     code = PRELUDE + classes + documented_program("docs/protocol.rst", "FactoryService")
+    code += extra_code
     (folder / "printer.tac").write_text(code.replace("127.0.0.1:7373,127.0.0.1:7374", agent.rpc))
     return run_program("twistd", "-ny", "printer.tac", folder=folder, agents=[])
 
@@ -486,6 +489,37 @@ def test_the_documented_service_of_a_factory_recovers_after_its_agent_had_anothe
         auth_agent.restart()
         assert holds_in_time(lambda: service.output.count("subscribed") == 2), service.output
         service.terminate()
+
+
+_SAY_GOODBYE = """
+def stopService(self):
+    self.starter.stop()
+    return {goodbye}.addCallback(lambda _: print("stopped cleanly"))
+
+FactoryService.stopService = stopService
+"""
+
+
+@pytest.mark.parametrize("state", ["up", "down", "frozen"])
+def test_the_documented_goodbye_lets_a_service_stop(
+    state: str, tmp_path: Path, agent: Agent
+) -> None:
+    (goodbye,) = re.findall(r"``(announce\(.+)``", (DOCS / "protocol.rst").read_text())
+    code = documented_program("docs/protocol.rst", "def announce")
+    code += _SAY_GOODBYE.format(goodbye=goodbye)
+    with run_factory_service(tmp_path, agent, code) as service:
+        service.wait_for_output("subscribed")
+        if state == "down":
+            agent.kill()
+            service.wait_for_output("cannot connect")
+        elif state == "frozen":
+            agent.pause()
+        service.terminate()
+
+    assert "stopped cleanly" in service.output
+    assert "Traceback" not in service.output
+    if state == "up":
+        assert holds_in_time(lambda: "goodbye" in agent.log), agent.log
 
 
 @pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))
