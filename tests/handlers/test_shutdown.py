@@ -149,15 +149,15 @@ class ShutdownTests(RouterCase):
 
     def test_the_shutdown_ends_although_trial_has_cancelled_the_timer_of_a_drain(self) -> None:
         self.router.user_event()(lambda event: Deferred())
-        program = self.enter_block(drain_timeout=1.0)
+        program = self.enter_block(drain_timeout=3.0)
         self.send("a")
         program.cancel()
-        drain_end = self.clock.seconds() + 1.0
+        drain_end = self.clock.seconds() + 3.0
         (timer,) = [each for each in self.clock.getDelayedCalls() if each.getTime() == drain_end]
         timer.cancel()
 
         shutdown = self.clock.begin_shutdown()
-        self.advance(4.1)
+        self.advance(6.1)
         self.successResultOf(shutdown)
 
     def test_a_tag_that_a_handler_advertises_during_the_drain_is_deleted(self) -> None:
