@@ -90,7 +90,7 @@ class Machine:
         result = subprocess.run(
             ["sh", "-ec", command],
             cwd=self.folder,
-            env={**self._environment, "SERF_RPC_AUTH": RPC_KEY},
+            env={**self._environment, "SERF_RPC_AUTH": self.agent.rpc_auth or ""},
             capture_output=True,
             text=True,
         )
@@ -258,16 +258,22 @@ def start_backend(machine: Machine) -> subprocess.Popen[bytes]:
     return backend
 
 
-def start_services(fleet: list[Machine]) -> str:
-    """Run txserf on all machines, and HAProxy on the first one. Return the address of HAProxy."""
-    balancer = fleet[0]
+def start_haproxy(balancer: Machine, appended: str = "") -> tuple[subprocess.Popen[bytes], str]:
+    """Run HAProxy with the recipe's template and these further lines. Return it and its address."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    template = documented_file("/etc/txserf/haproxy.cfg.j2").replace(":80", address)
+    template = documented_file("/etc/txserf/haproxy.cfg.j2").replace(":80", address) + appended
     balancer.write("haproxy.cfg.j2", re.sub(" *(user|group) haproxy\n", "", template))
     balancer.run("txserf template haproxy.cfg.j2 haproxy.cfg")
     haproxy = balancer.start("haproxy -W -f haproxy.cfg")
     balancer.wait_for_log("Loading success")
     balancer.write("reload.sh", RELOAD_HAPROXY)
+    return haproxy, address
+
+
+def start_services(fleet: list[Machine]) -> str:
+    """Run txserf on all machines, and HAProxy on the first one. Return the address of HAProxy."""
+    balancer = fleet[0]
+    haproxy, address = start_haproxy(balancer)
 
     deploy_lines = documented_file("/etc/txserf.toml, in place of handler")
     for machine in fleet:

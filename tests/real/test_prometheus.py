@@ -13,6 +13,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urlsplit
@@ -28,16 +29,27 @@ from tests.agents import HANG_TIMEOUT, Agent, free_ports
 from tests.fakes import case
 from tests.in_reactor import in_reactor, reactor, wait_for
 from tests.real.service_process import ROOT, ServiceLauncher
+from tests.real.test_fleet import Machine, documented_file, start_haproxy
 from tests.real.test_service import ANY_PORT, wait_for_base_url
 from txserf import Serf
 
 EXAMPLE = ROOT / "examples" / "prometheus"
 BINARY = os.environ.get("PROMETHEUS_BINARY") or shutil.which("prometheus")
+HAPROXY_METRICS = "10.0.0.1:8405"  # in the recipe
 
 pytestmark = [
     pytest.mark.ci,
     pytest.mark.skipif(BINARY is None, reason="no prometheus in $PROMETHEUS_BINARY or on PATH"),
 ]
+
+
+def example_file(name: str, haproxy: str | None = None) -> str:
+    """Return a file of the example. For the address of HAProxy's metrics, add the recipe's part."""
+    text = (EXAMPLE / name).read_text()
+    if haproxy is not None:
+        text += documented_file(f"/etc/prometheus/{name}, at the end")
+        text = text.replace(HAPROXY_METRICS, haproxy)
+    return text
 
 
 class FakeAlertmanager(Resource):
@@ -57,16 +69,18 @@ class FakeAlertmanager(Resource):
 class Prometheus:
     """A running Prometheus with the configuration of the example, but shorter intervals."""
 
-    def __init__(self, folder: Path, site: str, machines: int, lookback: str) -> None:
+    def __init__(
+        self, folder: Path, site: str, machines: int, lookback: str, haproxy: str | None
+    ) -> None:
         self._alertmanager = FakeAlertmanager()
         receiver = Site(self._alertmanager, timeout=None)
         self._port: Any = reactor.listenTCP(0, receiver, interface="127.0.0.1")
 
-        text = (EXAMPLE / "prometheus.yml").read_text()
+        text = example_file("prometheus.yml", haproxy)
         text = text.replace("localhost:9093", f"127.0.0.1:{self._port.getHost().port}")
         text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text(text)
-        alerts = (EXAMPLE / "alerts.yml").read_text()
+        alerts = example_file("alerts.yml", haproxy)
         alerts = alerts.replace("< 3", f"< {machines}").replace("[1m]", f"[{lookback}]")
         (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
 
@@ -123,8 +137,10 @@ class Prometheus:
 def prometheus(tmp_path: Path) -> Iterator[Callable[..., Prometheus]]:
     started: list[Prometheus] = []
 
-    def start(site: str, machines: int = 1, lookback: str = "4s") -> Prometheus:
-        started.append(Prometheus(tmp_path, site, machines, lookback))
+    def start(
+        site: str, machines: int = 1, lookback: str = "4s", haproxy: str | None = None
+    ) -> Prometheus:
+        started.append(Prometheus(tmp_path, site, machines, lookback, haproxy))
         return started[0]
 
     yield start
@@ -297,6 +313,53 @@ async def test_a_restart_loop_fires_an_alert_and_does_not_resolve_that_of_the_mi
     assert data["result"][0]["value"][1] == "0"
 
 
+@pytest.mark.skipif(shutil.which("haproxy") is None, reason="there is no haproxy")
+@in_reactor
+async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
+    agent: Agent,
+    start_service: ServiceLauncher,
+    prometheus: Callable[..., Prometheus],
+    tmp_path: Path,
+) -> None:
+    site = await wait_for_base_url(start_service("--agent", agent.rpc, "--http", ANY_PORT))
+    async with Serf(agent.rpc) as serf:  # txserf's own page takes the place of the application
+        await serf.set_tags({"role": "web", "http": site.rpartition(":")[2]})
+    metrics = f"127.0.0.1:{free_ports(1)[0]}"
+    section = documented_file("/etc/txserf/haproxy.cfg.j2, at the end")
+    site_down = "HAProxy is unreachable or has no servers"
+
+    with ExitStack() as cleanup:
+        balancer = Machine(agent, tmp_path / "n1", cleanup)
+        haproxy, address = start_haproxy(balancer, section.replace(HAPROXY_METRICS, metrics))
+        server = prometheus(site, haproxy=metrics)
+        scraped = 'count_over_time(up{job="haproxy"}[1h]) >= 3'  # so the rules have seen a scrape
+        await server.poll_until("query", has_result, query=scraped)
+        await deferToThread(lambda: urlopen(f"http://{address}/health", None, HANG_TIMEOUT).close())
+        alerts = 'count_over_time(ALERTS{job="haproxy"}[1h])'
+        assert not has_result(await server.poll_until("query", bool, query=alerts))
+
+        balancer.run("sed s/role=/rloe=/ haproxy.cfg.j2 >typo.j2")
+        balancer.run(f"txserf template typo.j2 haproxy.cfg; sh reload.sh {haproxy.pid}")
+        await server.wait_for_alerts(site_down, "HAProxy has too few servers")
+
+        haproxy.terminate()
+        await server.wait_for_alerts(site_down)
+
+
+def assert_alert(alert: str, scrapes: dict[str, str], fires: bool, folder: Path) -> None:
+    """Let promtool simulate 20 minutes of these scrapes, and check whether the alert then fires."""
+    firing = f'count(ALERTS{{alertname="{alert}",alertstate="firing"}}) or vector(0)'
+    check = {"expr": firing, "eval_time": "20m", "exp_samples": [{"value": int(fires)}]}
+    series = [{"series": name, "values": values} for name, values in scrapes.items()]
+    test = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
+    (folder / "alerts.yml").write_text(example_file("alerts.yml", HAPROXY_METRICS))
+    path = folder / "test.json"
+    path.write_text(
+        json.dumps({"rule_files": ["alerts.yml"], "evaluation_interval": "15s", "tests": [test]})
+    )
+    subprocess.run([Path(str(BINARY)).with_name("promtool"), "test", "rules", path], check=True)
+
+
 FAILURES = 'txserf_handler_results_total{job="txserf",result="failed"}'
 TIMEOUTS = 'txserf_handler_results_total{job="txserf",result="timeout"}'
 CREATED = 'txserf_handler_results_created{job="txserf",result="failed"}'
@@ -330,13 +393,19 @@ UP = 'up{job="txserf"}'
 def test_an_alert_tells_a_lasting_or_recent_fault_from_a_past_one(
     alert: str, scrapes: dict[str, str], fires: bool, tmp_path: Path
 ) -> None:
-    firing = f'count(ALERTS{{alertname="Txserf{alert}",alertstate="firing"}}) or vector(0)'
-    check = {"expr": firing, "eval_time": "20m", "exp_samples": [{"value": int(fires)}]}
-    series = [{"series": name, "values": values} for name, values in scrapes.items()]
-    test = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
-    rules = [str(EXAMPLE / "alerts.yml")]
-    path = tmp_path / "test.json"
-    path.write_text(
-        json.dumps({"rule_files": rules, "evaluation_interval": "15s", "tests": [test]})
-    )
-    subprocess.run([Path(str(BINARY)).with_name("promtool"), "test", "rules", path], check=True)
+    assert_alert(f"Txserf{alert}", scrapes, fires, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("servers", "fires"),
+    [
+        pytest.param("3x80", False, id="all servers"),
+        pytest.param("3x59 2x20", False, id="a deploy of five minutes"),
+        pytest.param("3x9 2x70", True, id="a server that stays drained"),
+    ],
+)
+def test_an_alert_fires_if_haproxy_lacks_a_server_for_longer_than_a_deploy(
+    servers: str, fires: bool, tmp_path: Path
+) -> None:
+    scrapes = {'haproxy_backend_active_servers{job="haproxy",proxy="web"}': servers}
+    assert_alert("WebServersMissing", scrapes, fires, tmp_path)
