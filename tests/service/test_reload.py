@@ -155,6 +155,11 @@ class ReloadTests(ReloadCase):
         (template,) = self.templates.replace.call_args.args[0]
         self.assertEqual(template.destination, os.path.abspath("out"))
         self.assertEqual(self.logged("restart"), [])
+        self.assert_logged("reloaded: handling user:b; templates: 1")
+
+        self.configure('handler = ["user:b=true"]')
+        reloader.reload()
+        self.assert_logged("reloaded: handling user:b; templates: 0")
 
     def test_python_code_is_not_imported_again_and_handles_an_event_once(self) -> None:
         Path("txserf_test_ops.py").write_text(APP)
