@@ -486,7 +486,16 @@ asyncio.run(call())
     assert "RequestTimeout" not in log
 
 
-def test_an_event_whose_handler_is_cancelled_at_the_exit_is_not_saved(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "interruption",
+    [
+        "asyncio.get_running_loop().call_soon(sys.exit)",
+        "raise KeyboardInterrupt",  # as after Ctrl-C on Python 3.10
+    ],
+)
+def test_an_event_whose_handler_is_interrupted_by_the_exit_is_not_saved(
+    interruption: str, tmp_path: Path
+) -> None:
     program = f"""
 import sys
 router = txserf.Router()
@@ -494,7 +503,7 @@ router.user_event("quick")(lambda event: None)
 
 @router.user_event("slow")
 async def slow(event):
-    asyncio.get_running_loop().call_soon(sys.exit)
+    {interruption}
     await asyncio.Future()
 
 async def main():

@@ -97,14 +97,41 @@ router = txserf.Router()
 async def deploy(event):
     signal.raise_signal(SIGNAL)
     await deferLater(reactor, 0.1)
-    return (await router.serf.me()).name
+    await router.serf.advertise({"release": "v2"}).when_set()
+    return "deployed"
 
 async def main(reactor):
     async with txserf.Serf() as serf, serf.handling(router):
+        await serf.advertise({"http": "8080"}).when_set()
         print("ready", flush=True)
         await Deferred()
 
 react(main)
+"""
+
+BUSY_ASYNCIO_ROUTER = """\
+import asyncio, signal
+from twisted.internet import asyncioreactor
+from twisted.internet.defer import Deferred
+from twisted.internet.task import react
+import txserf
+
+loop = asyncio.new_event_loop()
+asyncioreactor.install(loop)
+router = txserf.Router()
+
+@router.query("deploy")
+async def deploy(event):
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.sleep(0.1)
+    return "deployed"
+
+async def main():
+    async with txserf.aio.Serf() as serf, serf.handling(router):
+        print("ready", flush=True)
+        await asyncio.Future()
+
+react(lambda reactor: Deferred.fromFuture(loop.create_task(main())))
 """
 
 #: The pages whose first program uses a part of txserf that `BUSY_PROGRAM` does not use.
@@ -196,19 +223,33 @@ def test_a_handler_that_stops_the_reactor_still_answers(two_agents: list[Agent])
     assert result.responses == {"n1": b"goodbye"}
 
 
+def answer_and_exit(code: str, agent: Agent, folder: Path) -> str:
+    """Check that a program answers ``deploy`` and then exits successfully. Return its output."""
+    argv = [sys.executable, "-W", "always:Removing already-fired"]  # a warning about triggers
+    with run_program(*argv, "-c", PRELUDE + code, folder=folder, agents=[agent]) as program:
+        program.wait_for_output("ready")
+        with blocking.Serf(agent.rpc) as serf:
+            query = serf.query("deploy", expect=1, timeout=HANG_TIMEOUT)
+        assert query.responses == {"n1": b"deployed"}
+        assert program.process.wait(HANG_TIMEOUT) == 0
+    return program.output
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.usefixtures("long_timeouts")
 def test_a_running_handler_finishes_and_answers_under_react(
-    number: signal.Signals, shared_cluster: list[Agent], tmp_path: Path
+    number: signal.Signals, agent: Agent, tmp_path: Path
 ) -> None:
-    agents = shared_cluster[:1]
-    code = PRELUDE + BUSY_ROUTER.replace("SIGNAL", str(int(number)))
-    with run_program(sys.executable, "-c", code, folder=tmp_path, agents=agents) as program:
-        program.wait_for_output("ready")
-        with blocking.Serf(agents[0].rpc) as serf:
-            query = serf.query("deploy", expect=1, timeout=HANG_TIMEOUT)
-        assert (program.process.wait(HANG_TIMEOUT), program.output) == (0, "ready\n")
-    assert query.responses == {"n1": b"n1"}
+    code = BUSY_ROUTER.replace("SIGNAL", str(int(number)))
+    assert answer_and_exit(code, agent, tmp_path) == "ready\n"
+    assert "=" not in agent.serf("members")  # no tag is left
+
+
+@pytest.mark.usefixtures("long_timeouts")
+def test_a_handler_of_an_asyncio_serf_also_finishes_under_react(
+    agent: Agent, tmp_path: Path
+) -> None:
+    answer_and_exit(BUSY_ASYNCIO_ROUTER, agent, tmp_path)
 
 
 def test_an_unanswered_change_is_not_an_error(two_agents: list[Agent], tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from threading import Lock
 from types import ModuleType
 from typing import Any, TypeAlias, Union, cast
@@ -121,7 +122,9 @@ class ShutdownTrigger:
         """Add the trigger, unless that was already done or this is only a `Clock`."""
         reactor = IReactorCore(clock, None)
         if reactor is not None and self._added is None:
-            self._added = reactor, reactor.addSystemEventTrigger("before", "shutdown", self._fire)
+            # Twisted warns if we remove a trigger that equals a fired one, so make each unique.
+            fire = partial(self._fire)
+            self._added = reactor, reactor.addSystemEventTrigger("before", "shutdown", fire)
 
     def remove(self) -> None:
         """Remove the trigger if it was added."""

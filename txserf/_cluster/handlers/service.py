@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 from twisted.application.service import Service
+from twisted.internet.base import ReactorBase
 from twisted.internet.defer import Deferred, TimeoutError, fail, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -249,6 +250,8 @@ class RouterService(Service):
         await close_at_exit(self.stopService, exc_type)
 
     def _before_shutdown(self) -> Deferred[None]:
+        if isinstance(self._serf.clock, ReactorBase) and not self._serf.clock.running:
+            return succeed(None)  # trial is exiting, and the handlers of its tests may never end
         return Deferred.fromCoroutine(self._stop_for_shutdown())
 
     async def _stop_for_shutdown(self) -> None:
@@ -257,7 +260,7 @@ class RouterService(Service):
         script_guard = self._parts.session.script_guard
         await script_guard.when_safe_to_exit()
 
-        # An earlier stop may never end, because trial cancels the timers that a test leaves behind.
+        # An earlier stop may never end, because a trial test cancels its timers, even under pytest.
         limit = self._drain_timeout + CLEANUP_TIMEOUT + CLOSE_TIMEOUT
         stopped = self.stopService().addTimeout(limit, self._serf.clock)
         await stopped.addErrback(Failure.trap, TimeoutError)

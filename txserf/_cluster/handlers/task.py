@@ -126,10 +126,10 @@ class HandlerTask:
 
     @property
     def was_interrupted(self) -> bool:
-        """Whether the handler has ended with asyncio's cancellation, as tasks do at an exit."""
+        """Whether Ctrl-C or asyncio has ended the handler. asyncio cancels all tasks at an exit."""
         if self._cancel_outcome is not None or self._failure is None:
             return False
-        return isinstance(self._failure.value, asyncio.CancelledError)
+        return isinstance(self._failure.value, asyncio.CancelledError | KeyboardInterrupt)
 
     def status(self) -> Response | None:
         """Return the answer that says how the handler has ended. A function may have none."""

@@ -1,4 +1,4 @@
-"""A trial test that returns a query can time out. Each test here runs trial in a new process."""
+"""A trial test that uses txserf can time out. Each test here runs trial in a new process."""
 
 from __future__ import annotations
 
@@ -42,9 +42,32 @@ class QueryTests(TestCase):
 """
 
 
-def assert_one_timeout(folder: Path, query_timeout: float) -> None:
-    """Run a test that returns a query after two seconds, with a callback that never finishes."""
-    (folder / "test_it.py").write_text(MODULE.format(query_timeout=query_timeout))
+STUCK_HANDLER = """
+import math
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import TestCase
+
+from txserf import Router, Serf
+from txserf.embedded import EmbeddedCluster
+
+router = Router()
+router.member_event("join", existing=True)(lambda event: Deferred())
+
+
+class RouterTests(TestCase):
+    timeout = 1
+
+    async def test_times_out_during_the_drain(self):
+        serf = Serf(EmbeddedCluster(nodes=1).endpoints())
+        async with serf.handling(router, drain_timeout=math.inf):
+            pass
+"""
+
+
+def run_trial(folder: Path, module: str) -> str:
+    """Run a module of tests, and return trial's output."""
+    (folder / "test_it.py").write_text(module)
     trial = subprocess.run(
         [sys.executable, "-m", "twisted.trial", "test_it"],
         cwd=folder,
@@ -53,8 +76,14 @@ def assert_one_timeout(folder: Path, query_timeout: float) -> None:
         text=True,
         timeout=HANG_TIMEOUT,
     )
-    assert "TimeoutError" in trial.stdout
-    assert "FAILED (errors=1, successes=1)" in trial.stdout
+    return trial.stdout
+
+
+def assert_one_timeout(folder: Path, query_timeout: float) -> None:
+    """Run a test that returns a query after two seconds, with a callback that never finishes."""
+    output = run_trial(folder, MODULE.format(query_timeout=query_timeout))
+    assert "TimeoutError" in output
+    assert "FAILED (errors=1, successes=1)" in output
 
 
 def test_a_query_that_is_still_running_gives_one_error(tmp_path: Path) -> None:
@@ -63,3 +92,7 @@ def test_a_query_that_is_still_running_gives_one_error(tmp_path: Path) -> None:
 
 def test_a_callback_that_is_stuck_after_the_query_gives_one_error(tmp_path: Path) -> None:
     assert_one_timeout(tmp_path, query_timeout=1)
+
+
+def test_trial_exits_after_a_test_has_timed_out_during_a_drain(tmp_path: Path) -> None:
+    assert "TimeoutError" in run_trial(tmp_path, STUCK_HANDLER)
