@@ -45,9 +45,8 @@ async def main(reactor: IReactorCore, script: str, state: str | None = None) -> 
     handlers.add_script(f"user:deploy={script}")
     handlers.include(router)
 
-    def finish() -> Deferred[None]:
+    def report_shutdown() -> None:
         print("finishing what has come", flush=True)
-        return service.stopService()
 
     async with (
         txserf.Serf(timeout=math.inf) as serf,  # the agent may start later
@@ -56,9 +55,9 @@ async def main(reactor: IReactorCore, script: str, state: str | None = None) -> 
             state=state,
             handler_timeout=300,
             drain_timeout=math.inf,  # after SIGTERM, finish all deploys that have arrived
-        ) as service,
+        ),
     ):
-        reactor.addSystemEventTrigger("before", "shutdown", finish)
+        reactor.addSystemEventTrigger("before", "shutdown", report_shutdown)
         print("waiting for events", flush=True)
         await Deferred()
 
