@@ -127,7 +127,7 @@ def test_names_and_signatures_differ_only_for_the_listed_reasons() -> None:
 def reference() -> dict[type, set[str]]:
     """Return the classes of the reference, each with the names that its entry shows."""
     text = "".join(page.read_text() for page in sorted(REFERENCE.glob("*.rst")))
-    directive = r"^\.\. auto(?:class|exception):: ([\w.]+).*\n((?:   .*\n)*)"
+    directive = r"^\.\. auto(?:class|exception):: ([\w.]+).*\n((?:\n?   .*\n)*)"
     entries = {}
     for path, options in re.findall(directive, text, re.MULTILINE):
         cls = pydoc.locate(path)
@@ -137,9 +137,10 @@ def reference() -> dict[type, set[str]]:
 
 
 def names_in_entry(cls: type, options: str) -> set[str]:
-    """Return the names that Sphinx shows for a class with these options of ``autoclass``."""
+    """Return the names that Sphinx shows for a class with this content of ``autoclass``."""
     names = set(re.findall(r":ivar (\w+):", cls.__doc__ or ""))
-    members = re.search(r":members:([^:]*)", options)
+    names.update(re.findall(r"automethod:: (\w+)", options))
+    members = re.search(r":members:([\w, \n]*)", options)
     if members is None:
         return names
 
