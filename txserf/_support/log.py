@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import logging
 import sys
 from contextvars import ContextVar
+from traceback import FrameSummary, StackSummary, TracebackException
 from typing import IO, Any
 
 from twisted.python.failure import Failure
@@ -36,10 +38,29 @@ class Logger(logger.Logger):
         observer = thread_observer.get()
         if observer is None and is_asyncio_program():
             observer = write_to_logging
-        if observer is None:
-            super().emit(level, format, **escaped)
-        else:
+        if observer is not None:
             logger.Logger(self.namespace, observer=observer).emit(level, format, **escaped)
+            return
+
+        super().emit(level, format, **escaped)
+        # Without a log, Twisted prints only the level critical, so an outage would go unnoticed.
+        if level in (logger.LogLevel.warn, logger.LogLevel.error) and _runs_without_log():
+            logger.Logger(self.namespace, observer=_write_to_stderr).emit(level, format, **escaped)
+
+
+def _runs_without_log() -> bool:
+    """Return whether the reactor is running, and the program has not set up Twisted's log."""
+    reactor = sys.modules.get("twisted.internet.reactor")
+    if not getattr(reactor, "running", False):
+        return False  # twistd sets up its log later, and then writes the earlier events to it
+    default_observer = getattr(logger.globalLogBeginner, "_temporaryObserver", None)
+    return getattr(logger.globalLogPublisher, "_observers", None) == [default_observer]
+
+
+@provider(logger.ILogObserver)
+def _write_to_stderr(event: logger.LogEvent) -> None:
+    with contextlib.suppress(AttributeError, OSError, ValueError):  # it is None, broken or closed
+        sys.stderr.write(f"txserf: {logger.formatEvent(event)}\n")
 
 
 @provider(logger.ILogObserver)
@@ -92,7 +113,25 @@ class _EscapedFailure(Failure):
         return printable(super().getErrorMessage())
 
     def printTraceback(self, file: IO[str] | None = None, *args: Any, **kwargs: Any) -> None:
-        traceback = io.StringIO()
-        super().printTraceback(traceback, *args, **kwargs)
-        for line in traceback.getvalue().removesuffix("\n").split("\n"):
+        text = io.StringIO()
+        try:
+            text.write(_format_with_causes(self))
+        except Exception:  # as for an error whose ``__getattr__`` raises KeyError
+            super().printTraceback(text, *args, **kwargs)
+        for line in text.getvalue().removesuffix("\n").split("\n"):
             print(printable(line), file=file or sys.stderr)
+
+
+def _format_with_causes(failure: Failure) -> str:
+    """Format a traceback as Python does. Twisted omits its causes, and the errors in a group."""
+    error: Any = failure.value
+    traceback = TracebackException(type(error), error, None)
+    frames = [FrameSummary(path, line, function) for function, path, line, *_ in failure.frames]
+    traceback.stack = StackSummary.from_list(frames)
+
+    # Twisted runs callbacks inside ``except``, so a context may belong to an unrelated event.
+    link: TracebackException | None = traceback
+    while link is not None:
+        link.__suppress_context__ = True
+        link = link.__cause__
+    return "".join(traceback.format())
