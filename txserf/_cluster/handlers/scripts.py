@@ -11,6 +11,7 @@ The rules are from Serf's files ``cmd/serf/command/agent/invoke.go`` and ``event
 from __future__ import annotations
 
 import os
+import re
 import string
 
 from twisted.internet.defer import Deferred
@@ -158,7 +159,7 @@ def check_executable(command: str, directory: str = ".") -> None:
 
     :param command: a shell command, which is not blank.
     :param directory: the working directory of the script.
-    :raises InvalidRequest: if the file is missing or not executable.
+    :raises InvalidRequest: if the file is missing, not executable, or has Windows line endings.
     """
     program = command.split()[0]
     is_plain_path = "/" in program and _SHELL_CHARACTERS.isdisjoint(program)
@@ -170,3 +171,13 @@ def check_executable(command: str, directory: str = ".") -> None:
         raise InvalidRequest(f"{program} does not exist")
     if os.path.isdir(path) or not os.access(path, os.X_OK):
         raise InvalidRequest(f"{program} is not executable")
+    if _has_windows_shebang(path):  # a shell would only say "not found"
+        raise InvalidRequest(f"{program} has Windows line endings (CRLF); convert it with dos2unix")
+
+
+def _has_windows_shebang(path: str) -> bool:
+    try:
+        with open(path, "rb") as file:
+            return re.fullmatch(rb"#! ?(/usr/bin/env )?\S+\r\n", file.readline(256)) is not None
+    except OSError:  # a compiled program can run without being readable
+        return False
