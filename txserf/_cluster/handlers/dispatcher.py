@@ -176,9 +176,9 @@ class Dispatcher:
                 sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
             await self._wait_unless_aborted(sent)
         elif isinstance(event, UserEvent):
-            if result is Outcome.CANCELLED or any(task.was_interrupted for task in tasks):
+            if result is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
-            else:
+            elif not any(task.was_interrupted for task in tasks):  # or the next process repeats it
                 self._deduplicator.mark_finished(event)
         _log.info(
             "{event} handled in {duration:.6f} s: {result}",

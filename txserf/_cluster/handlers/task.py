@@ -31,7 +31,7 @@ from txserf._support.log import Logger
 from txserf._support.processes import ScriptCancelled, ScriptFailed, with_last_output
 from txserf._support.reasons import reason_text
 from txserf._support.text import short_list
-from txserf.errors import SerfError
+from txserf.errors import Closed, SerfError
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -126,10 +126,10 @@ class HandlerTask:
 
     @property
     def was_interrupted(self) -> bool:
-        """Whether Ctrl-C or asyncio has ended the handler. asyncio cancels all tasks at an exit."""
+        """Whether an exit has ended the handler: by Ctrl-C, by asyncio, or by a closed `Serf`."""
         if self._cancel_outcome is not None or self._failure is None:
             return False
-        return isinstance(self._failure.value, asyncio.CancelledError | KeyboardInterrupt)
+        return isinstance(self._failure.value, KeyboardInterrupt | asyncio.CancelledError | Closed)
 
     def status(self) -> Response | None:
         """Return the answer that says how the handler has ended. A function may have none."""
