@@ -14,7 +14,7 @@ from timeit import timeit
 
 from serfclient.client import SerfClient
 
-from tests.agents import cluster
+from tests.helpers.agents import cluster
 from txserf import blocking
 
 MEMBERS = 20

@@ -22,7 +22,7 @@ from typing import Any
 import attrs
 import msgpack
 
-from tests.agents import HANG_TIMEOUT
+from tests.helpers.agents import HANG_TIMEOUT
 
 _FIRST_ADDRESS = IPv4Address("127.16.0.1")
 _ROLES = ("web", "web", "worker", "worker", "worker", "api", "api", "cache", "db", "batch")

@@ -19,7 +19,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from benchmarks.fake_members import FakeMember, FakeMembers
-from tests.agents import Agent, cluster, free_ports, holds_in_time
+from tests.helpers.agents import Agent, cluster, free_ports, holds_in_time
 from txserf import blocking
 
 SIZES = (100, 1000, 10_000)

@@ -1,8 +1,9 @@
 """
 Fixtures with real Serf agents, with a browser, and for tests in real time.
 
-Tests that use an agent, and all tests in ``tests/real``, get the mark ``real``
-automatically. Tests that use the browser, and all tests in ``tests/apps``, get the mark ``ci``.
+Tests that use an agent, and all tests in the two folders named ``real``, get the mark ``real``
+automatically. Tests that use the browser, and all tests in ``tests/integration/applications``, get
+the mark ``ci``.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
-from tests.user_settings import ignore_user_settings
+from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
+from tests.helpers.user_settings import ignore_user_settings
 from txserf import constant
 
 if TYPE_CHECKING:
-    from tests.web.browser import Browser
+    from tests.app.web.browser import Browser
 
 #: A key of characters that have to be percent-encoded in a URL, or escaped in a shell or in JSON.
 ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
@@ -29,8 +30,9 @@ ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
 ControlTime = Callable[[Any], Callable[[float], None]]
 
 _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "shared_cluster"}
-_REAL = Path(__file__).parent / "real"
-_APPS = Path(__file__).parent / "apps"
+_TESTS = Path(__file__).parent
+_REAL_FOLDERS = {_TESTS / "integration" / "real", _TESTS / "manual" / "real"}
+_APPLICATIONS = _TESTS / "integration" / "applications"
 
 
 @pytest.hookimpl(trylast=True)  # so that pytest has chosen its own colors
@@ -41,11 +43,11 @@ def pytest_configure() -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         fixtures = set(getattr(item, "fixturenames", ()))
-        if fixtures & _AGENT_FIXTURES or _REAL in item.path.parents:
+        if fixtures & _AGENT_FIXTURES or _REAL_FOLDERS & set(item.path.parents):
             item.add_marker(pytest.mark.real)
         if "browser" in fixtures or item.get_closest_marker("real"):
             item.add_marker(pytest.mark.subprocess)
-        if "browser" in fixtures or _APPS in item.path.parents:
+        if "browser" in fixtures or _APPLICATIONS in item.path.parents:
             item.add_marker(pytest.mark.ci)
         if item.get_closest_marker("linux"):
             item.add_marker(pytest.mark.skipif(sys.platform != "linux", reason="it needs Linux"))
@@ -131,7 +133,7 @@ def shared_cluster() -> Iterator[list[Agent]]:
 def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     """A headless Chromium. Where there is none, the test is skipped."""
     # pytest reads this file before pytest-twisted has chosen the reactor, which this module loads.
-    from tests.web.served_page import running_browser
+    from tests.app.web.served_page import running_browser
 
     with running_browser(tmp_path_factory.mktemp("browser")) as running:
         yield running

@@ -188,7 +188,7 @@ def failover() -> Canvas:
 
 
 def layers() -> Canvas:
-    """The packages in the order of ``tests/test_layers.py``, with the three APIs in blue."""
+    """The packages in the order of ``tests/package/test_layers.py``. The three APIs are blue."""
     left, right, step, gap = 126, 680, 48, 8
     # Every row has one or two packages. The number is the package's share of the width.
     rows: list[list[tuple[str, str, Color, float]]] = [

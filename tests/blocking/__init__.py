@@ -1,0 +1,1 @@
+"""Tests of ``txserf/blocking/``: the API for threads."""

@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import txserf.blocking as serf
-from tests.agents import holds_in_time
 from tests.conftest import ControlTime
-from tests.fakes import Endpoint
+from tests.helpers.agents import holds_in_time
+from tests.helpers.fakes import Endpoint
 from txserf import Response
 from txserf.blocking._thread import reactor_thread
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.agents import HANG_TIMEOUT, PRELUDE
+from tests.helpers.agents import HANG_TIMEOUT, PRELUDE
 from txserf import blocking
 
 pytestmark = pytest.mark.subprocess

@@ -20,7 +20,7 @@ from twisted.internet.task import Clock
 from typing_extensions import assert_type
 
 import txserf
-from tests.agents import HANG_TIMEOUT, holds_in_time
+from tests.helpers.agents import HANG_TIMEOUT, holds_in_time
 from txserf import blocking, constant
 from txserf._core.serf import watcher
 from txserf.blocking import ClusterView, EmbeddedCluster, Serf

@@ -1,0 +1,1 @@
+"""Tests of ``txserf/embedded/``: the simulated cluster."""

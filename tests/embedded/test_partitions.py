@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.embedded.helpers import RawClient, RPCTestCase
-from tests.fakes import case
+from tests.embedded.cluster_case import RawClient, RPCTestCase
+from tests.helpers.fakes import case
 from txserf.embedded import EmbeddedCluster
 
 

@@ -8,9 +8,9 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 import txserf
-from tests.embedded.helpers import sleep
-from tests.fakes import case
-from tests.in_reactor import in_reactor, reactor
+from tests.embedded.cluster_case import sleep
+from tests.helpers.fakes import case
+from tests.helpers.in_reactor import in_reactor, reactor
 from txserf.embedded import EmbeddedCluster
 
 

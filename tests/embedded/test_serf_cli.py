@@ -11,9 +11,9 @@ import pytest
 from twisted.internet.threads import deferToThread
 from twisted.internet.utils import getProcessOutputAndValue
 
-from tests.agents import GROWING_TIMEOUTS, serf_binary
-from tests.embedded.helpers import sleep
-from tests.in_reactor import in_reactor, reactor, wait_for
+from tests.embedded.cluster_case import sleep
+from tests.helpers.agents import GROWING_TIMEOUTS, serf_binary
+from tests.helpers.in_reactor import in_reactor, reactor, wait_for
 from txserf import Host, Serf
 from txserf.embedded import EmbeddedCluster, _queries
 

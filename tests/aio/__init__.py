@@ -1,0 +1,1 @@
+"""Tests of ``txserf/aio/``: the API for asyncio."""

@@ -1,0 +1,1 @@
+"""Tests of ``txserf/_app/``: the command line, the service and its web page."""

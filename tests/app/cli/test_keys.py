@@ -1,0 +1,124 @@
+"""``txserf keys`` on an encrypted cluster."""
+
+from __future__ import annotations
+
+import base64
+
+from tests.app.cli.cli_case import CliCase, StartedCommand
+from tests.helpers.fakes import case
+from txserf.embedded import EmbeddedCluster
+
+
+class KeysTests(CliCase):
+    old_key = base64.b64encode(b"\x01" * 32).decode()
+    new_key = base64.b64encode(b"\x02" * 32).decode()
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.cluster = EmbeddedCluster(self.clock, nodes=2, seed=1, encrypt_key=self.old_key)
+        self.hosts = self.cluster.endpoints()
+
+    def test_keys_are_listed_with_their_number_of_nodes(self) -> None:
+        self.assertEqual(self.run_command("keys", within=5).lines, [f"{self.old_key}  2/2"])
+        result = self.run_command("keys", "list", "-o", "json", within=5).json
+        self.assertEqual(result, {"keys": {self.old_key: 2}, "nodes": 2})
+
+    def test_a_key_can_be_rotated(self) -> None:
+        for action, key in (
+            ("install", self.new_key),
+            ("use", self.new_key),
+            ("remove", self.old_key),
+        ):
+            command = self.run_command("keys", action, key, within=5)
+            self.assertEqual(command.lines, [f"{action}: done on 2 of 2 nodes"])
+        self.assertEqual(self.run_command("keys", within=5).lines, [f"{self.new_key}  2/2"])
+
+    def test_an_empty_key_is_not_reported_as_removed(self) -> None:
+        self.assertEqual(self.start("keys", "remove", "").exit_code(within=5), 2)
+
+    def test_a_failure_on_all_nodes_is_reported_once_without_the_key(self) -> None:
+        command = self.start("keys", "remove", self.old_key)
+        self.assertEqual(command.exit_code(within=5), 1)
+        reason = "2/2 nodes reported failure; all 2 nodes: Removing the primary key is not allowed"
+        self.assertEqual(command.errors, f"txserf: remove-key: {reason}\n")
+
+    def test_a_live_member_that_does_not_answer_stops_a_rotation_with_advice(self) -> None:
+        self.run_command("keys", "install", self.new_key, within=5)
+        self.cluster.failure_detection = 1000
+        self.cluster.partition(["n1"], ["n2"])
+        command = self.start("keys", "use", self.new_key)
+        self.assertEqual(command.exit_code(within=10), 1)
+        self.assertIn("1/2 nodes reported success; run 'txserf reachability'", command.errors)
+
+    def test_a_missing_or_unexpected_key_is_a_usage_error(self) -> None:
+        self.assertEqual(self.start("keys", "install").exit_code(within=0.2), 2)
+        self.assertEqual(self.start("keys", "list", self.old_key).exit_code(within=0.2), 2)
+
+    def test_a_dash_reads_the_key_from_stdin(self) -> None:
+        self.cluster = EmbeddedCluster(self.clock, encrypt_key=self.old_key)
+        self.hosts = self.cluster.endpoints()
+        self.set_stdin(self.old_key.encode() + b"\n")
+        command = self.run_command("keys", "install", "-", within=5)
+        self.assertEqual(command.lines, ["install: done on 1 of 1 nodes"])
+
+    def test_a_change_needs_yes_if_the_first_of_several_agents_has_not_joined(self) -> None:
+        self.hosts = [self.cluster.add("lone", join=False).endpoint(), *self.hosts]
+        for action in ("install", "use", "remove"):
+            with case(action):
+                command = self.start("keys", action, self.new_key)
+                self.assertEqual(command.exit_code(within=5), 1)
+                self.assertIn("would reach only lone", command.errors)
+        self.run_command("keys", "install", self.new_key, "--yes", within=5)
+
+    def test_use_names_members_that_have_left(self) -> None:
+        self.run_command("keys", "install", self.new_key, within=5)
+        self.cluster.leave("n2")
+        self.advance(10)
+        command = self.start("keys", "use", self.new_key)
+        self.assertEqual(command.exit_code(within=5), 0)
+        self.assertIn("missed this change: n2; if they come back, repeat", command.errors)
+
+    def install_while_n2_is_failed(self) -> StartedCommand:
+        self.cluster.fail("n2")
+        self.advance(10)
+        command = self.start("keys", "install", self.new_key, "-o", "json")
+        self.assertEqual(command.exit_code(within=5), 0)
+        return command
+
+    def test_install_names_failed_members(self) -> None:
+        command = self.install_while_n2_is_failed()
+        self.assertIn("failed members missed this change: n2;", command.errors)
+        self.assertEqual(command.json["failed"], ["n2"])
+
+    def test_use_and_remove_change_nothing_while_a_member_is_failed(self) -> None:
+        self.install_while_n2_is_failed()
+        for action in ("remove", "use"):
+            with case(action):
+                command = self.start("keys", action, self.new_key)
+                self.assertEqual(command.exit_code(within=5), 1)
+                self.assertIn("could lock out failed members: n2;", command.errors)
+
+        self.assertIn(self.new_key, self.run_command("keys", within=5).output)
+        # The agent would refuse this if the new key were in use.
+        self.assertEqual(self.start("keys", "remove", self.new_key, "--yes").exit_code(within=5), 0)
+
+    def test_yes_rotates_without_the_failed_member(self) -> None:
+        self.install_while_n2_is_failed()
+        for action, key in (("use", self.new_key), ("remove", self.old_key)):
+            with case(action):
+                command = self.start("keys", action, key, "--yes")
+                self.assertEqual(command.exit_code(within=5), 0)
+                self.assertIn("missed this change: n2", command.errors)
+        self.assertEqual(self.run_command("keys", within=5).lines, [f"{self.new_key}  1/1"])
+
+    def test_use_is_refused_until_a_member_that_came_back_has_the_gossip_key(self) -> None:
+        self.install_while_n2_is_failed()
+        self.cluster.recover("n2")
+        self.advance(10)
+
+        command = self.start("keys", "use", self.new_key)
+        self.assertEqual(command.exit_code(within=5), 1)
+        self.assertIn("only 1 of 2 nodes have this gossip key", command.errors)
+
+        self.run_command("keys", "install", self.new_key, within=5)
+        self.run_command("keys", "use", self.new_key, within=5)

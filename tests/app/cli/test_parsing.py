@@ -1,0 +1,273 @@
+"""Parsing of the command line: options, help, completion and usage errors."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import os
+import re
+import shlex
+from pathlib import Path
+from typing import Any
+
+import attrs
+from click.shell_completion import ShellComplete
+from twisted.internet import asyncioreactor
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.helpers.fakes import case, new_folder
+from txserf._app.cli import runner
+from txserf._app.cli.main import PROGRAM, main
+from txserf._app.service import runner as service_runner
+
+
+class CommandLineCase(SynchronousTestCase):
+    def run_main(self, *argv: str, exit_code: int = 0) -> str:
+        """Run a command line that needs no agent, and return what it prints."""
+        out = io.StringIO()
+        err = io.StringIO()
+        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+            self.assertEqual(main(argv), exit_code, (argv, err.getvalue()))
+        return out.getvalue() or err.getvalue()
+
+    def usage_error(self, *argv: str) -> str:
+        """Run an invalid command line, and return its one-line error message."""
+        errors = self.run_main(*argv, exit_code=2)
+        self.assertEqual(errors.count("\n"), 1)
+        return errors.strip().removeprefix("txserf: ")
+
+    def capture_service_options(self) -> list[dict[str, Any]]:
+        """Return a list that receives the options of each service instead of running it."""
+        captured: list[dict[str, Any]] = []
+
+        def run_service(reactor: object, context: Any) -> int:
+            captured.append(attrs.asdict(context.config, recurse=False))
+            return 0
+
+        self.patch(service_runner, "run_service", run_service)
+        self.patch(service_runner, "limit_wait_for_threads", lambda: None)  # it would end the tests
+        self.patch(asyncioreactor, "install", lambda loop: loop.close())
+        self.patch(asyncio, "set_event_loop", lambda loop: None)
+        return captured
+
+
+class ParsingTests(CommandLineCase):
+    def parse(self, *argv: str) -> dict[str, Any]:
+        """Return the values that a command receives."""
+        captured: dict[str, Any] = {}
+
+        def fake_run_in_reactor(command: Any, options: dict[str, Any]) -> int:
+            captured.update(options, **command.keywords)
+            return 0
+
+        self.patch(runner, "run_in_reactor", fake_run_in_reactor)
+        self.run_main(*argv)
+        return captured
+
+    def test_common_options_work_before_and_after_the_command(self) -> None:
+        for argv in (
+            ["-a", "h", "-o", "json", "members"],
+            ["-a", "x", "members", "-a", "h", "-o", "json"],
+        ):
+            with case(argv):
+                values = self.parse(*argv)
+                self.assertEqual(values["agent"], "h")
+                self.assertEqual(values["output"], "json")
+
+    def test_two_dashes_end_the_options(self) -> None:
+        values = self.parse("join", "a", "--timeout", "3", "--", "--replay", "-b")
+        self.assertEqual(values["address"], ("a", "--replay", "-b"))
+        self.assertEqual(values["timeout"], 3.0)
+        self.assertEqual(values["replay"], False)
+
+    def test_run_and_demo_have_all_options_of_the_service(self) -> None:
+        captured = self.capture_service_options()
+        self.run_main(
+            "-a", "h", "run", "--handler", "user:a=b", "--handler", "c", "--script-rpc-auth"
+        )
+        options = [captured[-1][name] for name in ("agent", "handler", "script_rpc_auth")]
+        self.assertEqual(options, ["h", ("user:a=b", "c"), True])
+
+        self.run_main("demo", "--http", "9100")
+        self.assertEqual([captured[-1][name] for name in ("embedded", "http")], [30, "9100"])
+
+    def test_the_shell_completes_the_names_of_files(self) -> None:
+        shell = ShellComplete(PROGRAM, {}, "txserf", "")
+        for words in (["template", "a.j2"], ["run", "--config"], ["members", "--auth-key-file"]):
+            with case(words):
+                completions = shell.get_completions(words, "x")
+                self.assertEqual([item.type for item in completions], ["file"])
+
+    def test_the_shell_completes_statuses_and_members(self) -> None:
+        asked: list[str | None] = []
+
+        def fake_run_in_reactor(command: Any, options: dict[str, Any]) -> int:
+            print("n1", "n2", "web", "left-1", sep="\n")
+            asked.append(options["agent"])
+            return 0
+
+        self.patch(runner, "run_in_reactor", fake_run_in_reactor)
+        shell = ShellComplete(PROGRAM, {}, "txserf", "")
+        for words, prefix, expected in (
+            (["-a", "h", "show"], "n", ["n1", "n2"]),
+            (["members", "-a", "h"], "n", ["n1", "n2"]),
+            (["members"], "le", ["leaving", "left", "left-1"]),
+        ):
+            with case(words):
+                self.assertEqual(
+                    [item.value for item in shell.get_completions(words, prefix)], expected
+                )
+        self.assertEqual(asked, ["h", "h", None])
+
+
+class HelpTests(CommandLineCase):
+    def test_without_a_command_all_are_listed_in_groups(self) -> None:
+        text = self.run_main()
+        self.assertEqual(text, self.run_main("-h"))
+
+        sections, _, _ = text.partition("Options:")
+        first_words = re.findall(r"^  (\S+)", sections, re.MULTILINE)
+        listed = [word for word in first_words if word in PROGRAM.commands]
+        self.assertEqual(listed, list(PROGRAM.commands))
+        self.assertIn("\nEvents and queries:\n  event ", text)
+        self.assertIn("\n  -o, --output FORM", text)
+
+    def test_each_command_has_two_examples_that_work(self) -> None:
+        texts = {name: self.run_main(name, "--help") for name in PROGRAM.commands}
+        for command in PROGRAM.commands.values():
+            self.patch(command, "invoke", lambda context: len(context.params))
+
+        for name, text in texts.items():
+            examples = re.findall("^    txserf (.*)$", text.partition("Examples:")[2], re.MULTILINE)
+            self.assertEqual([example.split()[0] for example in examples], [name, name])
+            for example in examples:
+                with case(example):
+                    without_redirection = re.sub(" [<>].*", "", example)
+                    PROGRAM.main(shlex.split(without_redirection), standalone_mode=False)
+
+
+class UsageErrorTests(CommandLineCase):
+    def test_a_misspelled_word_gets_a_suggestion(self) -> None:
+        expected = "there is no command 'memebers' (did you mean members?)"
+        self.assertEqual(self.usage_error("memebers"), expected)
+        expected = "there is no option '--wach' (did you mean --watch?)"
+        self.assertEqual(self.usage_error("members", "--wach"), expected)
+
+    def test_an_option_of_serf_gets_our_spelling(self) -> None:
+        for line, expected in (
+            ("members -status=alive", "'-status'; write it as in 'txserf members alive'"),
+            ("query load --tag role=web", "'--tag'; write it as in 'txserf query load role=web'"),
+            ("info -rpc-auth=s3cret", "'-rpc-auth'; write it as in '--auth-key-file FILE'"),
+            ("join -replay a", "'-replay' (did you mean --replay?)"),
+            ("reachability -verbose", "'-verbose'; run 'txserf reachability --help' for a list"),
+        ):
+            with case(line):
+                self.assertEqual(self.usage_error(*line.split()), f"there is no option {expected}")
+
+    def test_the_message_names_the_mistake(self) -> None:
+        for line, expected in (
+            ("-a h", "missing command; run 'txserf --help' for a list"),
+            (
+                "members --nothing",
+                "there is no option '--nothing'; run 'txserf members --help' for a list",
+            ),
+            ("members -o", "option '-o' requires an argument"),
+            ("event", "missing argument 'NAME'; see 'txserf event --help'"),
+            ("completion", "bash"),
+            ("rtt n1 n2 n3", "n3"),
+            ("force-leave -- -x -y", "-y"),
+            ("events -o ansible", "ansible"),
+            ("-o ansible events", "ansible"),
+            ("wait 0", "wait: '0' is"),
+            ("wait many", "many"),
+            ("members --timeout nan", "nan"),
+            ("members --timeout inf", "inf"),
+            ("nearest --within -1", "-1"),
+            ("members --port 65536", "65536"),
+        ):
+            with case(line):
+                self.assertIn(expected, self.usage_error(*line.split()))
+
+    def test_an_invalid_host_is_reported_without_its_key(self) -> None:
+        errors = self.usage_error("members", "-a", "serf://h:99999?AuthKey=s3cret")
+        self.assertIn("--agent", errors)
+        self.assertNotIn("s3cret", errors)
+
+    def test_a_second_agent_option_is_refused_without_its_key(self) -> None:
+        self.capture_service_options()
+        self.patch(runner, "run_in_reactor", lambda command, options: 0)
+        for line in (
+            "members --agent h --agent serf://i?AuthKey=s3cret",
+            "members -ah --agent=i",
+            "-a h -a i members",
+            "-a h -a i members -a j",
+            "-a h run -a i --agent j",
+        ):
+            with case(line):
+                self.assertEqual(
+                    self.usage_error(*line.split()),
+                    "--agent: give it only once; separate the agents by commas, as in HOST1,HOST2",
+                )
+
+    def test_a_second_app_option_is_refused(self) -> None:
+        self.capture_service_options()
+        self.assertEqual(
+            self.usage_error("run", "--app", "one:router", "--app=two:router"),
+            "--app: give it only once; combine the routers with router.include(other)",
+        )
+
+    def test_a_missing_key_file_is_reported(self) -> None:
+        self.assertIn(
+            "--auth-key-file", self.usage_error("members", "--auth-key-file", "/nowhere/key")
+        )
+
+
+class ClusterProfileTests(CommandLineCase):
+    def setUp(self) -> None:
+        folder = new_folder(self)
+        self.file = Path(folder, "txserf", "clusters.toml")
+        self.file.parent.mkdir()
+        self.patch(os, "environ", {"XDG_CONFIG_HOME": str(folder)})
+
+    def test_a_misspelled_cluster_gets_a_suggestion(self) -> None:
+        self.file.write_text('[prod]\nagent = "h"\n')
+        self.assertIn(
+            "no table [prd] (did you mean prod?)", self.usage_error("--cluster", "prd", "members")
+        )
+
+    def test_an_empty_name_does_not_mean_the_default_cluster(self) -> None:
+        self.assertIn("--cluster is empty", self.usage_error("--cluster", "", "members"))
+
+    def test_a_missing_or_invalid_file_is_named(self) -> None:
+        for text in (
+            None,
+            "[prod",
+            "[prod]\nagent = 3\n",
+            '[prod]\nagent = "h"\nauth-key = "s3cret"\n',
+        ):
+            with case(text):
+                if text is not None:
+                    self.file.write_text(text)
+                errors = self.usage_error("--cluster", "prod", "members")
+                self.assertIn(str(self.file), errors)
+                self.assertNotIn("s3cret", errors)
+
+    def test_cluster_and_agent_exclude_each_other(self) -> None:
+        self.assertIn("not both", self.usage_error("members", "--cluster", "prod", "-a", "h"))
+
+    def test_other_options_override_the_environment_variable(self) -> None:
+        self.file.write_text('[prod]\nagent = "p"\n')
+        os.environ["TXSERF_CLUSTER"] = "prod"
+        config = new_folder(self) / "run.toml"
+        config.write_text('agent = "c"\n')
+        captured = self.capture_service_options()
+        for argv in (["run"], ["run", "-a", "h"], ["run", "-c", str(config)], ["demo"]):
+            self.run_main(*argv)
+        self.assertEqual([options["agent"] for options in captured], ["p", "h", "c", None])
+
+    def test_the_shell_completes_cluster_names(self) -> None:
+        self.file.write_text('[prod]\nagent = "p"\n[test]\nagent = "t"\n')
+        shell = ShellComplete(PROGRAM, {}, "txserf", "")
+        completions = shell.get_completions(["members", "-C"], "p")
+        self.assertEqual([item.value for item in completions], ["prod"])

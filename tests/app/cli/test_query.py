@@ -1,0 +1,290 @@
+"""``txserf query``: recipients, answers and exit codes."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from unittest import mock
+
+from twisted.internet.defer import CancelledError
+
+from tests.app.cli.cli_case import CliCase, StartedCommand
+from tests.helpers.fakes import case
+from txserf import Serf
+from txserf._app.cli.main import main
+from txserf._core.rpc.model import Member, QueryEvent
+from txserf.embedded._rpc import RPCSession
+
+
+def answer_load(query: QueryEvent) -> bytes:
+    return b"0.31"
+
+
+class QueryTests(CliCase):
+    def add_handlers(self, *names: str) -> None:
+        for name in names:
+            self.cluster.agents[name].handle_query("load", answer_load)
+
+    def test_a_member_that_does_not_answer_is_named(self) -> None:
+        self.add_handlers("n1", "n3")
+        for argv, exit_code in (
+            ([], 3),
+            (["--expect", "0"], 0),
+            (["--expect", "all"], 3),
+            (["--expect", "3"], 3),
+        ):
+            with case(argv):
+                command = self.start("query", "load", *argv)
+                self.assertEqual(command.exit_code(within=10), exit_code)
+                self.assertIn("2 of 3 answered; no answer from n2 (acknowledged);", command.errors)
+
+    def test_a_node_that_the_agent_does_not_know_yet_is_missing_if_it_acknowledges(self) -> None:
+        self.add_handlers("n1", "n2")
+        all_members = RPCSession._members_in_random_order
+
+        def known_members(session: RPCSession) -> list[Member]:
+            return [member for member in all_members(session) if member.name != "n3"]
+
+        self.patch(RPCSession, "_members_in_random_order", known_members)
+        self.cluster.agents["n2"].latency = 0.5  # so that the ack of n3 precedes the last answer
+
+        command = self.start("query", "load", "-o", "json")
+        self.assertEqual(command.exit_code(within=10), 3)
+        self.assertEqual(command.json["missing"], ["n3"])
+        self.assertIn("2 of 3 answered; no answer from n3 (acknowledged);", command.errors)
+
+    def test_too_few_answers_give_exit_code_3(self) -> None:
+        self.add_handlers("n1", "n2", "n3")
+        command = self.start("query", "load", "--expect", "5")
+        self.assertEqual(command.exit_code(within=0.5), 3)
+        self.assertEqual(command.errors, "txserf: 3 of 5 answered\n")
+
+    def test_a_query_ends_when_enough_members_have_answered(self) -> None:
+        self.cluster.agents["n1"].handle_query("load", lambda query: query.payload + b"\n\n")
+        self.add_handlers("n2", "n3")
+        command = self.run_command("query", "load", "--payload", "role=web", within=0.5)
+        self.assertEqual(
+            sorted(command.lines), ["answer n1 role=web\\n", "answer n2 0.31", "answer n3 0.31"]
+        )
+
+        command = self.run_command("query", "load", "--expect", "2", "-o", "jsonl", within=0.5)
+        self.assertEqual([json.loads(line)["type"] for line in command.lines], ["answer"] * 2)
+
+    def test_json_contains_acks_answers_and_missing_members(self) -> None:
+        self.add_handlers("n1", "n3")
+        command = self.start("query", "load", "--expect", "all", "-o", "json")
+        self.assertEqual(command.exit_code(within=10), 3)
+        self.assertEqual(
+            command.json,
+            {
+                "acks": ["n1", "n2", "n3"],
+                "answers": {"n1": "0.31", "n3": "0.31"},
+                "errors": {},
+                "missing": ["n2"],
+            },
+        )
+
+    def test_words_select_who_is_asked(self) -> None:
+        self.cluster.add("web1", {"role": "web"}).handle_query("load", answer_load)
+        self.add_handlers("n1", "n2", "n3")
+        self.advance(3)
+        for words, names in (
+            (["role=web"], ["web1"]),
+            (["n1", "n2"], ["n1", "n2"]),
+            (["n[23]"], ["n2", "n3"]),
+        ):
+            with case(words):
+                command = self.run_command("query", "load", *words, "-o", "names", within=0.5)
+                self.assertEqual(sorted(command.lines), names)
+
+    def test_a_pattern_does_not_reach_nodes_without_the_tag(self) -> None:
+        self.cluster.add("web1", {"role": "web"}).handle_query("load", answer_load)
+        self.add_handlers("n1", "n2", "n3")
+        self.advance(3)
+        command = self.run_command("query", "load", "role=.*", within=0.5)
+        self.assertEqual(command.lines, ["answer web1 0.31"])
+
+    def test_the_error_for_too_many_names_suggests_tags(self) -> None:
+        for number in range(12):
+            self.cluster.add(f"{number}{'x' * 90}")
+        self.advance(3)
+        command = self.start("query", "load", ".*x")
+        self.assertEqual(command.exit_code(within=0.5), 1)
+        self.assertIn(
+            "exceeds limit of 1024 bytes; to ask many nodes, select them by tags", command.errors
+        )
+
+    def test_a_query_to_nobody_is_refused(self) -> None:
+        for word, reason in (
+            ("role=db", "alive role=db (status is: alive; no tag 'role')"),
+            ("failed", "failed (status is: alive)"),
+        ):
+            with case(word):
+                command = self.start("query", "load", word)
+                self.assertEqual(command.exit_code(within=0.2), 3)
+                self.assertEqual(
+                    command.errors, f"txserf: query load: no member matches {reason}\n"
+                )
+
+    def test_a_misspelled_name_stops_the_query(self) -> None:
+        received: list[QueryEvent] = []
+        self.cluster.agents["n1"].handle_query("load", received.append)
+        for words in (["n1", "m2"], ["n1", "name!=m2"], ["name!=m2", "--batch", "1"]):
+            with case(words):
+                command = self.start("query", "load", *words)
+                self.assertEqual(command.exit_code(within=1), 3)
+                self.assertEqual(
+                    command.errors, "txserf: query load: no member is named m2; nothing was sent\n"
+                )
+                self.assertEqual(received, [])
+
+    def test_a_name_that_does_not_match_as_a_pattern_gets_advice(self) -> None:
+        self.cluster.add("web+1")
+        command = self.start("query", "load", "n1", "web+1")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assertIn(r"so write 'web\+1'", command.errors)
+
+    def test_a_member_that_has_failed_can_still_be_left_out(self) -> None:
+        self.add_handlers("n1", "n2")
+        self.cluster.fail("n3")
+        self.run_command("wait", "1", "failed", within=30)
+        command = self.run_command("query", "load", "name!=n3", "-o", "names", within=1)
+        self.assertEqual(sorted(command.lines), ["n1", "n2"])
+
+    def test_the_timeout_option_limits_the_query(self) -> None:
+        command = self.start("query", "load", "--timeout", "1")
+        self.advance(0.8)
+        self.assertFalse(command.has_ended)
+        self.assertEqual(command.exit_code(within=0.5), 3)
+        self.assertIn("; waited 1.0 s (see --timeout)\n", command.errors)
+
+    def test_a_member_that_is_not_yet_known_to_be_down_has_never_acknowledged(self) -> None:
+        self.cluster.fail("n3")
+        command = self.start("query", "load", "n3", "--timeout", "0.5")
+        self.assertEqual(command.exit_code(within=1), 3)
+        self.assertIn("no answer from n3 (never acknowledged)", command.errors)
+
+    def test_a_named_member_that_is_down_is_reported_as_failed(self) -> None:
+        self.add_handlers("n1")
+        self.cluster.fail("n3")
+        self.advance(15)
+        command = self.start("query", "load", "n1", "n2", "n3")
+        self.assertEqual(command.exit_code(within=10), 3)
+        self.assertIn("n3 (the member has failed); no answer from n2 (ack", command.errors)
+
+    def test_a_reported_failure_does_not_count_as_an_answer(self) -> None:
+        self.cluster.agents["n1"].handle_query("load", lambda query: b"txserf-error: \x1b[2J")
+        self.add_handlers("n2", "n3")
+        for expect, exit_code in (("all", 3), ("3", 3), ("2", 0)):
+            with case(expect):
+                command = self.start("query", "load", "--expect", expect)
+                self.assertEqual(command.exit_code(within=0.5), exit_code)
+                self.assertIn(r"error n1 \x1b[2J", command.lines)
+                self.assertEqual(command.errors, "txserf: 2 of 3 succeeded; n1 failed\n")
+
+
+class BatchTests(CliCase):
+    def deploy(self, **answers: str | None) -> StartedCommand:
+        """Start a deploy on five members, which answer ``ok`` unless *answers* says otherwise."""
+        self.asked: list[str] = []
+
+        def answer(name: str, query: QueryEvent) -> str | None:
+            self.asked.append(name)
+            return answers.get(name, "ok")
+
+        self.cluster.add("n10")
+        self.cluster.add("n4")
+        for name, agent in self.cluster.agents.items():
+            agent.handle_query("deploy", partial(answer, name))
+        self.advance(3)
+        return self.start("query", "deploy", "--batch", "2", "--timeout", "20", "-o", "json")
+
+    def assert_stopped_at_n3(self, command: StartedCommand, outcome: str) -> None:
+        self.assertCountEqual(self.asked, ["n1", "n2", "n3", "n4"])
+        self.assertEqual(command.json["succeeded"], ["n1", "n2", "n4"])
+        self.assertEqual(command.json[outcome], ["n3"])
+        self.assertEqual(command.json["not_asked"], ["n10"])
+        self.assertIn(f"txserf: {outcome}: n3\ntxserf: not asked: n10\n", command.errors)
+
+    def test_every_member_is_asked_once_in_the_order_of_names(self) -> None:
+        command = self.deploy()
+        self.assertEqual(command.exit_code(within=2), 0)
+        self.assertCountEqual(self.asked, self.cluster.agents)
+        self.assertEqual(
+            command.errors,
+            "txserf: batch 1 of 3: n1, n2\n"
+            "txserf: batch 2 of 3: n3, n4\n"
+            "txserf: batch 3 of 3: n10\n"
+            "txserf: succeeded: n1, n2, n3, n4, n10\n",
+        )
+
+    def test_a_failure_stops_after_its_batch(self) -> None:
+        command = self.deploy(n3="txserf-error: disk full")
+        self.assertEqual(command.exit_code(within=2), 3)
+        self.assert_stopped_at_n3(command, "failed")
+        self.assertEqual(command.json["errors"], {"n3": "disk full"})
+
+    def test_a_missing_answer_stops_after_the_timeout(self) -> None:
+        command = self.deploy(n3=None)
+        self.assertEqual(command.exit_code(within=22), 3)
+        self.assert_stopped_at_n3(command, "unknown")
+
+    def test_ctrl_c_shows_the_outcomes_so_far(self) -> None:
+        command = self.deploy(n3=None)
+        self.advance(2)
+        result = command.cancel()
+        self.advance(1)
+        self.failureResultOf(result, CancelledError)
+        self.assert_stopped_at_n3(command, "unknown")
+
+    def test_a_batch_is_not_repeated_after_a_lost_connection(self) -> None:
+        command = self.deploy(n3=None)
+        self.advance(2)
+        self.cluster.agents["n1"].drop_connections()
+        self.assertEqual(command.exit_code(within=2), 1)
+        self.assert_stopped_at_n3(command, "unknown")
+
+    def test_a_member_that_is_down_is_skipped_and_named(self) -> None:
+        self.cluster.leave("n2")
+        self.cluster.fail("n3")
+        self.advance(15)
+        command = self.deploy()
+        self.assertEqual(command.exit_code(within=2), 0)
+        self.assertIn("skipping n3, which is down", command.errors)
+        self.assertIn("txserf: skipped: n2, n3\n", command.errors)
+        self.assertEqual(command.json["skipped"], ["n2", "n3"])
+
+    def test_a_member_that_dies_in_its_batch_has_failed(self) -> None:
+        command = self.deploy(n3=None)
+        self.advance(2)
+        self.cluster.fail("n3")
+        self.assertEqual(command.exit_code(within=22), 3)
+        self.assert_stopped_at_n3(command, "failed")
+        self.assertIn("no answer from n3 (the member has failed)\n", command.errors)
+
+    def test_the_answers_of_a_batch_are_relayed(self) -> None:
+        with mock.patch.object(Serf, "query", autospec=True, side_effect=Serf.query) as query:
+            self.assertEqual(self.deploy().exit_code(within=2), 0)
+        self.assertEqual(query.call_args.kwargs["relay_factor"], 2)
+
+    def test_the_error_for_too_many_names_suggests_a_smaller_batch(self) -> None:
+        for number in range(12):
+            self.cluster.add(f"{number}{'x' * 90}")
+        self.advance(3)
+        command = self.start("query", "deploy", "--batch", "20")
+        self.assertEqual(command.exit_code(within=0.5), 1)
+        self.assertIn("1024 bytes; use a smaller --batch or --payload\n", command.errors)
+
+    def test_the_members_of_a_refused_query_were_not_asked(self) -> None:
+        command = self.start("query", "deploy", "--batch", "2", "--payload", "x" * 2000)
+        self.assertEqual(command.exit_code(within=1), 1)
+        self.assertIn("not asked: n1, n2, n3\n", command.errors)
+
+    def test_mistakes_are_usage_errors(self) -> None:
+        for size in ("0", "-1", "1.5", "all"):
+            with case(size):
+                self.assertEqual(main(["query", "deploy", "--batch", size]), 2)
+        for option in ("--expect=1", "--timeout=0"):
+            with case(option):
+                command = self.start("query", "deploy", "--batch", "2", option)
+                self.assertEqual(command.exit_code(within=0.2), 2)

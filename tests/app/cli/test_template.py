@@ -1,0 +1,67 @@
+"""``txserf template``, with and without ``--watch``."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import CancelledError
+
+from tests.app.cli.cli_case import CliCase
+from tests.helpers.fakes import case, new_folder
+
+
+class TemplateTests(CliCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.folder = new_folder(self)
+        self.source = self.folder / "hosts.j2"
+        self.destination = self.folder / "hosts"
+        self.source.write_text("{% for member in select() %}\n{{ member.name }}\n{% endfor %}\n")
+
+    def argv(self, *options: str) -> list[str]:
+        return ["template", str(self.source), str(self.destination), *options]
+
+    def test_it_writes_the_file_once(self) -> None:
+        self.run_command(*self.argv("--mode", "0600"))
+        self.assertEqual(self.destination.read_text().split(), ["n1", "n2", "n3"])
+        self.assertEqual(self.destination.stat().st_mode & 0o777, 0o600)
+
+    def test_a_dash_prints_the_result(self) -> None:
+        self.assertEqual(self.run_command("template", str(self.source), "-").output, "n1\nn2\nn3\n")
+
+    def test_a_dash_does_not_go_with_options_that_need_a_file(self) -> None:
+        for option in ("--watch", "--check=test %s", "--reload=true", "--mode=0600"):
+            with case(option):
+                command = self.start("template", str(self.source), "-", option)
+                self.assertEqual(command.exit_code(within=1), 2)
+                self.assertIn("need a file", command.errors)
+
+    def test_watch_keeps_the_file_up_to_date(self) -> None:
+        command = self.start(*self.argv("--watch"))
+        self.advance(2)
+        self.cluster.add("web1")
+        self.advance(5)
+        self.assertIn("web1", self.destination.read_text())
+        self.failureResultOf(command.cancel(), CancelledError)
+
+    def test_watch_ends_if_the_rpc_key_is_refused(self) -> None:
+        for agent in self.cluster.agents.values():
+            agent._config.auth_key = "other"
+        command = self.start(*self.argv("--watch"))
+        self.assertEqual(command.exit_code(within=1), 1)
+        self.assertIn("RPC key", command.errors)
+
+    def test_watch_ends_if_the_rpc_key_is_refused_later(self) -> None:
+        command = self.start(*self.argv("--watch"))
+        self.advance(2)
+        for agent in self.cluster.agents.values():
+            agent._config.auth_key = "other"
+            agent.drop_connections()
+        self.assertEqual(command.exit_code(within=10), 1)
+        self.assertIn("RPC key", command.errors)
+
+    def test_a_template_error_names_its_line(self) -> None:
+        self.source.write_text("fine\n{{ nothing.there }}\n")
+        command = self.start(*self.argv())
+        self.assertEqual(command.exit_code(within=1), 1)
+        self.assertIn("line 2", command.errors)
+        self.assertEqual(command.errors.count("\n"), 1)
+        self.assertFalse(self.destination.exists())

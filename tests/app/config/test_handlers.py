@@ -1,0 +1,116 @@
+"""The router made from the options: errors name the option."""
+
+from __future__ import annotations
+
+import sys
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.helpers.fakes import case, new_folder
+from txserf._app.config.loader import ConfigLoader
+from txserf._app.config.settings import ConfigError
+from txserf._cluster.handlers.router import routes_of
+from txserf._core.rpc.model import UserEvent
+
+APP = """
+import txserf
+router = txserf.Router()
+@router.user_event("deploy")
+def {name}(event): pass
+class inner: routes = router
+"""
+
+APP_WITH_MISSING_SCRIPT = """
+import txserf
+router = txserf.Router()
+router.add_script("./gone.sh")
+"""
+
+
+class AppCase(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.folder = new_folder(self)
+        self.patch(sys, "path", [str(self.folder), *sys.path])
+        self.addCleanup(self.unload_modules, set(sys.modules))
+
+    def unload_modules(self, before: set[str]) -> None:
+        for name in set(sys.modules) - before:
+            del sys.modules[name]
+
+    def write_module(self, name: str, text: str) -> None:
+        sys.modules.pop(name, None)
+        (self.folder / f"{name}.py").write_text(text)
+
+    def error_message(self, *specs: str, app: str | None = None) -> str:
+        error = self.assertRaises(ConfigError, self.labels, *specs, app=app)
+        return str(error)
+
+    def labels(self, *specs: str, app: str | None = None) -> list[str]:
+        """Return the labels of the handlers for the event ``deploy``."""
+        router = ConfigLoader({"handler": specs, "app": app}, str(self.folder)).load().router
+        return [handler.label for handler in routes_of(router).handlers(UserEvent("deploy"))]
+
+
+class HandlerTests(AppCase):
+    def test_an_invalid_filter_lists_the_event_types(self) -> None:
+        message = self.error_message("deploy=true")
+        self.assertIn(
+            "--handler 'deploy=true': 'deploy' is not an event type; use *, user", message
+        )
+
+    def test_a_script_is_found_in_the_rundir(self) -> None:
+        (self.folder / "deploy.sh").touch(mode=0o755)
+        self.assertEqual(self.labels("user=./deploy.sh now"), ["./deploy.sh now"])
+
+
+class ApplicationTests(AppCase):
+    def test_handlers_of_an_application_come_before_scripts(self) -> None:
+        self.write_module("txserf_test_app", APP.format(name="first"))
+        self.assertEqual(
+            self.labels("user=then", app="txserf_test_app:router"),
+            ["txserf_test_app.first", "then"],
+        )
+
+    def test_the_router_may_be_a_nested_attribute(self) -> None:
+        self.write_module("txserf_test_app", APP.format(name="first"))
+        self.assertEqual(self.labels(app="txserf_test_app:inner.routes"), ["txserf_test_app.first"])
+
+    def test_a_broken_application_reports_the_reason_and_location(self) -> None:
+        cases = {
+            APP_WITH_MISSING_SCRIPT: "./gone.sh does not exist",
+            "": "txserf_test_app does not define router",
+            "router = [1]": "is not a txserf.Router, but a list",
+            "\nraise OSError('no luck\\nhere')": (
+                "cannot import txserf_test_app: OSError: no luck here"
+            ),
+            "\n1 / 0": "txserf_test_app.py, line 2",
+            "import txserf_nowhere": "No module named 'txserf_nowhere'",
+            "def (:": "(txserf_test_app.py, line 1)",
+            "raise SystemExit(3)": "SystemExit: 3",
+            "def __getattr__(name):\n    raise SystemExit(3)": "cannot read router: SystemExit: 3",
+        }
+        for text, message in cases.items():
+            with case(text):
+                self.write_module("txserf_test_app", f"{text}  # {len(text)}")
+                error = self.error_message(app="txserf_test_app:router")
+                self.assertIn(message, error)
+                self.assertNotIn("\n", error)
+
+    def test_an_invalid_application_name_is_rejected(self) -> None:
+        for app in ("txserf_test_app", "txserf_test_app:", ":router", ""):
+            with case(app):
+                self.assertIn("--app must be MODULE:NAME", self.error_message(app=app))
+        for name in ("txserf_nowhere", "txserf_nowhere.ops"):
+            with case(name):
+                self.assertIn(
+                    ": there is no module txserf_nowhere", self.error_message(app=f"{name}:router")
+                )
+
+    def test_a_file_instead_of_a_module_gets_advice(self) -> None:
+        self.write_module("txserf_test_app", APP.format(name="first"))
+        files = ("./ops.py", "../ops", "/srv/ops.py", "txserf_test_app.py")
+        for name in (*files, ".ops", "a b", "..", "a/b"):
+            with case(name):
+                message = self.error_message(app=f"{name}:router")
+                self.assertIn(f"--app {name}:router: ", message)
+                self.assertIn("write ops:router for ops.py", message)

@@ -1,0 +1,298 @@
+"""A reload in memory: handlers and limits change, the rest stays, and no event is lost."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+from twisted.internet.interfaces import IReactorFromThreads
+from zope.interface import implementer
+
+from tests.cluster.handlers.router_case import RouterCase
+from tests.helpers.fakes import case, new_folder
+from txserf import constant
+from txserf._app.service.context import ServiceContext
+from txserf._app.service.options import Options
+from txserf._app.service.reload import Reloader
+
+
+@implementer(IReactorFromThreads)
+class FakeReactor:
+    """A reactor whose `callFromThread` calls the function immediately."""
+
+    def callFromThread(self, callable: Callable[..., Any], *args: object, **kwargs: object) -> None:
+        callable(*args, **kwargs)
+
+
+APP = """
+import txserf
+router = txserf.Router()
+received = []
+router.user_event("deploy")(received.append)
+"""
+
+
+class ReloadCase(RouterCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(new_folder(self))
+        self.patch(sys, "path", list(sys.path))
+        self.options = Options()
+        self.templates = mock.Mock()
+
+    def configure(self, *lines: str) -> None:
+        Path("txserf.toml").write_text("\n".join(lines))
+
+    def start_reloader(self, *lines: str) -> Reloader:
+        """Start a service with this configuration file, and return its reloader."""
+        self.configure(*lines)
+        self.options.parseOptions(["--config", "txserf.toml"])
+        self.router = self.options.context.config.router
+        self.service = self.bind()
+        reloader = Reloader(
+            self.options.context, self.serf, self.service, self.templates, reactor=FakeReactor()
+        )
+        reloader.startService()
+        self.addCleanup(reloader.stopService)
+        return reloader
+
+
+class SignalTests(ReloadCase):
+    def set_signal_handler(self, signum: int, handler: Any) -> None:
+        previous = signal.signal(signum, handler)
+        self.addCleanup(signal.signal, signum, previous)
+
+    def test_sighup_reloads(self) -> None:
+        self.start_reloader()
+        os.kill(os.getpid(), signal.SIGHUP)
+        self.assert_logged("reloaded: ")
+
+    @pytest.mark.subprocess
+    def test_sighup_during_startup_is_ignored(self) -> None:
+        command = [sys.executable, "-X", "importtime", "-m", "txserf", "run", "--embedded", "1"]
+        with subprocess.Popen(
+            command, text=True, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
+        ) as program:
+            assert program.stderr is not None
+            for part, number in (("click", signal.SIGHUP), ("ready: handling", signal.SIGTERM)):
+                next(line for line in program.stderr if part in line)
+                program.send_signal(number)
+            program.communicate()
+        self.assertEqual(program.returncode, 0)
+
+    def test_sighup_terminates_only_if_the_terminal_is_closed(self) -> None:
+        terminals = {0, 1, 2}
+        self.patch(os, "isatty", terminals.__contains__)
+        received: list[int] = []
+
+        self.set_signal_handler(signal.SIGTERM, lambda number, frame: received.append(number))
+        self.set_signal_handler(signal.SIGHUP, signal.SIG_DFL)
+        self.start_reloader()
+        os.kill(os.getpid(), signal.SIGHUP)
+        self.assert_logged("reloaded: ")
+        self.assertEqual(received, [])
+
+        terminals.clear()
+        os.kill(os.getpid(), signal.SIGHUP)
+        self.assert_logged("because the terminal was closed")
+        self.assertEqual(received, [signal.SIGTERM])
+
+    def test_under_nohup_the_service_outlives_its_terminal(self) -> None:
+        terminals = {0}
+        self.patch(os, "isatty", terminals.__contains__)
+        self.set_signal_handler(signal.SIGHUP, signal.SIG_IGN)
+        self.start_reloader()
+        terminals.clear()
+        os.kill(os.getpid(), signal.SIGHUP)
+        self.assert_logged("reloaded: ")
+
+    def test_sighup_does_nothing_during_the_drain(self) -> None:
+        self.set_signal_handler(signal.SIGHUP, signal.SIG_DFL)
+        self.start_reloader().stopService()
+        self.assertTrue(callable(signal.getsignal(signal.SIGHUP)))
+        os.kill(os.getpid(), signal.SIGHUP)
+        self.assertEqual(self.logged("reloaded"), [])
+
+    def test_stopping_restores_the_signal_handler(self) -> None:
+        def custom_handler(*_: object) -> None: ...
+
+        for previous in (custom_handler, signal.SIG_IGN):
+            with case(previous):
+                self.set_signal_handler(signal.SIGHUP, previous)
+                service = self.router.bind(self.serf)
+                reloader = Reloader(
+                    ServiceContext({}), self.serf, service, self.templates, reactor=FakeReactor()
+                )
+                reloader.startService()
+                self.assertNotEqual(signal.getsignal(signal.SIGHUP), previous)
+                reloader.stopService()
+                self.assertEqual(signal.getsignal(signal.SIGHUP), previous)
+
+
+class ReloadTests(ReloadCase):
+    def test_new_scripts_limits_and_templates_take_effect(self) -> None:
+        reloader = self.start_reloader('handler = ["user:a=true"]')
+        Path("t.j2").touch()
+        self.configure(
+            'handler = ["user:b=true"]',
+            "concurrency = 7",
+            "handler-timeout = 2.5",
+            'template = [{source = "t.j2", destination = "out"}]',
+        )
+        reloader.reload()
+        self.assertEqual(repr(self.service), "<RouterService: user:b>")
+        self.assertEqual(self.service.concurrency, 7)
+        self.assertEqual(self.service.handler_timeout, 2.5)
+
+        (template,) = self.templates.replace.call_args.args[0]
+        self.assertEqual(template.destination, os.path.abspath("out"))
+        self.assertEqual(self.logged("restart"), [])
+        self.assert_logged("reloaded: handling user:b; templates: 1")
+
+        self.configure('handler = ["user:b=true"]')
+        reloader.reload()
+        self.assert_logged("reloaded: handling user:b; templates: 0")
+
+    def test_python_code_is_not_imported_again_and_handles_an_event_once(self) -> None:
+        Path("txserf_test_ops.py").write_text(APP)
+        reloader = self.start_reloader('app = "txserf_test_ops:router"')
+        module = sys.modules.pop("txserf_test_ops")
+        reloader.reload()
+        reloader.reload()
+        self.send("deploy")
+        self.assertEqual(len(module.received), 1)
+        self.assert_logged("new Python code", times=2)
+
+    def test_a_reload_with_a_mistake_changes_nothing(self) -> None:
+        reloader = self.start_reloader("http = 9100")
+        previous = self.options.context.config
+        Path("token").write_text("t0ken")
+        mistakes = [
+            'handler = ["./missing.sh"]',
+            'template = [{source = "missing.j2", destination = "out"}]',
+            "unknown = 1",
+        ]
+        for mistake in mistakes:
+            self.configure("http = 9100", 'http-token-file = "token"', "concurrency = 7", mistake)
+            reloader.reload()
+        self.assertIs(self.options.context.config, previous)
+        self.assertEqual(self.service.concurrency, 1)
+        self.assert_logged("the reload failed and changed nothing", times=len(mistakes))
+
+    def test_a_script_for_several_agents_is_refused_before_anything_changes(self) -> None:
+        agents = 'agent = "127.0.0.1:1,127.0.0.1:2"'
+        reloader = self.start_reloader(agents)
+        previous = self.options.context.config
+        self.configure(agents, 'handler = ["true"]')
+        reloader.reload()
+        self.assert_logged("changed nothing: the script 'true' acts for one node")
+        self.assertIs(self.options.context.config, previous)
+        self.templates.replace.assert_not_called()
+
+    def test_an_option_that_needs_a_restart_fails_the_whole_reload(self) -> None:
+        reloader = self.start_reloader('agent = "127.0.0.1:1"')
+        self.configure(
+            'agent = "serf://127.0.0.1?AuthKey=s3cret"', 'app = "a:b"', "concurrency = 2"
+        )
+        reloader.reload()
+        (error,) = self.logged("changed nothing")
+        self.assertIn("restart the service to change these options: agent, app", error)
+        self.assertEqual(self.service.concurrency, 1)
+        self.assertNotIn("s3cret", self.log.everything)
+
+
+class EnvironmentTests(ReloadCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(os, "environ", {"SERF_RPC_ADDR": "127.0.0.1", "SERF_RPC_AUTH": "old"})
+
+    def start_app(self, code: str) -> None:
+        """Start a service whose module runs *code* at import."""
+        Path("txserf_test_ops.py").write_text(f"import os\n{APP}\n{code}")
+        self.reloader = self.start_reloader('app = "txserf_test_ops:router"')
+        del sys.modules["txserf_test_ops"]
+
+    def assert_agent_before_and_after_reload(self, label: str, key: str) -> None:
+        (before,) = self.options.context.config.hosts
+        self.reloader.reload()
+        (after,) = self.serf.hosts
+        self.assertEqual((before.label, before.auth_key), (label, key))
+        self.assertEqual((after.label, after.auth_key), (label, key))
+
+    def test_variables_that_the_app_sets_at_import_count_from_the_start(self) -> None:
+        self.start_app("os.environ.update(SERF_RPC_ADDR='127.0.0.1:2', SERF_RPC_AUTH='new')")
+        self.assert_agent_before_and_after_reload("127.0.0.1:2", "new")
+
+    def test_a_default_port_that_the_app_sets_at_import_counts_from_the_start(self) -> None:
+        self.addCleanup(setattr, constant, "DEFAULT_PORT", constant.DEFAULT_PORT)
+        self.start_app("txserf.constant.DEFAULT_PORT = 2")
+        self.assert_agent_before_and_after_reload("127.0.0.1:2", "old")
+
+    def test_an_rpc_key_that_the_app_removes_stays_in_use(self) -> None:
+        self.start_app("del os.environ['SERF_RPC_AUTH']")
+        self.assert_agent_before_and_after_reload("127.0.0.1:7373", "old")
+
+    def test_an_empty_variable_of_the_app_changes_nothing(self) -> None:
+        self.start_app("os.environ['SERF_RPC_AUTH'] = ''")
+        self.assert_agent_before_and_after_reload("127.0.0.1:7373", "old")
+
+    def test_a_later_change_of_the_address_is_ignored(self) -> None:
+        self.start_app("")
+        os.environ["SERF_RPC_ADDR"] = "127.0.0.1:2"
+        self.assert_agent_before_and_after_reload("127.0.0.1:7373", "old")
+
+
+class SecretTests(ReloadCase):
+    def setUp(self) -> None:
+        super().setUp()
+        Path("key").write_text("old")
+        Path("token").write_text("old")
+        lines = ['auth-key-file = "key"', "http = 9100", 'http-token-file = "token"']
+        self.reload = self.start_reloader(*lines).reload
+        Path("key").write_text("new")
+        Path("token").write_text("new")
+
+    def secrets(self) -> tuple[str | None, bytes | None]:
+        return self.serf.factory.hosts[0].auth_key, self.options.context.config.http_token
+
+    def deny_access(self) -> None:
+        """Make the secrets unreadable, even if root runs the tests."""
+        original = Path.open
+
+        def checked_open(path: Path, *args: Any, **kwargs: Any) -> Any:
+            if path.name in ("key", "token"):
+                raise PermissionError(13, "Permission denied")
+            return original(path, *args, **kwargs)
+
+        self.patch(Path, "open", checked_open)
+
+    def test_the_key_and_the_token_are_read_again(self) -> None:
+        self.reload()
+        self.assertEqual(self.secrets(), ("new", b"new"))
+        self.assertEqual(self.templates.serf.factory.hosts, self.serf.hosts)
+
+    def test_unreadable_secrets_keep_their_old_values(self) -> None:
+        self.deny_access()
+        self.reload()
+        self.assertEqual(self.secrets(), ("old", b"old"))
+        self.assert_logged("cannot read", times=2)
+        self.assert_logged("reloaded")
+
+    def test_deleting_the_token_file_revokes_the_token(self) -> None:
+        Path("token").unlink()
+        self.reload()
+        self.assertIsNone(self.options.context.config.http_token)
+
+    def test_emptying_an_unreadable_token_file_revokes_the_token(self) -> None:
+        Path("token").write_text("")
+        self.deny_access()
+        self.reload()
+        self.assertIsNone(self.options.context.config.http_token)

@@ -1,0 +1,124 @@
+"""Serve the page of a cluster on a port, and open it in a browser."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from tests.app.web.browser import Browser, Page
+from tests.helpers.agents import free_ports
+from tests.helpers.in_reactor import reactor, wait_for
+from txserf._app.web.app import WebApp
+from txserf._core.serf.serf import Serf
+
+#: The token of the site's actions.
+TOKEN = b"open sesame"
+
+
+class PageServer:
+    """
+    The site of a cluster, and the pages that are open on it.
+
+    :param browser: opens the pages.
+    :param hosts: the agents, or their endpoints.
+    :ivar why_not_ready: what is wrong with handlers or templates.
+    :ivar serf: the site's connection.
+    :ivar monitor: the site's members and events.
+    :ivar broadcaster: the site's subscribers.
+    """
+
+    def __init__(self, browser: Browser, hosts: Any, token: bytes | None = TOKEN) -> None:
+        self._browser = browser
+        self.why_not_ready: str | None = None
+        self.serf = Serf(hosts)
+        self.serf.factory.maxDelay = 0.2  # reconnect quickly
+        self._token = token
+        self._pages: list[Page] = []
+        self._console_errors_allowed = False
+        self.serf.startService()
+        self._start_app()
+        (self._port_number,) = free_ports(1)
+        self.listen()
+
+    def _start_app(self) -> None:
+        app = WebApp(self.serf, why_not_ready=lambda: self.why_not_ready, token=lambda: self._token)
+        self.monitor = app.monitor
+        self._site = app.site
+        self.broadcaster = app.broadcaster
+        self.monitor.startService()
+
+    async def restart(self) -> None:
+        """Start again without a history, as a new process does. Call `listen` afterwards."""
+        await self.stop_listening()
+        await self.monitor.stopService()
+        self._start_app()
+
+    def listen(self) -> None:
+        """Listen, always on the same port."""
+        self._port: Any = reactor.listenTCP(self._port_number, self._site, interface="127.0.0.1")
+
+    async def stop_listening(self) -> None:
+        """Stop responding, which causes errors in the browser's console."""
+        self.allow_console_errors()
+        await self._port.stopListening()
+        self._site.close()
+
+    def allow_console_errors(self) -> None:
+        """Make `check` ignore errors in the console."""
+        self._console_errors_allowed = True
+
+    def backdate_events(self, seconds: float) -> None:
+        """Record all further events as if they had happened this many seconds ago."""
+        self.monitor.history._now = lambda: time.time() - seconds
+
+    @property
+    def url(self) -> str:
+        """The address of the page."""
+        return f"http://127.0.0.1:{self._port_number}/"
+
+    async def open(self, **device: Any) -> Page:
+        """Open the page."""
+        page = await self._browser.open(self.url, **device)
+        self._pages.append(page)
+        return page
+
+    def check(self) -> None:
+        """Check that no page had an error or sent a request to another host."""
+        for page in self._pages:
+            if not self._console_errors_allowed:
+                assert page.errors == []
+            assert [url for url in page.requests if not url.startswith(self.url)] == []
+
+    async def close(self) -> None:
+        """Close the pages, the site and its connection."""
+        for page in self._pages:
+            await page.close()
+        await self._port.stopListening()
+        self._site.close()
+        await self.monitor.stopService()
+        await self.serf.close()
+
+
+def row_of(name: str) -> str:
+    """Return an expression for the row of a member in the list."""
+    rows = "[...document.querySelectorAll('#row-container .row:not([hidden])')]"
+    return f"{rows}.find((row) => row.querySelector('.name').textContent === {json.dumps(name)})"
+
+
+async def wait_for_status(page: Page, name: str, status: str) -> None:
+    """Wait until the list shows a member in that status."""
+    await page.wait_until(f"{row_of(name)}.dataset.status === {json.dumps(status)}")
+
+
+@contextmanager
+def running_browser(folder: Path) -> Iterator[Browser]:
+    """Start a browser for synchronous code, such as a fixture."""
+    browser = Browser(folder)
+    yield browser
+    wait_for(Deferred.fromCoroutine(browser.close()))

@@ -1,0 +1,63 @@
+// Run by tests/app/web/test_static.py: node --test
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import * as format from "../../../../txserf/_app/web/static/format.js";
+
+const web = { address: "10.0.0.4", port: 7946 };
+
+test("markup stays as it is, because it is inserted as text", () => {
+  assert.equal(format.printable("<b>&amp;"), "<b>&amp;");
+});
+
+test("invisible and bidirectional characters are escaped", () => {
+  assert.equal(format.printable("a\nb\tc\u0000"), "a\\nb\\tc\\u0000");
+  assert.equal(format.printable("evil\u202egpj"), "evil\\u202egpj");
+  assert.equal(format.printable("a\u200bb"), "a\\u200bb");
+});
+
+test("a byte that is not UTF-8 is escaped, and valid characters stay", () => {
+  assert.equal(format.printable("\udcff\udc80 é 😀"), "\\xff\\x80 é 😀");
+  assert.equal(format.printable("\ud800"), "\\ud800");
+});
+
+test("a name keeps its bytes in a URL", () => {
+  assert.equal(format.urlEncode("web 1/&=é"), "web%201%2F%26%3D%C3%A9");
+  assert.equal(format.urlEncode("a\udcffb\udcfe"), "a%ffb%fe");
+  assert.equal(format.urlEncode("\ud800"), "%EF%BF%BD");
+  assert.equal(format.urlEncode(""), "");
+});
+
+test("an address has its port, and brackets for IPv6", () => {
+  assert.equal(format.address(web), "10.0.0.4:7946");
+  assert.equal(format.address({ ...web, address: "fe80::1" }), "[fe80::1]:7946");
+  assert.equal(format.address({ ...web, address: null }), "");
+});
+
+test("tags are sorted, and role comes first", () => {
+  const member = { tags: { zone: "a", rack: "1", role: "web" } };
+  assert.equal(format.tags(member), "role=web, rack=1, zone=a");
+});
+
+test("days are named relative to today", () => {
+  const now = new Date(2026, 10, 28, 17).getTime();
+  const morningOf = (day) => new Date(2026, 10, day, 9).getTime();
+  assert.equal(format.day(morningOf(28), now), "Today");
+  assert.equal(format.day(morningOf(27), now), "Yesterday");
+  assert.match(format.day(morningOf(20), now), /^Fri,? 20 Nov$/); // the comma depends on ICU
+});
+
+test("durations are short", () => {
+  const texts = [243, 12_000, 180_000, 4_800_000, 7_200_000, 172_800_000].map(format.duration);
+  assert.deepEqual(texts, ["0 s", "12 s", "3 min", "1 h 20 min", "2 h", "2 d"]);
+});
+
+test("round trips are milliseconds", () => {
+  assert.deepEqual([0.00042, 0.0015, 0.18].map(format.roundTrip), ["0.42 ms", "1.5 ms", "180 ms"]);
+});
+
+test("a long list of names is shortened", () => {
+  assert.equal(format.nameList(["a", "b"]), "a and b");
+  assert.equal(format.nameList(["a", "b", "c", "d", "e"]), "a, b, c and 2 more");
+});

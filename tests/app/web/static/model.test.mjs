@@ -1,0 +1,118 @@
+// Run by tests/app/web/test_static.py: node --test
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import * as model from "../../../../txserf/_app/web/static/model.js";
+import { HOUR, makeMember, makeMembers, MINUTE, NOW } from "./fixtures.mjs";
+
+const NO_FILTER = { status: "", tags: {}, search: "" };
+
+function namesOf(members) {
+  return members.map(({ name }) => name);
+}
+
+test("the shared tag with the highest failure rate wins", () => {
+  const group = model.findSharedTag([
+    ...makeMembers(7, "pay", { tags: { role: "payments", zone: "a" }, status: "failed" }),
+    makeMember("x", { tags: { role: "db", zone: "a" }, status: "failed" }),
+    ...makeMembers(5, "ok", { tags: { role: "payments" } }),
+    ...makeMembers(60, "a", { tags: { zone: "a" } }),
+    ...makeMembers(90, "b", { tags: { zone: "b" } }),
+  ]);
+  assert.deepEqual(group, { tag: "role", value: "payments", total: 12, failed: 7 });
+});
+
+test("a tag of most members, or of only two failed ones, explains nothing", () => {
+  const failed = makeMembers(4, "a", { tags: { role: "web" }, status: "failed" });
+  const web = makeMembers(20, "b", { tags: { role: "web" } });
+  const db = makeMembers(20, "b", { tags: { role: "db" } });
+  assert.equal(model.findSharedTag([...failed, ...web]), null);
+  assert.equal(model.findSharedTag([...failed.slice(2), ...db]), null);
+  assert.equal(model.findSharedTag([...failed, ...db]).value, "web");
+});
+
+test("the status describes a member's last change", () => {
+  const describe = (options) => model.describeStatus(makeMember("a", options), NOW);
+  assert.equal(describe({ status: "alive" }), "alive");
+  assert.equal(describe({ status: "failed", ago: 3 * MINUTE }), "failed for 3 min");
+  assert.equal(describe({ before: "failed", ago: MINUTE }), "back 1 min ago");
+  assert.equal(describe({ before: "left", ago: MINUTE }), "restarted 1 min ago");
+  assert.equal(describe({ before: null, ago: MINUTE }), "joined 1 min ago");
+});
+
+test("a search looks for all of its words in name, address and tags", () => {
+  const member = makeMember("web-1", { tags: { zone: "A" } });
+  const matches = (search) => model.matchesFilter(member, { ...NO_FILTER, search });
+  assert.equal(matches("WEB zone=a"), true);
+  assert.equal(matches("10.0.0.4"), true);
+  assert.equal(matches("web zone=b"), false);
+});
+
+test("a tag filter matches exactly, and an empty one matches a missing tag", () => {
+  const member = makeMember("web-1", { tags: { zone: "A" } });
+  const matches = (tags) => model.matchesFilter(member, { ...NO_FILTER, tags });
+  assert.equal(matches({ zone: "A" }), true);
+  assert.equal(matches({ zone: "a" }), false);
+  assert.equal(matches({ toString: "" }), true);
+});
+
+test("members that left are hidden by default", () => {
+  const member = makeMember("a", { status: "left" });
+  const matches = (status) => model.matchesFilter(member, { ...NO_FILTER, status });
+  assert.equal(matches(""), false);
+  assert.equal(matches("alive"), false);
+  assert.equal(matches("left"), true);
+});
+
+test("failed members come first, then recently changed ones", () => {
+  const a = makeMember("a");
+  const b = makeMember("b", { status: "failed", ago: 2 * HOUR });
+  const c = makeMember("c", { before: "left", ago: MINUTE });
+  const d = makeMember("d", { status: "failed", ago: MINUTE });
+  assert.deepEqual(model.splitIntoSections([a, b, c, d], NOW), [
+    { title: "Failed", members: [d, b] },
+    { title: "Changed in the last 15 min", members: [c] },
+    { title: "All others", members: [a] },
+  ]);
+});
+
+test("only tags with a shared value group members, and role comes first", () => {
+  const members = [
+    makeMember("a", { tags: { id: "1", zone: "a", role: "web" } }),
+    makeMember("b", { tags: { id: "2", zone: "a", role: "web" } }),
+  ];
+  assert.deepEqual(model.groupingTags(members), ["role", "zone"]);
+});
+
+test("groups are sorted by failures, then by value", () => {
+  const members = [
+    ...makeMembers(3, "a", { tags: { role: "db" } }),
+    ...makeMembers(2, "b", { tags: { role: "web" }, status: "failed" }),
+    ...makeMembers(2, "c", { tags: { role: "api" } }),
+    makeMember("d"),
+  ];
+  assert.deepEqual(model.groupByTag(members, "role"), [
+    { value: "web", total: 2, failed: 2 },
+    { value: "api", total: 2, failed: 0 },
+    { value: "db", total: 3, failed: 0 },
+    { value: "", total: 1, failed: 0 },
+  ]);
+});
+
+test("a sample contains the failed members, and hardly changes after a join", () => {
+  const members = [...makeMembers(500, "web"), makeMember("x", { status: "failed" })];
+  const before = namesOf(model.stableSample(members, 50));
+  assert.ok(before.includes("x"));
+
+  const after = namesOf(model.stableSample([...members, makeMember("new")], 50));
+  const added = after.filter((name) => !before.includes(name));
+  assert.ok(added.length <= 1);
+});
+
+test("a round trip includes the adjustments, unless they make it negative", () => {
+  const a = { vec: [3, 0], height: 1, adjustment: 0.5 };
+  const b = { vec: [0, 4], height: 2, adjustment: 0.25 };
+  assert.equal(model.estimateRoundTrip(a, b), 8.75);
+  assert.equal(model.estimateRoundTrip({ ...a, adjustment: -9 }, b), 8);
+});

@@ -1,0 +1,440 @@
+"""``/events`` and ``/history``: live and past events."""
+
+from __future__ import annotations
+
+import gc
+import tracemalloc
+from typing import Any
+from unittest import mock
+
+from tests.app.web.web_case import TOKEN, ActionCase, MemoryClient
+from tests.helpers.fakes import Log, case
+from txserf._app.web import server, sse
+from txserf._app.web.history import History
+from txserf._core.rpc.model import Answer, Member, UserEvent
+
+
+def event_names(client: MemoryClient) -> list[str]:
+    return [data["name"] for _, data in client.events]
+
+
+class EventCase(ActionCase):
+    def history(self) -> Any:
+        return self.get("/history", Authorization=f"Bearer {TOKEN}").json
+
+    def send(self, name: str, payload: bytes = b"") -> None:
+        done = self.serf.event(name, payload)
+        self.run_for(0.5)
+        self.successResultOf(done)
+
+
+class HistoryTests(EventCase):
+    def last_change(self, name: str) -> Any:
+        (member,) = self.get(f"/members?name={name}").json
+        return member["last"]
+
+    def test_the_last_change_of_a_member_includes_its_previous_status(self) -> None:
+        self.assertIsNone(self.last_change("n3"))
+
+        self.run_for(100.0)
+        self.nodes.fail("n3")
+        self.run_for(20.0)
+
+        failed = self.last_change("n3")
+        self.assertEqual(failed["type"], "member-failed")
+
+        self.assertEqual(failed["before"], "alive")
+
+        self.assertTrue(100_000 < failed["time"] < 120_000)
+
+        self.nodes.recover("n3")
+        self.run_for(60.0)
+        self.assertEqual(self.last_change("n3")["type"], "member-join")
+
+        self.assertEqual(self.last_change("n3")["before"], "failed")
+
+        self.nodes.add("n4")
+        self.run_for(5.0)
+        self.assertEqual(self.last_change("n4")["type"], "member-join")
+
+        self.assertIsNone(self.last_change("n4")["before"])
+
+    def test_the_history_matches_the_event_stream(self) -> None:
+        client = self.subscribe()
+        self.send("deploy", b"v2")
+        self.nodes.fail("n3")
+        self.run_for(10.0)
+
+        sent = [data for _, data in client.events]
+        stored = self.history()["records"]
+        self.assertEqual([item["id"] for item in stored], [item["id"] for item in sent])
+
+        self.assertIn(f"id: {stored[0]['id']}\n", client.response.body)
+
+        self.assertEqual(stored[0]["name"], "deploy")
+
+        self.assertEqual(stored[0]["payload"], "v2")
+
+        self.assertEqual(stored[1]["type"], "member-failed")
+
+        self.assertEqual(stored[1]["members"], ["n3"])
+
+        self.assertIsInstance(stored[1]["time"], int)
+
+    def test_records_are_limited_per_type(self) -> None:
+        self.nodes.fail("n3")
+        self.run_for(10.0)
+        for number in range(301):
+            self.send(f"e{number}")
+        failed, *events = self.history()["records"]
+        self.assertEqual(failed["members"], ["n3"])
+
+        self.assertEqual(len(events), 300)
+
+        self.assertEqual(events[0]["name"], "e1")
+
+    def test_large_records_displace_the_oldest_ones_of_their_type(self) -> None:
+        history = self.monitor.history
+        for number in range(100):
+            history.record_event(UserEvent(f"e{number}", bytes(16_000)))
+            with history.record_query(f"q{number}", b"") as recorder:
+                recorder.add_response(Answer("n1", bytes(16_000)))
+        names = [record["name"] for record in self.history()["records"]]
+        self.assertEqual(names, [f"{kind}{number}" for number in range(57, 100) for kind in "eq"])
+
+    def test_a_record_that_is_too_large_for_the_history_displaces_no_other(self) -> None:
+        history = self.monitor.history
+        for name, size in (("small", 1), ("large", 5 << 20)):
+            with history.record_query(name, b"") as recorder:
+                recorder.add_response(Answer("n1", b"x" * size))
+        self.assertEqual([record["name"] for record in self.history()["records"]], ["small"])
+
+    def test_the_size_of_a_query_counts_only_once(self) -> None:
+        for name in ("first", "second", "third"):
+            with self.monitor.history.record_query(name, b"x" * (1 << 20)):
+                pass
+        names = [record["name"] for record in self.history()["records"]]
+        self.assertEqual(names, ["first", "second", "third"])
+
+    def test_a_query_that_was_displaced_while_it_ran_displaces_no_newer_one(self) -> None:
+        history = self.monitor.history
+        with history.record_query("slow", b""):
+            for number in range(300):
+                with history.record_query(f"q{number}", b""):
+                    pass
+        names = [record["name"] for record in self.history()["records"]]
+        self.assertEqual(names, [f"q{number}" for number in range(300)])
+
+    def test_a_query_is_one_record_that_grows_until_it_is_done(self) -> None:
+        for name in ("n1", "n2"):
+            self.nodes.agents[name].handle_query("load", lambda query: b"0.31")
+        client = self.subscribe()
+        self.post("/query", {"name": "load", "expect": "all", "timeout": 2})
+        self.run_for(1.0)
+
+        (record,) = self.history()["records"]
+        self.assertFalse(record["done"])
+
+        self.run_for(9.0)
+
+        (record,) = self.history()["records"]
+        answers = {text: sorted(nodes) for text, nodes in record.pop("answers").items()}
+        self.assertEqual(answers, {"0.31": ["n1", "n2"]})
+
+        self.assertIsInstance(record.pop("time"), int)
+        record_id = record.pop("id")
+        expected = {
+            "type": "query",
+            "name": "load",
+            "payload": "",
+            "asked": 3,
+            "errors": {},
+            "failed": [],
+            "missing": ["n3"],
+            "done": True,
+        }
+        self.assertEqual(record, expected)
+
+        self.assertEqual({data["id"] for _, data in client.events}, {record_id})
+        done_flags = [data["done"] for _, data in client.events]
+        self.assertEqual(done_flags.index(True), len(done_flags) - 1)
+
+        self.serf.query("load", timeout=1.0)  # not sent over HTTP, so it is only an event
+        self.run_for(2.0)
+        self.assertEqual(len(self.history()["records"]), 2)
+
+    def test_the_nodes_of_a_query_are_missing_if_the_agent_freezes(self) -> None:
+        self.nodes.agents["n1"].pause()
+        self.post("/query", {"name": "load", "nodes": ["n2", "n3"], "expect": "all"})
+        self.run_for(11.0)
+        (record,) = [each for each in self.history()["records"] if each["type"] == "query"]
+        self.assertEqual((record["asked"], record["missing"]), (2, ["n2", "n3"]))
+
+    def test_samples_keep_the_worst_and_the_final_counts_of_an_interval(self) -> None:
+        now = 600.0
+        history = History(lambda: now, on_record=lambda record: None)
+        alive = Member.new("n1", status="alive")
+        failed = Member.new("n1", status="failed")
+        history.record_change(None, alive)
+        history.start()
+        now = 611.0
+        history.record_change(alive, failed)
+        now = 612.0
+        history.record_change(failed, alive)
+        now = 620.0
+        self.assertEqual(history.samples, [(600_000, 1, 0), (611_000, 0, 1), (615_000, 1, 0)])
+
+
+class PrivateAnswerTests(EventCase):
+    def ask_for_secret(self) -> None:
+        self.nodes.agents["n1"].handle_query("dsn", lambda query: b"hunter2")
+        self.nodes.agents["n2"].handle_query("dsn", lambda query: b"txserf-error: hunter2")
+        query = {"name": "dsn", "nodes": ["n1", "n2"], "expect": "all"}
+        body = self.post_and_wait("/query", query).body
+        self.assertIn('"responses": {"n1": "hunter2"}', body)
+        self.assertIn('"errors": {"n2": "hunter2"}', body)
+
+    def test_every_path_that_shows_answers_needs_the_token(self) -> None:
+        for authorization in ("", "Bearer wrong", f"Bearer {TOKEN}"):
+            with case(authorization):
+                stream = self.subscribe(Authorization=authorization)
+                self.ask_for_secret()
+                replay = self.subscribe(Authorization=authorization, Last_Event_ID="0")
+                history = self.get("/history", Authorization=authorization)
+            texts = {"stream": stream.text, "replay": replay.text, "history": history.body}
+            for name, text in texts.items():
+                with case(authorization, name):
+                    self.assertIn('"done": true', text)
+                    self.assertEqual("hunter2" in text, TOKEN in authorization)
+
+    def test_an_open_stream_receives_no_answers_after_its_token_is_replaced(self) -> None:
+        self.token = b"old"
+        stream = self.subscribe(Authorization="Bearer old")
+        self.token = TOKEN.encode()
+        self.ask_for_secret()
+        self.assertIn('"done": true', stream.text)
+
+        self.assertNotIn("hunter2", stream.text)
+
+
+class EventsTests(EventCase):
+    def test_a_record_is_sent_as_json(self) -> None:
+        client = self.subscribe()
+        self.assertEqual(
+            client.response.headers["content-type"], "text/event-stream; charset=utf-8"
+        )
+        self.assertEqual(client.response.headers["cache-control"], "no-store")
+
+        self.assertEqual(client.response.body, ":\n\n")
+
+        self.send("deploy", b"v2")
+        ((kind, data),) = client.events
+        self.assertEqual(kind, "message")
+
+        self.assertEqual(data["type"], "user")
+
+        self.assertEqual(data["payload"], "v2")
+
+        self.assertRegex(data["time"], r"^1970-01-01T00:00:00\.[0-9]{6}\+00:00$")
+
+    def test_the_type_parameter_filters_events(self) -> None:
+        clients = [
+            self.start_request("/events?type=user:deploy,query"),
+            self.start_request("/events?type=user&type=query"),
+        ]
+        self.send("deploy")
+        self.send("other")
+        query = self.serf.query("load", timeout=0.5)
+        self.run_for(10.0)
+        self.successResultOf(query.when_done())
+        self.assertEqual(event_names(clients[0]), ["deploy", "load"])
+
+        self.assertEqual(event_names(clients[1]), ["deploy", "other", "load"])
+
+        for wrong in ("type=nonsense", "type=", "tipe=user"):
+            self.assertEqual(self.get(f"/events?{wrong}").status, 400, wrong)
+
+    def test_every_subscriber_receives_a_gap(self) -> None:
+        clients = [self.subscribe(), self.start_request("/events?type=user:never")]
+        self.nodes.agents["n1"].drop_connections()
+        self.run_for(2.0)
+        for index, client in enumerate(clients):
+            with case(index):
+                ((kind, data),) = client.events
+                self.assertEqual(kind, "gap")
+                self.assertEqual(data["type"], "gap")
+
+    def test_subscribers_cause_no_requests_to_the_agent(self) -> None:
+        spies = {name: mock.Mock(wraps=getattr(self.serf, name)) for name in ("stream", "members")}
+        for name, method in spies.items():
+            self.patch(self.serf, name, method)
+        clients = [self.subscribe() for _ in range(100)]
+        for _ in range(12):
+            for path in ("/members", "/sd?port=1", "/state", "/health"):
+                with case(path):
+                    self.assertEqual(self.get(path).status, 200)
+            self.run_for(50.0)
+        self.send("deploy")
+        self.assertEqual({len(client.events) for client in clients}, {1})
+
+        self.assertEqual(spies["stream"].call_count, 0)
+
+        self.assertLessEqual(spies["members"].call_count, 600)  # only the resync
+
+    def test_a_reconnecting_client_receives_missed_events_or_a_gap(self) -> None:
+        self.patch(sse, "BACKLOG_LIMIT", 1500)
+        client = self.subscribe()
+        self.send("one")
+        client.disconnect()
+        self.send("two")
+        self.send("three")
+        (last_id,) = (str(data["id"]) for _, data in client.events)
+        reconnected = self.start_request("/events?type=user:three,query", Last_Event_ID=last_id)
+        self.assertEqual(event_names(reconnected), ["three"])
+
+        for number in range(4):  # more than is stored
+            self.send(f"e{number}")
+        ((kind, gap),) = self.subscribe(Last_Event_ID=last_id).events
+        self.assertEqual(kind, "gap")
+
+        self.assertEqual(round(gap["seconds"]), 3)
+
+        self.assertEqual(self.subscribe(Last_Event_ID=str(gap["id"])).events, [])
+
+    def test_a_client_that_missed_too_many_events_receives_a_gap(self) -> None:
+        for _ in range(sse.REPLAY_LIMIT + 1):
+            self.publish(1)
+        self.assertEqual([kind for kind, _ in self.subscribe(Last_Event_ID="0").events], ["gap"])
+        self.assertEqual(len(self.subscribe(Last_Event_ID="1").events), sse.REPLAY_LIMIT)
+
+    def test_a_keepalive_is_sent_every_fifteen_seconds(self) -> None:
+        client = self.subscribe()
+        self.run_for(30.1)
+        self.assertEqual(client.response.body, ":\n\n" * 3)
+
+    def test_the_subscriber_limit_only_refuses_new_subscribers(self) -> None:
+        self.patch(sse, "SUBSCRIBERS_LIMIT", 2)
+        clients = [self.subscribe() for _ in range(2)]
+        refused = self.new_client()
+        refused.send("GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        self.assertEqual(refused.response.status, 503)
+
+        self.assertTrue(refused.transport.disconnecting)
+
+        self.assertEqual(self.post_and_wait("/query", {"name": "load", "timeout": 0.1}).status, 200)
+
+        for path in ("/health", "/sd?port=1"):
+            with case(path):
+                self.assertEqual(self.get(path).status, 200)
+        clients[0].disconnect()
+        self.assertEqual(self.subscribe().response.status, 200)
+
+    def test_a_slow_subscriber_is_disconnected_and_others_miss_nothing(self) -> None:
+        self.patch(sse, "BACKLOG_LIMIT", 1500)  # three events
+        log = Log(self)
+        slow = self.subscribe()
+        fast = self.subscribe()
+        for _ in range(2):  # a client that catches up may stay
+            slow.protocol.pauseProducing()
+            for _ in range(3):
+                self.send("deploy")
+            slow.protocol.resumeProducing()
+        self.assertEqual(len(slow.events), 6)
+
+        slow.protocol.pauseProducing()
+        for _ in range(4):
+            self.send("deploy")
+        self.assertTrue(slow.transport.aborted)
+
+        self.assertEqual(len(fast.events), 10)
+
+        self.assertFalse(fast.transport.aborted)
+
+        slow.disconnect()
+        self.assertIn("disconnected 127.0.0.1, because it reads events too slowly", log.texts)
+        state = self.get("/state").json
+        self.assertEqual(state["readers"], 1)
+
+        self.assertEqual(state["cut_off"], 1)
+
+    def test_many_fast_subscribers_receive_a_burst_of_large_events(self) -> None:
+        clients = [self.subscribe_with_buffer() for _ in range(20)]
+        for _ in range(3):
+            self.publish(1 << 20)
+
+        for client in clients:
+            while client.protocol.stalled_since is not None:
+                client.protocol.resumeProducing()
+            self.assertFalse(client.transport.aborted)
+            self.assertEqual([len(data["payload"]) for _, data in client.events], [1 << 20] * 3)
+
+    def test_all_subscribers_together_hold_less_than_the_output_limit(self) -> None:
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        for number in range(40):
+            client = self.start_request(f"/events?type=user:e{number}")
+            if number % 2:
+                client.protocol.pauseProducing()
+            self.publish(1 << 20, f"e{number}")
+            client.transport.clear()
+        for client in self.clients:
+            if client.transport.aborted:
+                client.disconnect()
+        gc.collect()
+        size, _ = tracemalloc.get_traced_memory()
+        self.assertLess(size, server.OUTPUT_LIMIT)
+
+    def test_subscribers_that_stall_one_after_the_other_do_not_pause_the_server(self) -> None:
+        self.publish(1 << 20)
+        for _ in range(sse.SUBSCRIBERS_LIMIT):
+            self.subscribe_with_buffer(Last_Event_ID="0").protocol.resumeProducing()
+        self.assertEqual(len(self.member_names("/members")), 3)
+
+    def test_a_stalled_subscriber_survives_events_that_it_does_not_want(self) -> None:
+        client = self.start_request("/events?type=user:deploy")
+        client.protocol.pauseProducing()
+        for _ in range(20):
+            self.publish(1 << 20)
+        self.send("deploy")
+        client.protocol.resumeProducing()
+        self.assertEqual(event_names(client), ["deploy"])
+
+    def test_a_fast_subscriber_keeps_up_with_a_storm_of_small_events(self) -> None:
+        client, *_others = [self.subscribe_with_buffer() for _ in range(20)]
+        for _ in range(30):
+            for _ in range(100):
+                self.publish(1000)
+            client.protocol.resumeProducing()
+            self.run_for(1.0)
+        self.assertEqual(len(client.events), 3000)
+
+    def test_a_subscriber_may_take_long_to_read_less_than_the_backlog(self) -> None:
+        client = self.subscribe_with_buffer()
+        self.publish(4 << 20)
+        while client.protocol.stalled_since is not None:
+            self.run_for(5.0)
+            client.protocol.resumeProducing()
+        self.assertEqual([len(data["payload"]) for _, data in client.events], [4 << 20])
+
+    def test_a_stop_in_the_middle_of_an_event_is_no_clean_end(self) -> None:
+        client = self.subscribe_with_buffer()
+        self.publish(1 << 20)
+        client.protocol.site.close()
+        self.assertTrue(client.transport.aborted)
+
+    def subscribe_with_buffer(self, **headers: str) -> MemoryClient:
+        """Return a client whose connection is full after every write of more than 1,000 bytes."""
+        client = self.new_client()
+        write = client.transport.writeSequence
+
+        def write_and_pause(data: list[bytes]) -> None:
+            write(data)
+            if sum(map(len, data)) > 1000:
+                client.protocol.pauseProducing()
+
+        self.patch(client.transport, "writeSequence", write_and_pause)
+        client.request("/events", **headers)
+        return client
+
+    def publish(self, size: int, name: str = "large") -> None:
+        self.app.broadcaster.publish({"id": 0, "type": "user", "name": name, "payload": "x" * size})

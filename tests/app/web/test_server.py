@@ -1,0 +1,181 @@
+"""No HTTP client can take the files, the memory or the time that handlers need."""
+
+from __future__ import annotations
+
+import resource
+import socket
+from typing import Any
+
+import pytest
+
+from tests.app.web.web_case import AbortableTransport, ActionCase, MemoryClient
+from tests.helpers.fakes import case
+from txserf._app.web import api, server
+
+MEMBERS = "GET /members HTTP/1.1\r\n\r\n"
+
+
+def count_responses(client: MemoryClient) -> int:
+    return client.text.count("HTTP/1.1 200 ")
+
+
+class ConnectionLimitTests(ActionCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(resource, "getrlimit", lambda limit: (5, 5))  # three connections
+
+    def test_a_new_connection_replaces_the_longest_idle_one(self) -> None:
+        clients = [self.subscribe(), self.new_client(), self.new_client()]
+        self.run_for(1.0)
+        clients[1].send(MEMBERS)
+        self.assertEqual(self.get("/health").status, 200)
+
+        self.assertEqual([client.transport.aborted for client in clients], [False, False, True])
+
+    def test_the_limit_also_holds_if_there_are_files_for_more_connections(self) -> None:
+        self.patch(server, "CONNECTIONS_LIMIT", 1)
+        clients = [self.new_client(), self.new_client()]
+        self.assertEqual([client.transport.aborted for client in clients], [True, False])
+
+    def test_subscribers_that_have_disconnected_do_not_count_toward_the_limit(self) -> None:
+        idle = self.new_client()
+        for _ in range(3):
+            self.subscribe().disconnect()
+        self.assertFalse(idle.transport.aborted)
+
+    def test_subscribers_do_not_displace_an_action(self) -> None:
+        clients = [
+            self.post("/query", {"name": "load"}),
+            self.subscribe(),
+            self.subscribe(),
+        ]
+        self.subscribe()
+        self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
+
+
+class InputTests(ActionCase):
+    def test_a_slow_request_times_out(self) -> None:
+        for start in ("GET / HTTP/1.1\r\nX: ", "POST / HTTP/1.1\r\nContent-Length: 999\r\n\r\n"):
+            with case(start):
+                client = self.new_client()
+                client.send(start)
+                for _ in range(int(server.IDLE_TIMEOUT) + 3):
+                    client.send("x")
+                    self.run_for(1.0)
+                self.assertTrue(client.transport.aborted)
+
+    def test_a_body_without_the_token_takes_no_file_and_no_memory(self) -> None:
+        client = self.new_client()
+        client.send("POST /event HTTP/1.1\r\nContent-Length: 1000000\r\n\r\nxxx")
+        self.assertEqual(client.protocol.requests[0].content.getvalue(), b"")
+
+    def test_a_chunked_body_without_the_token_is_skipped(self) -> None:
+        client = self.new_client()
+        client.send(f"POST /event HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{MEMBERS}")
+        self.assertEqual(client.response.status, 401)
+
+        self.assertEqual(count_responses(client), 0)
+
+        self.assertTrue(client.transport.disconnecting)
+
+    def test_huge_numbers_in_headers_cause_no_traceback(self) -> None:
+        self.assertEqual(self.subscribe(Last_Event_ID="9" * 5000).response.body, ":\n\n")
+
+        self.assertEqual(self.get("/state").json["readers"], 1)
+
+        self.assertTrue(self.subscribe(Content_Length="9" * 5000).transport.disconnecting)
+
+    def test_a_request_cannot_have_many_lines(self) -> None:
+        for line in ("a: b\r\n", " \r\n"):
+            with case(line):
+                client = self.new_client()
+                client.send("GET / HTTP/1.1\r\na: b\r\n" + line * 100)
+                self.assertTrue(client.transport.disconnecting)
+
+    def test_a_long_pipeline_is_cut_short(self) -> None:
+        client = self.new_client()
+        client.protocol.pauseProducing()
+        client.send(MEMBERS * 1000)
+        client.protocol.resumeProducing()
+        self.run_for(0.1)
+        self.assertEqual(count_responses(client), 1)
+
+        self.assertTrue(client.transport.disconnecting)
+
+
+class OutputTests(ActionCase):
+    def stalled_subscriber(self) -> MemoryClient:
+        client = self.subscribe()
+        client.protocol.pauseProducing()
+        client.protocol.write(b"x" * 300)
+        return client
+
+    @pytest.mark.linux
+    def test_the_kernel_keeps_little_output_for_a_client(self) -> None:
+        with socket.socket() as handle:
+            transport: Any = AbortableTransport()
+            transport.getHandle = lambda: handle
+            channel = self.site.buildProtocol(None)
+            channel.makeConnection(transport)
+            channel.connectionLost()
+            assert server._TCP_NOTSENT_LOWAT is not None
+            self.assertEqual(
+                handle.getsockopt(socket.IPPROTO_TCP, server._TCP_NOTSENT_LOWAT), 16384
+            )
+
+    def test_pipelined_requests_wait_until_the_client_reads(self) -> None:
+        client = self.new_client()
+        client.protocol.pauseProducing()
+        client.send(MEMBERS * 300)
+        self.run_for(1.0)
+        self.assertEqual(count_responses(client), 0)
+
+        client.protocol.resumeProducing()
+        self.run_for(0.1)
+        self.assertEqual(count_responses(client), 300)
+
+    def test_too_much_unread_output_delays_responses_until_its_clients_are_gone(self) -> None:
+        self.patch(server, "OUTPUT_HIGH_WATER_MARK", 100)
+        stalled = self.stalled_subscriber()
+        self.stalled_subscriber()
+        waiting = self.start_request("/members")
+        self.assertEqual(waiting.text, "")
+
+        self.assertEqual(self.get("/health").status, 200)
+
+        self.run_for(3.0)
+        self.assertTrue(stalled.transport.aborted)
+
+        self.assertEqual(waiting.response.status, 200)
+
+    def test_at_the_limit_the_client_that_is_furthest_behind_is_disconnected(self) -> None:
+        self.patch(server, "OUTPUT_LIMIT", 100)
+        clients = [self.subscribe(), self.stalled_subscriber(), self.stalled_subscriber()]
+        self.assertEqual([client.transport.aborted for client in clients], [False, True, False])
+
+    def test_a_single_response_may_be_larger_than_the_limit(self) -> None:
+        self.patch(server, "OUTPUT_LIMIT", 100)
+        stalled = self.stalled_subscriber()
+        self.run_for(5.0)
+        self.assertFalse(stalled.transport.aborted)
+
+    def test_the_reactor_has_a_turn_between_expensive_requests(self) -> None:
+        def slow_count() -> dict[str, int]:
+            self.clock.rightNow += 0.1
+            return {}
+
+        self.patch(self.monitor, "count_by_status", slow_count)
+        client = self.new_client()
+        client.send("GET /state HTTP/1.1\r\n\r\n" * 3)
+        self.assertEqual(count_responses(client), 1)
+
+        self.run_for(0.1)
+        self.assertEqual(count_responses(client), 3)
+
+    def test_only_a_few_requests_may_wait_for_coordinates(self) -> None:
+        for _ in range(api.COORDINATE_REQUESTS_LIMIT):
+            self.start_request("/coordinates")
+        self.assertEqual(self.get("/coordinates").status, 503)
+
+        self.run_for(1.0)
+        self.assertEqual(self.get("/coordinates").status, 200)

@@ -1,0 +1,74 @@
+"""The files of the page, as the site serves them, and the tests of their modules."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import txserf
+from tests.app.web.web_case import WebCase
+from tests.helpers.fakes import case
+
+_STATIC = Path(txserf.__file__).parent / "_app" / "web" / "static"
+_MODULES = {path.name: path.read_text() for path in sorted(_STATIC.glob("*.js"))}
+_INDEX = (_STATIC / "index.html").read_text()
+_TESTS = Path(__file__).parent / "static"
+
+# The first version of Node.js that detects ES modules in .js files.
+_MIN_NODE_VERSION = (20, 19)
+
+
+class PageTests(WebCase):
+    def test_the_root_is_the_page(self) -> None:
+        for path in ("/", "/index.html"):
+            with case(path):
+                response = self.get(path)
+                self.assertEqual(response.status, 200)
+                self.assertEqual(response.body, _INDEX)
+                self.assertEqual(response.headers["content-type"], "text/html; charset=utf-8")
+
+    def test_the_page_works_under_a_path_prefix(self) -> None:
+        loaded = re.findall(r'(?:src|href)="([^"#]+)"', _INDEX)
+        self.assertEqual(loaded, ["icon-starting.svg", "page.css", "main.js", "members"])
+        requested = re.findall(
+            r'(?:fetchJson|fetch|EventSource)\([`"]([^`"]*)', "".join(_MODULES.values())
+        )
+        self.assertIn("events", requested)
+
+        self.assertEqual([path for path in requested if path.startswith("/")], [])
+
+    def test_static_files_have_an_etag(self) -> None:
+        etag = self.get("/main.js").headers["etag"]
+        self.assertEqual(self.get("/main.js", If_None_Match=etag).status, 304)
+
+    def test_the_page_requires_trusted_types(self) -> None:
+        policy = self.get("/").headers["content-security-policy"]
+        self.assertIn("require-trusted-types-for 'script'", policy)
+
+
+def test_the_modules_only_use_existing_element_ids() -> None:
+    ids = set(re.findall(r'\bid="([^"]+)"', _INDEX))
+    for name, module in _MODULES.items():
+        assert set(re.findall(r'byId\("([^"]+)"\)', module)) <= ids, name
+
+
+@pytest.mark.ci
+@pytest.mark.subprocess
+def test_the_modules_pass_their_own_tests() -> None:
+    node = shutil.which("node")
+    if node is None:
+        pytest.skip("no node: the tests of the page's modules need Node.js")
+    version = subprocess.check_output([node, "--version"], text=True).strip()
+    major, minor = re.findall(r"\d+", version)[:2]
+    if (int(major), int(minor)) < _MIN_NODE_VERSION:
+        pytest.skip(f"Node.js {version} is too old to detect ES modules")
+
+    tests = sorted(map(str, _TESTS.glob("*.test.mjs")))
+    result = subprocess.run([node, "--test", *tests], capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout
+    (passed,) = re.findall(r"^\S pass (\d+)$", result.stdout, re.MULTILINE)
+    assert int(passed) > len(tests)

@@ -1,0 +1,1 @@
+"""Tests of ``txserf/_cluster/``: views, discovery, templates and handlers."""

@@ -1,0 +1,148 @@
+"""A `ServiceAgent` sends each request to the next member whose tag is the host of the URL."""
+
+from __future__ import annotations
+
+import socket
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionAborted
+from twisted.internet.interfaces import ISystemHandle
+from twisted.internet.testing import StringTransport
+from twisted.python.failure import Failure
+from twisted.web.client import HTTPConnectionPool
+from twisted.web.error import SchemeNotSupported
+from twisted.web.iweb import IAgent, IResponse
+from zope.interface import alsoProvides
+from zope.interface.verify import verifyObject
+
+from tests.cluster.discovery.endpoint_case import EndpointCase
+from tests.helpers.fakes import case
+from txserf._cluster.discovery.http_agent import ServiceAgent
+from txserf.errors import InvalidRequest, NoMember
+
+
+class RequestTests(EndpointCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.begin_with_first_member()
+        self.add_node("w1", role="web", http="8001")
+        self.add_node("w2", role="web", http="8002")
+
+    def agent(self, **options: Any) -> ServiceAgent:
+        return ServiceAgent(self.ready_view(), **options)
+
+    def get(self, agent: ServiceAgent, url: bytes = b"http://web/") -> Deferred[IResponse]:
+        response = agent.request(b"GET", url)
+        self.run_for(0.2)
+        return response
+
+    def respond(self, response: Deferred[IResponse]) -> bytes:
+        """Accept the latest connection, send a response, and return the bytes of the request."""
+        protocol = self.last_factory.buildProtocol(None)
+        transport = StringTransport()
+        protocol.makeConnection(transport)
+        protocol.dataReceived(b"HTTP/1.1 204 No Content\r\n\r\n")
+        self.assertEqual(self.successResultOf(response).code, 204)
+        sent: bytes = transport.value()
+        return sent
+
+    def test_requests_go_to_the_members_in_turn(self) -> None:
+        agent = self.agent(port_tag="http")
+        verifyObject(IAgent, agent)
+        for _ in range(3):
+            self.respond(self.get(agent))
+        self.assertEqual(
+            self.addresses, [("127.0.0.1", 8001), ("127.0.0.1", 8002), ("127.0.0.1", 8001)]
+        )
+
+    def test_a_member_gets_the_path_and_the_host_of_the_url(self) -> None:
+        request = self.respond(self.get(self.agent(port_tag="http"), b"http://web/a/b?c=d"))
+        self.assertIn(b"GET /a/b?c=d HTTP/1.1\r\n", request)
+        self.assertIn(b"Host: web\r\n", request)
+
+    def test_the_next_member_gets_a_request_if_one_cannot_be_reached(self) -> None:
+        response = self.get(self.agent(port_tag="http"))
+        self.refuse()
+        self.respond(response)
+        self.assertEqual(self.addresses, [("127.0.0.1", 8001), ("127.0.0.1", 8002)])
+
+    def test_a_pool_keeps_a_connection_to_each_member(self) -> None:
+        pool = HTTPConnectionPool(self.clock)
+        agent = self.agent(port_tag="http", pool=pool)
+        for _ in range(2):
+            self.respond(self.get(agent))
+        self.get(agent)
+        self.get(agent)
+        self.assertEqual(len(self.attempts), 2)
+        pool.closeCachedConnections()
+
+    def start_unanswered_request(self, agent: ServiceAgent) -> StringTransport:
+        """Send a request that is never answered, and return its transport."""
+        self.get(agent)
+        transport = StringTransport()
+        self.last_factory.buildProtocol(None).makeConnection(transport)
+        return transport
+
+    def test_only_connections_to_failed_members_are_aborted(self) -> None:
+        transports = []
+        for status in (None, "alive"):
+            agent = ServiceAgent(self.ready_view(status=status), port_tag="http")
+            for _ in range(2):
+                transports.append(self.start_unanswered_request(agent))
+        self.nodes.fail("w1")
+        self.nodes.leave("w2")
+        self.nodes.settle(self.clock)
+        aborted = [transport.disconnected for transport in transports]
+        self.assertEqual(aborted, [True, False, True, False])
+
+    def test_connections_stay_while_the_view_is_isolated(self) -> None:
+        self.serf = self.new_serf("n1")
+        transport = self.start_unanswered_request(self.agent(port_tag="http"))
+        self.nodes.partition(["n1"])
+        self.nodes.settle(self.clock)
+        self.assertFalse(transport.disconnected)
+
+    def test_an_aborted_pooled_get_goes_to_the_next_member(self) -> None:
+        pool = HTTPConnectionPool(self.clock)
+        agent = self.agent(port_tag="http", pool=pool)
+        self.get(agent)
+        protocol = self.last_factory.buildProtocol(None)
+        protocol.makeConnection(StringTransport())
+        protocol.dataReceived(b"HTTP/1.1 204 No Content\r\n\r\n")
+        self.start_unanswered_request(agent)
+        response = self.get(agent)
+
+        self.nodes.fail("w1")
+        self.nodes.settle(self.clock)
+        protocol.connectionLost(Failure(ConnectionAborted()))
+        self.respond(response)
+        self.assertEqual(self.ports, [8001, 8002, 8002])
+        pool.closeCachedConnections()
+
+    @pytest.mark.linux
+    def test_connections_have_a_tcp_user_timeout(self) -> None:
+        self.get(self.agent())
+        with socket.socket() as handle:
+            transport: Any = StringTransport()
+            transport.getHandle = lambda: handle
+            alsoProvides(transport, ISystemHandle)
+            self.last_factory.buildProtocol(None).makeConnection(transport)
+            self.assertEqual(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT), 15_000)
+
+    def test_the_port_defaults_to_that_of_the_url(self) -> None:
+        self.get(self.agent(), b"http://web:8080/")
+        self.get(self.agent(port=9090), b"http://web:8080/")
+        self.assertEqual(self.ports, [8080, 9090])
+
+    def test_without_a_member_the_request_fails(self) -> None:
+        for host in (b"db", b"w.b"):
+            with case(host):
+                self.failureResultOf(self.get(self.agent(), b"http://" + host), NoMember)
+
+    def test_https_is_refused_and_not_sent_in_the_clear(self) -> None:
+        self.failureResultOf(self.get(self.agent(), b"https://web/"), SchemeNotSupported)
+
+    def test_an_invalid_argument_is_rejected(self) -> None:
+        self.assertRaises(InvalidRequest, self.agent, policy="fastest")

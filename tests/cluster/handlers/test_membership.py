@@ -1,0 +1,158 @@
+"""Member handlers receive every change once, even if the agent sends no event."""
+
+from __future__ import annotations
+
+from tests.cluster.handlers.router_case import RouterCase
+from tests.helpers.fakes import Endpoint, case
+from txserf import Host, InvalidRequest, MemberEvent, Serf
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import replace_routes
+from txserf.embedded import EmbeddedCluster
+
+
+class MembershipTests(RouterCase):
+    def record(self, *, existing: bool = False) -> list[str]:
+        lines: list[str] = []
+
+        @self.router.member_event(existing=existing)
+        def append(event: MemberEvent) -> None:
+            names = " ".join(member.name for member in event.members)
+            lines.append(f"{event.kind} {names}")
+
+        return lines
+
+    def test_existing_members_join_only_once(self) -> None:
+        existing = self.record(existing=True)
+        changes = self.record()
+        self.cluster.fail("n2")
+        self.advance(5)
+        self.cluster.add("n3")
+        self.advance(0.3)
+        self.bind()
+
+        self.advance(10)
+        self.assertEqual(existing, ["join n1 n3"])
+        self.assertEqual(changes, [])
+
+    def test_a_join_around_the_start_arrives_once(self) -> None:
+        existing = self.record(existing=True)
+        changes = self.record()
+        for turns in range(6):
+            with case(turns):
+                name = f"new{turns}"
+                serf = Serf(self.cluster.agents["n1"].endpoint(), reactor=self.clock)
+                service = self.router.bind(serf)
+                service.startService()
+                self.clock.pump([0.0] + [0.2] * turns)
+                self.cluster.add(name)
+                self.cluster.settle(self.clock)
+                service.stopService()
+                self.assertEqual(" ".join(existing).count(name), 1)
+                self.assertEqual(changes[turns:], [f"join {name}"])
+
+    def test_changes_right_after_the_start_arrive_with_one_settle(self) -> None:
+        changes = self.record()
+        self.cluster.settle(self.clock)
+        self.router.bind(self.serf).startService()
+        self.cluster.add("n3")
+        self.cluster.leave("n2")
+        self.cluster.settle(self.clock)
+        self.assertCountEqual(changes, ["join n3", "leave n2"])
+
+    def test_a_first_member_handler_does_not_receive_older_changes(self) -> None:
+        service = self.bind()
+        self.cluster.add("n3")
+        self.advance(2)
+        changes = self.record()
+        replace_routes(service, routes_of(self.router))
+        self.cluster.fail("n2")
+        self.advance(5)
+        self.assertEqual(changes, ["failed n2"])
+
+    def test_existing_is_only_allowed_for_join_handlers(self) -> None:
+        self.assertRaises(InvalidRequest, self.router.member_event, "failed", existing=True)
+
+    def test_after_a_gap_handlers_receive_what_has_changed(self) -> None:
+        self.cluster.add("n3")
+        self.cluster.add("n4")
+        self.advance(5)
+        changes = self.record()
+        self.bind()
+
+        self.serf.close()
+        self.peer.set_tags({"version": "2"})
+        self.cluster.fail("n3")
+        self.cluster.leave("n4")
+        self.advance(10)
+        self.cluster.add("n5")
+        self.advance(0.3)
+        self.serf.startService()
+        for seconds in (0.3, 10):
+            self.advance(seconds)
+            self.assertEqual(changes, ["failed n3", "leave n4", "join n5", "update n2"])
+
+    def test_the_failure_of_the_local_node_is_reported(self) -> None:
+        changes = self.record()
+        own, other = self.cluster.endpoints()
+        silent = Endpoint()  # the other agent reports the failure while the router tries this one
+        self.bind(Serf([own, silent, other], reactor=self.clock))
+
+        self.cluster.fail("n1")
+        self.advance(10)
+        self.assertEqual(changes, ["failed n1"])
+
+    def test_a_member_first_seen_as_failed_or_left_causes_no_event(self) -> None:
+        changes = self.record()
+        self.bind()
+
+        self.serf.close()
+        self.cluster.add("n3")
+        self.cluster.add("n4")
+        self.advance(5)
+        self.cluster.fail("n3")
+        self.cluster.leave("n4")
+        self.advance(10)
+        self.serf.startService()
+        self.advance(5)
+        self.assertEqual(changes, [])
+
+    def test_a_silent_return_with_new_tags_is_an_update(self) -> None:
+        changes = self.record()
+        self.bind()
+        self.cluster.restart("n2", {"version": "2"})
+        self.advance(10)
+        self.assertEqual(changes, ["update n2"])
+
+    def test_resync_sets_how_soon_a_silent_return_is_found(self) -> None:
+        changes = self.record()
+        self.bind(resync=30)
+
+        self.cluster.restart("n2", {"version": "2"})
+        self.advance(29)
+        self.assertEqual(changes, [])
+
+        self.advance(6)
+        self.assertEqual(changes, ["update n2"])
+
+    def test_a_join_and_an_update_within_one_interval_are_one_join(self) -> None:
+        changes = self.record()
+        self.bind()
+
+        new = Serf(self.cluster.add("n3").endpoint(), reactor=self.clock)
+        self.advance(0.3)
+        new.set_tags({"http": "80"})
+        self.advance(10)
+        self.assertEqual(changes, ["join n3"])
+
+    def test_members_unknown_to_a_restarted_agent_fail_after_a_minute(self) -> None:
+        changes = self.record()
+        self.bind()
+
+        (restarted,) = EmbeddedCluster(self.clock).endpoints()
+        self.serf.factory.hosts = (Host(endpoint=restarted),)
+        self.cluster.fail("n1")
+        self.advance(59)
+        self.assertEqual(changes, [])
+
+        self.advance(30)
+        self.assertEqual(changes, ["failed n2", "reap n2"])

@@ -1,0 +1,192 @@
+"""The cancellation of handlers, and the reactor's shutdown during a ``handling()`` block."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from tests.cluster.handlers.router_case import RouterCase
+from tests.helpers.fakes import StoppableClock, case
+from txserf import UserEvent
+
+
+class CleanupTests(RouterCase):
+    def add_stuck_handler(self, cleanup: float) -> None:
+        """Add a handler for ``deploy`` whose ``finally`` block takes this many seconds."""
+
+        @self.router.user_event("deploy")
+        async def deploy(event: UserEvent) -> None:
+            try:
+                await Deferred()
+            finally:
+                await deferLater(self.clock, cleanup)
+                self.received.append(event)
+
+    def test_a_cancelled_handler_can_clean_up_before_the_stop_ends(self) -> None:
+        self.add_stuck_handler(cleanup=1.0)
+        service = self.bind(drain_timeout=2.0)
+
+        self.send("deploy")
+        stopped = service.stopService()
+        self.advance(2.9)
+        self.assertNoResult(stopped)
+
+        self.advance(0.2)
+        self.successResultOf(stopped)
+        self.assertEqual(self.received_names(), ["deploy"])
+
+    def test_the_next_event_waits_for_the_cleanup_after_a_timeout(self) -> None:
+        self.add_stuck_handler(cleanup=1.0)
+        self.router.user_event("next")(self.received.append)
+        self.bind(handler_timeout=1.0)
+
+        self.send("deploy", "next")
+        self.advance(2.0)
+        self.assertEqual(self.received_names(), ["deploy", "next"])
+
+    def test_the_stop_gives_up_on_a_long_cleanup_with_a_warning(self) -> None:
+        self.add_stuck_handler(cleanup=10.0)
+        service = self.bind(drain_timeout=2.0)
+
+        self.send("deploy")
+        stopped = service.stopService()
+        self.advance(4.1)
+        self.successResultOf(stopped)
+        self.assert_logged("has not ended 2 s after it was cancelled")
+
+    def test_no_further_handler_starts_if_a_timeout_and_the_drain_both_cancel(self) -> None:
+        self.add_stuck_handler(cleanup=1.5)
+        self.router.user_event("deploy")(lambda event: self.received.append("second handler"))
+
+        for first, handler_timeout in (("timeout", 1.0), ("drain", 2.0)):
+            with case(first):
+                service = self.bind(handler_timeout=handler_timeout, drain_timeout=1.0)
+                self.send("deploy")
+                stopped = service.stopService()
+                self.advance(3.0)
+                self.successResultOf(stopped)
+                self.assertNotIn("second handler", self.received)
+
+    def test_the_cancellation_of_a_handler_may_end_another_one(self) -> None:
+        # The handlers are cancelled in any order, so each of them ends the other.
+        waits: list[Deferred[None]] = []
+
+        @self.router.user_event()
+        async def deploy(event: UserEvent) -> None:
+            waits.append(Deferred())
+            try:
+                await waits[-1]
+            finally:
+                for wait in waits:
+                    wait.cancel()
+
+        service = self.bind(concurrency=2, drain_timeout=1.0)
+
+        self.send("a", "b")
+        stopped = service.stopService()
+        self.advance(4.0)
+        self.successResultOf(stopped)
+        self.assertEqual(self.logged("has not ended"), [])
+        self.flushLoggedErrors(CancelledError)
+
+
+class ShutdownTests(RouterCase):
+    clock_class = StoppableClock
+    clock: StoppableClock
+
+    def enter_block(self, **options: Any) -> Deferred[None]:
+        """Run a program that stays in a ``handling()`` block."""
+
+        async def main() -> None:
+            async with self.serf.handling(self.router, **options):
+                await Deferred()
+
+        program = Deferred.fromCoroutine(main())
+        self.addCleanup(lambda: program.addErrback(Failure.trap, CancelledError).cancel())
+        self.advance(0.5)
+        return program
+
+    def test_the_events_that_have_arrived_get_the_drain_timeout(self) -> None:
+        @self.router.user_event()
+        async def deploy(event: UserEvent) -> None:
+            await deferLater(self.clock, 2.0)
+            self.received.append(event)
+
+        self.enter_block(drain_timeout=4.0)
+
+        self.send("a", "b", "too slow")
+        shutdown = self.clock.begin_shutdown()
+        self.advance(3.9)
+        self.assertNoResult(shutdown)
+
+        self.advance(0.2)
+        self.successResultOf(shutdown)
+        self.assertEqual(self.received_names(), ["a", "b"])
+
+    def test_an_idle_router_does_not_delay_the_shutdown(self) -> None:
+        self.router.user_event()(self.received.append)
+        self.enter_block()
+        self.successResultOf(self.clock.begin_shutdown())
+
+    def test_a_block_that_has_ended_leaves_no_trigger_in_the_reactor(self) -> None:
+        self.serf.stream()  # which has a trigger of its own
+        earlier_triggers = list(self.clock.shutdown_triggers)
+        self.enter_block().cancel()
+        self.assertEqual(self.clock.shutdown_triggers, earlier_triggers)
+
+    def test_a_block_that_still_waits_for_its_agent_does_not_fail(self) -> None:
+        self.router.user_event()(self.received.append)
+        self.cluster.agents["n1"].pause()
+        program = self.enter_block()
+
+        shutdown = self.clock.begin_shutdown()
+        self.advance(1.1)
+        self.successResultOf(shutdown)
+        self.assertNoResult(program)
+
+    def test_the_shutdown_ends_although_trial_has_cancelled_the_timer_of_a_drain(self) -> None:
+        self.router.user_event()(lambda event: Deferred())
+        program = self.enter_block(drain_timeout=3.0)
+        self.send("a")
+        program.cancel()
+        drain_end = self.clock.seconds() + 3.0
+        (timer,) = [each for each in self.clock.getDelayedCalls() if each.getTime() == drain_end]
+        timer.cancel()
+
+        shutdown = self.clock.begin_shutdown()
+        self.advance(6.1)
+        self.successResultOf(shutdown)
+
+    def test_a_tag_that_a_handler_advertises_during_the_drain_is_deleted(self) -> None:
+        @self.router.user_event()
+        async def deploy(event: UserEvent) -> None:
+            await deferLater(self.clock, 1.0)
+            await self.serf.advertise({"release": "v2"}).when_set()
+            self.received.append(event)
+
+        self.enter_block()
+        self.send("deploy")
+        shutdown = self.clock.begin_shutdown()
+        self.advance(2.0)
+        self.successResultOf(shutdown)
+        self.assertEqual(self.received_names(), ["deploy"])
+        self.assertEqual(self.cluster.agents["n1"].tags, {})
+
+    def test_no_stream_ends_directly_after_the_event_of_the_last_handler(self) -> None:
+        deploying: Deferred[None] = Deferred()
+        deploying.addCallback(lambda _: self.serf.event("deployed"))
+        self.router.user_event("deploy")(lambda event: deploying)
+        self.serf.stream("user").add_callback(self.received.append)
+        self.enter_block()
+
+        self.send("deploy")
+        shutdown = self.clock.begin_shutdown()
+        deploying.callback(None)
+        self.advance(0.04)
+        self.assertNoResult(shutdown)
+
+        self.advance(0.1)
+        self.successResultOf(shutdown)

@@ -1,0 +1,94 @@
+"""The members of a view: their order, and what `select` finds."""
+
+from __future__ import annotations
+
+from hypothesis import strategies as st
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.helpers.fakes import case
+from tests.helpers.properties import given
+from txserf._cluster.membership.matching import MemberMatcher, TagMatch
+from txserf._cluster.membership.members import _CACHE_SIZE, Members
+from txserf._core.rpc.model import Member
+
+NAMES = st.sampled_from([f"n{number}" for number in range(12)])
+VALUES = st.sampled_from(["web", "db", "", "x"])
+PATTERNS = st.sampled_from(["web|db", ".*", ".+", "w", "w.b", "|x"])
+MEMBERS = st.builds(
+    lambda name, status, tags: Member.new(name, status=status, tags=dict(tags)),
+    NAMES,
+    st.sampled_from(["alive", "failed", "left", "quarantined"]),
+    st.dictionaries(st.sampled_from(["role", "dc"]), VALUES),
+)
+
+
+def starts_with_w(value: str | None) -> bool:
+    return value is not None and value.startswith("w")
+
+
+def is_absent(value: str | None) -> bool:
+    return value is None
+
+
+def is_not_db(value: str | None) -> bool:
+    return value != "db"
+
+
+CRITERIA: st.SearchStrategy[TagMatch] = st.one_of(
+    VALUES, PATTERNS, st.sampled_from([starts_with_w, is_absent, is_not_db])
+)
+MATCHERS = st.builds(
+    lambda status, tags: MemberMatcher("select", status, tags),
+    st.sampled_from(
+        [None, "alive", "failed", "quarantined", "nothing", "alive|failed", "(?!alive).*"]
+    ),
+    st.dictionaries(st.sampled_from(["role", "dc", "other"]), CRITERIA),
+)
+
+
+def members_of(*members: Member) -> Members:
+    return Members({member.name: member for member in members})
+
+
+class MembersTests(SynchronousTestCase):
+    @given(st.lists(MEMBERS), st.lists(MATCHERS))
+    def test_select_agrees_with_a_linear_scan(
+        self, members: list[Member], matchers: list[MemberMatcher]
+    ) -> None:
+        model = {member.name: member for member in members}
+        mapping = Members(model)
+        self.assertEqual(list(mapping.items()), sorted(model.items()))
+        for matcher in matchers * 2:
+            with case(matcher):
+                expected = list(filter(matcher.matches, mapping.values()))
+                found = mapping.select(matcher)
+                self.assertEqual(found, expected)
+                found.clear()  # must not change the cache
+
+    def test_a_pattern_must_match_the_whole_value_of_an_existing_tag(self) -> None:
+        members = members_of(
+            Member.new("a", tags={"role": "web"}),
+            Member.new("b", tags={"role": "db"}),
+            Member.new("c", tags={"role": "webdb"}),
+            Member.new("d"),
+        )
+        cases = {"web|db": "ab", "web.*": "ac", ".*": "abc", "we": "", "": ""}
+        for pattern, names in cases.items():
+            found = members.select(MemberMatcher("select", "alive|failed", {"role": pattern}))
+            self.assertEqual("".join(member.name for member in found), names, pattern)
+
+    def test_the_cache_is_limited(self) -> None:
+        members = members_of(Member.new("n1"))
+        for number in range(3 * _CACHE_SIZE):
+            members.select(MemberMatcher("select", None, {"role": str(number)}))
+        self.assertEqual(len(members._cache), _CACHE_SIZE)
+
+    def test_the_mapping_shows_its_names_or_their_number(self) -> None:
+        self.assertEqual(repr(members_of()), "<Members: >")
+
+        members = members_of(*[Member.new(f"n{number}") for number in range(11)])
+        self.assertEqual(repr(members), "<Members: 11>")
+        self.assertIn("n1", members)
+        self.assertNotIn("x", members)
+        self.assertRaises(KeyError, members.__getitem__, "x")
+        self.assertFalse(hasattr(members, "__setitem__"))

@@ -1,0 +1,181 @@
+"""The variables of a template, its errors, and the members that it must not see."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from unittest import SkipTest
+
+import pytest
+
+from tests.cluster.membership.view_case import EVENT_DELAY
+from tests.cluster.templates.template_case import TemplateCase
+from tests.helpers.fakes import case
+from tests.helpers.paths import ROOT
+
+EXAMPLES = ROOT / "examples"
+
+
+class RenderTests(TemplateCase):
+    def test_the_file_is_written_when_the_view_is_ready_and_after_a_change(self) -> None:
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
+
+        self.nodes.fail("n3")
+        self.run_for(EVENT_DELAY + 1.0)
+        self.assertEqual(self.file.read_text(), "n1\nn2\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
+
+    def test_a_template_can_use_members_select_and_agent(self) -> None:
+        self.source.write_text(
+            "{{ members.n2.address }} {{ members | list }} "
+            "{{ select(role='web') }} {{ agent.name }}"
+        )
+        self.start_template()
+        address = self.read_members()["n2"].address
+        self.assertEqual(self.file.read_text(), f"{address} ['n1', 'n2', 'n3'] [] n1")
+
+    def test_a_template_reads_the_environment_without_the_rpc_key(self) -> None:
+        environ = {"ZONE": "é", "SERF_RPC_AUTH": "k", "SERF_RPC_ADDR": "serf://a?AuthKey=k"}
+        self.patch(os, "environ", environ)
+        self.source.write_text("{{ env.ZONE }} {{ env.get('PORT', 80) }} {{ env | list }}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "é 80 ['ZONE']")
+
+    def test_a_template_cannot_change_the_environment(self) -> None:
+        self.source.write_text("{{ env.update(ZONE='west') }}")
+        self.assertIn("unsafe", str(self.start_template().error))
+
+    def test_an_address_is_text(self) -> None:
+        self.source.write_text(
+            "{{ [agent.address] }} {{ agent.address | tojson }} {{ agent.address == '127.0.0.1' }}"
+        )
+        self.start_template()
+        self.assertEqual(self.file.read_text(), """['127.0.0.1'] "127.0.0.1" True""")
+
+    def test_tags_can_have_the_names_of_dict_methods(self) -> None:
+        self.nodes.add("items", {"items": "x", "get": "y"})
+        self.source.write_text(
+            '{{ members.get("items").tags.get("items") }} '
+            '{{ members.n1.tags.get("items", "none") }}\n'
+            '{{ members["items"].tags.items() | sort }} {{ members.n1.tags.items() | list }}\n'
+        )
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "x none\n[('get', 'y'), ('items', 'x')] []\n")
+
+    def test_a_tag_that_is_not_a_finite_number_does_not_break_the_int_filter(self) -> None:
+        """This needs Jinja2 3.1.5."""
+        self.nodes.add("odd", {"a": "inf", "b": "-inf", "c": "1e999", "d": "nan"})
+        self.source.write_text("{{ members.odd.tags.values() | map('int') | list }}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "[0, 0, 0, 0]")
+
+    def test_a_template_includes_files_of_its_folder_only(self) -> None:
+        (self.folder / "part").write_text("a part")
+        self.source.write_text("{% include 'part' %}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "a part")
+
+        self.source.write_text("{% include '../../etc/passwd' %}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "a part")
+        message = "t.j2, line 1: cannot load '../../etc/passwd'; put it in the folder of t.j2"
+        self.assertEqual(self.count_logged(message), 1)
+
+    def test_a_mistake_in_an_included_template_is_reported_there(self) -> None:
+        for name, mistake in (
+            ("undefined.j2", "{{ nobody }}"),
+            ("syntax.j2", "{% if %}"),
+            ("settings.py", "{{ select(role='(') }}"),
+        ):
+            with case(name):
+                (self.folder / name).write_text(f"one\ntwo\n{mistake}\n")
+                self.source.write_text(f"{{% include '{name}' %}}")
+                self.assertIn(f"{self.folder / name}, line 3: ", str(self.start_template().error))
+
+    def test_a_render_error_is_logged_and_retried_at_the_next_change(self) -> None:
+        for expression in (
+            "{{ nobody }}",
+            "{{ agent.tags.nobody.x }}",
+            "{{ 1 / 0 }}",
+            "{{ range(10 ** 9) | list }}",
+            "{{ select.__self__ }}",
+            "{{ members.n1.tags.update(a='b') }}",
+        ):
+            with case(expression):
+                self.source.write_text(
+                    f"one\n{{% if members.n3.status == 'alive' %}}\n{expression}\n{{% endif %}}\n"
+                )
+                template = self.start_template()
+                self.run_for(61.0)
+                template.stopService()
+                self.assertEqual(self.count_logged("t.j2, line 3: "), 1)
+                self.assertFalse(self.file.exists())
+                self.log.events.clear()
+        self.start_template()
+        self.nodes.fail("n3")
+        self.run_for(EVENT_DELAY + 1.0)
+        self.assertEqual(self.file.read_text(), "one\n")
+        self.assertEqual(self.pop_commands(), ["reload"])
+
+
+class UnsafeMemberTests(TemplateCase):
+    """Names and tags cannot inject lines into a configuration file."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.nodes.add("w1", {"role": "web", "http": "8000"})
+        for name, tag in (
+            ("w2\n    server evil 10.0.0.1:80", "8000"),
+            ("w3 weight 0", "8000"),
+            ("w4\u00a0", "8000"),
+            ("w5", "8000\n    server evil 10.0.0.1:80"),
+            ("w6", "8000\x85"),
+            ("w7", "99999"),
+            ("w8", "none"),
+        ):
+            self.nodes.add(name, {"role": "web", "http": tag})
+
+    def test_unsafe_members_are_left_out_and_logged_once(self) -> None:
+        self.source.write_text(
+            "{{ members | list }} {{ select(role='web') | map(attribute='name') | list }}"
+        )
+        self.start_template()
+        self.assertEqual(
+            self.file.read_text(), "['n1', 'n2', 'n3', 'w1', 'w7', 'w8'] ['w1', 'w7', 'w8']"
+        )
+
+        self.nodes.fail("n3")
+        self.run_for(2 * EVENT_DELAY)
+        (line,) = (text for text in self.log.texts if "left out" in text)
+        self.assertIn(
+            r"'w2\n    server evil 10.0.0.1:80', 'w3 weight 0', 'w4\xa0', 'w5', 'w6'", line
+        )
+
+    def test_an_unsafe_tag_name_hides_even_the_local_node(self) -> None:
+        self.serf.set_tags({"a\nb": "1"})
+        self.run_for(EVENT_DELAY)
+        self.source.write_text("{{ agent is defined }} {{ 'n1' in members }}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "False False")
+
+    @pytest.mark.subprocess
+    @pytest.mark.ci
+    def test_the_examples_render_valid_files(self) -> None:
+        for name, expected in (
+            ("hosts.j2", ["n1.serf", "n2.serf", "n3.serf", "w1.serf", "w7.serf", "w8.serf"]),
+            ("haproxy.cfg.j2", ["w1"]),
+        ):
+            with case(name):
+                self.source.write_text((EXAMPLES / name).read_text())
+                self.start_template().stopService()
+                lines = [line.split() for line in self.file.read_text().splitlines()]
+                found = [
+                    words[1] for words in lines if words and words[0] in ("server", "127.0.0.1")
+                ]
+                self.assertEqual([name for name in found if name != "localhost"], expected)
+        if shutil.which("haproxy") is None:
+            raise SkipTest("there is no haproxy")
+        subprocess.run(["haproxy", "-c", "-f", self.file], check=True, capture_output=True)

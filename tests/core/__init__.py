@@ -1,0 +1,1 @@
+"""Tests of ``txserf/_core/``: the Twisted client, in memory."""

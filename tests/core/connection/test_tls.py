@@ -1,0 +1,69 @@
+"""The RPC key of a `Host` with ``tls`` is never sent as plain text."""
+
+from __future__ import annotations
+
+from typing import NoReturn
+
+from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
+from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
+
+from tests.helpers.fakes import Endpoint, FakeAgent, Log, Reactor, case
+from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
+from txserf._core.connection import hosts
+
+
+@implementer(IOpenSSLClientConnectionCreator)
+class UnusedOptions:
+    def clientConnectionForTLS(self, tlsProtocol: object) -> NoReturn:
+        raise AssertionError("these tests make no TLS connection")
+
+
+class PlainConnectionTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.reactor = Reactor()
+        self.log = Log(self)
+        self.plain = Host("127.0.0.1", 7373)
+        self.secure = Host("127.0.0.1", 7374, tls=UnusedOptions())
+
+    def new_factory(self, *listed: Host) -> SerfClientFactory:
+        return SerfClientFactory(listed, auth_key="s3cret", reactor=self.reactor)
+
+    def assert_refused(self, factory: SerfClientFactory, agent: FakeAgent) -> None:
+        connected = factory.when_connected()
+        self.assertEqual(agent.read_requests(), [])
+        agent.finish_closing()
+        error = self.failureResultOf(connected, AuthenticationError).value
+        self.assertIn("start()", str(error))
+        self.assertIn("start()", " ".join(self.log.texts))
+
+    def test_connect_tcp_ends_before_the_handshake_and_is_not_repeated(self) -> None:
+        for listed in ([self.secure], [self.plain, self.secure]):
+            with case(listed):
+                factory = self.new_factory(*listed)
+                agent = self.reactor.connectTCP("127.0.0.1", 7374, factory).accept()
+                self.assert_refused(factory, agent)
+                self.assertEqual(self.reactor.getDelayedCalls(), [])
+
+    def test_a_plain_endpoint_ends_before_the_handshake(self) -> None:
+        factory = self.new_factory(self.secure)
+        endpoint = Endpoint()
+        endpoint.connect(factory)
+        self.assert_refused(factory, endpoint.accept())
+
+    def test_start_still_connects_to_another_host_without_tls(self) -> None:
+        factory = self.new_factory(self.plain, self.secure)
+        factory.start()
+        self.reactor.connectors[0].accept().answer_handshake()
+        self.assertEqual(factory.connections, 1)
+
+
+class ArgumentTests(SynchronousTestCase):
+    def test_anything_but_the_options_of_twisted_is_refused(self) -> None:
+        error = self.assertRaises(InvalidHostURL, Host, tls=True)
+        self.assertIn("optionsForClientTLS()", str(error))
+
+    def test_an_old_twisted_is_named(self) -> None:
+        self.patch(hosts, "TWISTED_YEAR", 25)
+        error = self.assertRaises(InvalidHostURL, Host, tls=UnusedOptions())
+        self.assertIn("needs Twisted 26.4", str(error))

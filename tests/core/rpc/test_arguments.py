@@ -1,0 +1,120 @@
+"""Checks of arguments: seconds, nanoseconds, counts, and suggestions for unknown words."""
+
+from __future__ import annotations
+
+import math
+from decimal import Decimal
+
+from hypothesis import strategies as st
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.helpers.fakes import case
+from tests.helpers.properties import given, settings
+from txserf._core.rpc.arguments import anchor_pattern, timeout_to_nanoseconds
+from txserf._support.checks import check_positive_int, check_seconds
+from txserf._support.text import did_you_mean
+from txserf.embedded._re2 import BadPattern, compile_pattern
+from txserf.errors import InvalidRequest
+
+#: Fragments of regular expressions in Go's syntax.
+PARTS = st.lists(
+    st.sampled_from([*"ab||()[]^$-\\*", "\\Q", "\\E", "(?i)", "(?:", "[:alpha:]"]), max_size=9
+)
+
+
+class AnchorPatternTests(SynchronousTestCase):
+    def test_a_pattern_is_anchored_as_one_group(self) -> None:
+        for pattern, sent in (
+            ("web|db", "^(?:web|db)$"),
+            ("(?i)web", "^(?:(?i)web)$"),
+            ("\\Qweb)", "^(?:\\Qweb)\\E)$"),
+            ("[)]", "^(?:[)])$"),
+            ("[(-[:alpha:]\\Q", "^(?:[(-[:alpha:]\\Q\\E)$"),  # the second [ ends a range
+            ("a)|(b", "a)|(b"),  # a group would make it valid
+        ):
+            self.assertEqual(anchor_pattern(pattern), sent)
+
+    @given(parts=PARTS, text=st.text("abAB|()", max_size=4))
+    @settings(max_examples=500)
+    def test_anchoring_preserves_validity_and_matches_the_whole_text(
+        self, parts: list[str], text: str
+    ) -> None:
+        pattern = "".join(parts)
+        anchored = anchor_pattern(pattern)
+        # ``query`` uses a pattern unchanged, and ``members-filtered`` adds its own anchors.
+        for sent in (anchored, f"^{anchored}$"):
+            with case(sent):
+                try:
+                    original = compile_pattern(pattern)
+                except BadPattern:
+                    self.assertRaises(BadPattern, compile_pattern, sent)
+                else:
+                    expected = original._compiled.fullmatch(text) is not None
+                    self.assertEqual(compile_pattern(sent).matches(text), expected)
+
+
+class SecondsTests(SynchronousTestCase):
+    def test_ints_and_floats_become_floats(self) -> None:
+        for value in (0, 0.0, 1, 2.5, 1e9, math.inf):
+            with case(value):
+                self.assertEqual(check_seconds(value, "timeout"), value)
+                self.assertIs(type(check_seconds(value, "timeout")), float)
+
+    def test_the_error_for_an_invalid_value_names_the_argument(self) -> None:
+        for value in (
+            -1,
+            -0.001,
+            math.nan,
+            -math.inf,
+            True,
+            False,
+            None,
+            "5",
+            b"5",
+            [5],
+            Decimal(5),
+            5j,
+        ):
+            with case(value):
+                error = self.assertRaises(InvalidRequest, check_seconds, value, "connect_timeout")
+                self.assertEqual(
+                    str(error),
+                    f"connect_timeout must be a number of seconds, not {value!r}",
+                    repr(value),
+                )
+
+
+class PositiveIntTests(SynchronousTestCase):
+    def test_the_error_for_an_invalid_value_names_the_argument(self) -> None:
+        for value in (0, -1, True, 1.0, "1", None):
+            with case(value):
+                error = self.assertRaises(InvalidRequest, check_positive_int, value, "buffer")
+                self.assertEqual(str(error), f"buffer must be an int of at least 1, not {value!r}")
+
+
+class NanosecondsTests(SynchronousTestCase):
+    def test_seconds_are_rounded_to_nanoseconds(self) -> None:
+        self.assertEqual(
+            [timeout_to_nanoseconds(value) for value in (0.001, 0.1, 3)], [10**6, 10**8, 3 * 10**9]
+        )
+
+    def test_timeouts_out_of_range_are_rejected(self) -> None:
+        for value in (0, 0.0009, 1e10, math.inf):
+            with case(value):
+                error = self.assertRaises(InvalidRequest, timeout_to_nanoseconds, value)
+                self.assertEqual(
+                    str(error), f"query: timeout must be from 0.001 s to 4611686018 s, not {value}"
+                )
+
+
+class DidYouMeanTests(SynchronousTestCase):
+    KNOWN = ("Tags", "Status", "Name")
+
+    def test_the_closest_word_is_suggested(self) -> None:
+        for word in ("Statis", "Stats", "Sttus"):
+            self.assertEqual(did_you_mean(word, self.KNOWN), " (did you mean Status?)", word)
+
+    def test_an_unrelated_word_gets_no_suggestion(self) -> None:
+        self.assertEqual(did_you_mean("Payload", self.KNOWN), "")
+        self.assertEqual(did_you_mean("", self.KNOWN), "")
+        self.assertEqual(did_you_mean("x", ()), "")

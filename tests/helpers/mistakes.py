@@ -1,0 +1,24 @@
+"""The error messages in the table of docs/troubleshooting.rst."""
+
+from __future__ import annotations
+
+import re
+
+from tests.helpers.paths import ROOT
+
+PAGE = ROOT / "docs" / "troubleshooting.rst"
+CELL_START = re.compile(r"^   (?:\*|  ?) - |^     - ", re.MULTILINE)
+
+
+def read_messages() -> dict[str, str]:
+    """Return the message for each cause, without markup."""
+    _, *raw_cells = CELL_START.split(PAGE.read_text())
+    cells = [" ".join(cell.split()) for cell in raw_cells]
+
+    # There are three columns, and the first row contains the headings.
+    messages = [cell.removeprefix("``").removesuffix("``") for cell in cells[3::3]]
+    causes = cells[4::3]
+    return dict(zip(causes, messages, strict=True))
+
+
+MESSAGES = read_messages()

@@ -1,0 +1,5 @@
+"""The folders of this checkout."""
+
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]

@@ -1,0 +1,1 @@
+"""Tests with real agents, failing networks and other applications."""

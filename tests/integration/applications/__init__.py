@@ -1,0 +1,1 @@
+"""txserf inside Buildbot, Celery, Django, FastAPI, Flask, Scrapy and twistd."""

@@ -1,0 +1,43 @@
+"""``examples/applications/tasks.py`` in a prefork worker of Celery."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
+from tests.helpers.program import EXAMPLES, requires, run_program
+from txserf import blocking
+
+pytestmark = requires("celery")
+
+CONFIG = """
+broker_url = "filesystem://"
+broker_transport_options = {"data_folder_in": "queue", "data_folder_out": "queue"}
+worker_max_tasks_per_child = 1  # so that it also forks while its stream is open
+"""
+
+
+def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> None:
+    shutil.copy(EXAMPLES / "tasks.py", tmp_path)
+    (tmp_path / "celeryconfig.py").write_text(CONFIG)
+    (tmp_path / "queue").mkdir()
+
+    def check_deploy(version: str) -> None:
+        assert holds_in_time(lambda: "celery" in serf.me().tags), worker.output
+        serf.set_tags({"role": "web"})
+        with serf.stream("user:deployed", timeout=HANG_TIMEOUT) as deployed:
+            serf.event("deploy", version)
+            assert next(deployed).as_dict()["payload"] == f"n1 {version}"
+        worker.wait_for_output(f"deploying '{version}' to ['n1']")
+
+    argv = "celery -A tasks --config celeryconfig worker --pool prefork --concurrency 1".split()
+    with (
+        run_program(*argv, folder=tmp_path, agents=[agent]) as worker,
+        blocking.Serf(agent.rpc) as serf,
+    ):
+        check_deploy("v1")
+        agent.restart()
+        check_deploy("v2")
+        assert worker.terminate() == 0
+        assert "celery" not in serf.me().tags

@@ -1,0 +1,40 @@
+"""``examples/applications/web.py`` in FastAPI, and the sample tests for asyncio."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.helpers.program import EXAMPLES, requires, run_program
+from tests.manual.test_pages import documented_program
+
+pytestmark = requires("fastapi", "httpx2", "pytest_asyncio")
+
+
+@pytest.mark.subprocess
+def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path) -> None:
+    for name in ("web.py", "test_web.py", "test_live_view.py"):
+        shutil.copy(EXAMPLES / name, tmp_path)
+    listening = documented_program("docs/testing.rst", "answers_on_its_port")
+    (tmp_path / "test_port.py").write_text(listening)
+    (tmp_path / "conftest.py").write_text("from twisted.internet import reactor  # it never runs")
+    with run_program(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:
+        program.wait_for_output("5 passed")
+
+
+@pytest.mark.subprocess
+def test_the_fixture_serf_works_with_pytest_asyncio(tmp_path: Path) -> None:
+    (tmp_path / "test_fixture.py").write_text(
+        "import pytest, txserf\n\n"
+        "@pytest.mark.asyncio\n"
+        "@pytest.mark.parametrize('turn', [1, 2])\n"
+        "async def test_it(serf, turn):\n"
+        "    assert len(await txserf.aio.from_twisted(serf.members())) == 1\n"
+    )
+    with run_program(sys.executable, "-m", "pytest", "-s", folder=tmp_path, agents=[]) as program:
+        program.wait_for_output("2 passed")
+        program.process.wait()
+        assert "Traceback" not in program.output

@@ -1,0 +1,44 @@
+"""``examples/applications/flask`` in gunicorn."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.helpers.agents import Agent, holds_in_time
+from tests.helpers.program import EXAMPLES, Program, requires, run_program
+from tests.integration.applications.web_server import check_in_gunicorn
+
+pytestmark = requires("flask", "gunicorn", "gevent")
+
+
+@pytest.mark.parametrize("worker", ["sync", "gevent"])
+def test_workers_follow_the_cluster_across_a_restart(
+    tmp_path: Path, agent: Agent, worker: str
+) -> None:
+    def cleared(server: Program) -> int:
+        return server.output.count("cleared the cache after UserEvent")
+
+    shutil.copytree(EXAMPLES / "flask", tmp_path, dirs_exist_ok=True)
+    with (tmp_path / "app.py").open("a") as app:
+        app.write("view.select()  # the workers inherit a running view\n")
+    check_in_gunicorn("-k", worker, "app:app", folder=tmp_path, agent=agent, cleared=cleared)
+
+
+def test_a_worker_subscribes_again_after_its_agent_has_refused_it(
+    tmp_path: Path, auth_agent: Agent
+) -> None:
+    def clear_cache() -> bool:
+        auth_agent.serf("event", "-coalesce=false", "clear-cache")
+        return "cleared the cache after UserEvent" in server.output
+
+    shutil.copytree(EXAMPLES / "flask", tmp_path, dirs_exist_ok=True)
+    argv = ["gunicorn", "--bind=127.0.0.1:0", "app:app"]
+    with run_program(*argv, folder=tmp_path, agents=[auth_agent]) as server:
+        server.wait_for_output("requires an RPC key")
+        auth_agent.rpc_auth = None
+        auth_agent.restart()
+        assert holds_in_time(clear_cache), server.output
+        assert server.terminate() == 0

@@ -1,0 +1,59 @@
+"""The .tac files of ``examples/applications`` in twistd."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+import pytest
+
+from tests.helpers.agents import Agent, free_ports, holds_in_time
+from tests.helpers.program import EXAMPLES, run_program
+
+
+def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent: Agent) -> None:
+    (port,) = free_ports(1)
+    source = (EXAMPLES / "node.tac").read_text()
+    (tmp_path / "node.tac").write_text(source.replace("8080", str(port)))
+
+    def member_names() -> list[str]:
+        with urlopen(f"http://127.0.0.1:{port}/") as response:
+            return [member["name"] for member in json.load(response)]
+
+    agent.kill()
+    with run_program("twistd", "-ny", "node.tac", folder=tmp_path, agents=[agent]) as program:
+        program.wait_for_output("Site starting")
+        with pytest.raises(HTTPError, match="503") as error:
+            member_names()
+        error.value.close()
+
+        agent.start()
+        assert holds_in_time(lambda: "1 alive" in agent.serf("query", "-timeout=1s", "members"))
+        assert member_names() == ["n1"]
+        program.process.terminate()
+        program.process.wait()
+        assert "Server Shut Down" in program.output
+        assert "Traceback" not in program.output
+
+
+def test_a_draining_service_still_answers_when_another_node_has_seen_the_withdrawal(
+    tmp_path: Path, two_agents: list[Agent]
+) -> None:
+    near, far = two_agents
+    (port,) = free_ports(1)
+    source = (EXAMPLES / "draining.tac").read_text()
+    source = source.replace("tcp:8080", f"tcp:{port}:interface=127.0.0.1")
+    source = source.replace("PAUSE = 3", "PAUSE = 10")  # for a busy machine
+    (tmp_path / "draining.tac").write_text(source)
+
+    with run_program("twistd", "-ny", "draining.tac", folder=tmp_path, agents=[near]) as program:
+        assert holds_in_time(lambda: "http=" in far.serf("members")), program.output
+        program.process.terminate()
+        assert holds_in_time(lambda: "http=" not in far.serf("members")), program.output
+        with urlopen(f"http://127.0.0.1:{port}/") as response:
+            assert response.read() == b"hello\n"
+        program.process.wait()
+        assert "Server Shut Down" in program.output
+        assert "Traceback" not in program.output

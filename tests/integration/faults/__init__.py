@@ -1,0 +1,1 @@
+"""Connections that fail, fuzzers, and agents that are killed at random."""

@@ -1,0 +1,1 @@
+"""The network lab: real agents in network namespaces that lose packets."""

@@ -1,0 +1,218 @@
+"""
+Faults that once broke a promise of txserf on a real network.
+
+These scenarios run side by side on busy machines, so they do not check how long anything takes.
+The tests with a Clock and the random run do that.
+"""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+import time
+
+from tests.helpers.agents import HANG_TIMEOUT
+from tests.integration.network.lab import ALL_TRAFFIC, Lab, wait_until
+
+DEPLOYS = ["v1", "v2", "v3"]
+
+# txserf waits for a minute before it believes that all agents were restarted.
+OVER_A_MINUTE = 75
+
+# txserf logs this when it keeps a file although members have failed.
+FILE_IS_KEPT = "the old file stays"
+
+
+def rolling_upgrade(lab: Lab) -> None:
+    """View and file show new tags, although Serf sends no event for a quick return."""
+    observer, *others = lab.start_cluster(8)
+    observer.start_service()
+
+    def agent_has_new_tags() -> bool:
+        members = observer.members()
+        return all(members[node.name].version == str(node.version) for node in others)
+
+    for _ in range(3):  # It depends on chance which events Serf leaves out.
+        lab.rolling_restart(others, signal.SIGINT, interval=0.7)
+        wait_until(agent_has_new_tags)
+        wait_until(lambda: observer.view() == observer.members())
+        wait_until(lambda: observer.file() == observer.alive())
+
+
+def member_handlers(lab: Lab) -> None:
+    """A script learns the members at the start, and the failures during a gap."""
+    n1, n2, _ = lab.start_cluster(3)
+    n1.start_service(fallbacks=[n2])
+    wait_until(lambda: n1.handled("member-join") == ["n1", "n2", "n3"])
+
+    lab.partition([n1], ALL_TRAFFIC)
+    n1.stop_agent()
+    wait_until(lambda: "n1" not in n2.alive())
+    # A client that relied on this event would never learn about the failure.
+    wait_until(lambda: "Received event: member-failed" in n2.log("agent.log"))
+    lab.heal()
+    wait_until(lambda: "n1" in n1.handled("member-failed"))
+
+
+def isolated_agent(lab: Lab) -> None:
+    """The file of an isolated node keeps all members, while the other side removes that node."""
+    n1, n2, *_ = lab.start_cluster(5)
+    n1.start_service()
+    n2.start_service()
+    complete = n1.file()
+
+    lab.partition([n1])
+    wait_until(lambda: "n1" not in n2.file())
+    assert FILE_IS_KEPT not in n2.log("txserf.log")
+
+    wait_until(lambda: n1.get("/state")["members"].get("alive") == 1)
+    wait_until(lambda: FILE_IS_KEPT in n1.log("txserf.log"))
+    time.sleep(5)  # The last failure must not change the file either.
+    assert n1.file() == complete, n1.file()
+
+
+def dead_machines(lab: Lab) -> None:
+    """A call and a stream get past four machines that drop all packets, and later past a fifth."""
+    *dead, live, last = lab.start_cluster(6)
+    lab.partition(dead, ALL_TRAFFIC)
+    hosts = ",".join(node.address for node in lab.nodes)
+    txserf = [sys.executable, "-m", "txserf"]
+
+    assert last.spawn("show.log", *txserf, "show", f"--agent={hosts}").wait(HANG_TIMEOUT) == 0
+    assert live.address in last.log("show.log"), last.log("show.log")
+
+    last.spawn("events.log", *txserf, "events", "user", f"--agent={hosts}")
+
+    def event_arrives(payload: str) -> bool:
+        last.send_event(payload)
+        return payload in last.log("events.log")
+
+    wait_until(lambda: event_arrives("before"))
+    lab.partition([live], ALL_TRAFFIC)
+    wait_until(lambda: event_arrives("after"))
+
+
+def late_events(lab: Lab) -> None:
+    """Handlers receive the events that their isolated agent catches up on."""
+    n1, n2, n3 = lab.start_cluster(3)
+    n1.start_service(fallbacks=[n2])
+
+    lab.partition([n1])
+    for payload in DEPLOYS:
+        n3.send_event(payload)
+    # The view switches to n2, but the handlers stay with their own agent.
+    wait_until(lambda: n1.get("/state")["node"] == "n2")
+    wait_until(lambda: {"n2", "n3"} <= set(n1.handled("member-failed")))
+    lab.heal()
+    n1.join(n3)
+    wait_until(lambda: n1.handled() == DEPLOYS)
+
+
+def lonely_agent(lab: Lab) -> None:
+    """The view does not stay with an agent that knows nobody if the next one knows the cluster."""
+    n1, n2, n3, _, _ = lab.start_cluster(5)
+    n1.start_service(fallbacks=[n2, n3])
+
+    lab.partition([n2])
+    n2.stop_agent()
+    n2.start_agent()
+    n1.stop_agent()
+    wait_until(lambda: set(n1.file()) == {"n3", "n4", "n5"})
+
+
+def partial_restart(lab: Lab) -> None:
+    """Old events are not handled again after two restarted agents were on their own."""
+    n1, n2, n3, _ = lab.start_cluster(4, agent_handlers=1)
+    n1.start_service()
+    for payload in DEPLOYS:
+        n3.send_event(payload)
+    wait_until(lambda: n1.handled() == DEPLOYS)
+
+    n1.service.send_signal(signal.SIGSTOP)  # so that it does not reconnect before n1 has joined n2
+    lab.partition([n1, n2])
+    n1.stop_agent()
+    n2.stop_agent()
+    n2.start_agent()
+    n1.start_agent(join=[n2])
+    wait_until(lambda: "n2" in n1.alive())
+    n1.service.send_signal(signal.SIGCONT)
+    wait_until(lambda: "the stream was not open" in n1.log("txserf.log"))  # it has reconnected
+
+    time.sleep(OVER_A_MINUTE)  # txserf must not forget the events in this time.
+    lab.heal()
+    n1.join(n3)
+    wait_until(lambda: n1.handled(program="agent") == sorted(DEPLOYS * 2))
+    n1.send_event("v4")
+    wait_until(lambda: "v4" in n1.handled())
+    assert n1.handled() == [*DEPLOYS, "v4"], n1.handled()
+
+
+def full_restart(lab: Lab) -> None:
+    """After a restart of all machines, an event is new even if it equals an old one."""
+    n1, n2 = lab.start_cluster(2)
+    n1.start_service()
+    n1.send_event("v1")
+    wait_until(n1.handled)
+
+    n1.service.terminate()
+    n1.service.wait(HANG_TIMEOUT)
+    n1.stop_agent()
+    n2.stop_agent()
+    n1.start_agent()
+    n2.start_agent(join=[n1])
+    wait_until(lab.converged)
+    n1.start_service()
+    wait_until(lambda: "all agents were restarted" in n1.log("txserf.log"))  # takes a minute
+    n1.send_event("v1")
+    wait_until(lambda: n1.handled() == ["v1", "v1"])
+
+
+def silent_backend(lab: Lab) -> None:
+    """A request on a pooled connection ends when its member fails."""
+    n1, _, n3 = lab.start_cluster(3)
+    for node in lab.nodes:
+        node.start_service()  # Its HTTP API is the backend.
+    n1.spawn("client.log", sys.executable, "-m", "tests.integration.network.web_client", n1.address)
+
+    def responses() -> int:
+        return n1.rows("client.log").count(["200"])
+
+    wait_until(lambda: responses() >= 6)
+    lab.partition([n3], ALL_TRAFFIC)
+    wait_until(lambda: "n3" not in n1.alive())
+    before = responses()
+    wait_until(lambda: responses() >= before + 6)
+
+
+def blocked_udp(lab: Lab) -> None:
+    """``txserf reachability`` names a member that stays alive although it receives no UDP."""
+    n1, n2, n3 = lab.start_cluster(3)
+
+    def reachability() -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "txserf", "reachability", f"--agent={n1.address}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    lab.drop([n1, n2], [n3], "udp dport 7946")
+    wait_until(lambda: "no ack from n3;" in reachability().stderr)
+    assert "n3" in n1.alive()
+
+    lab.heal()
+    wait_until(lambda: reachability().returncode == 0)
+
+
+SCENARIOS = {
+    scenario.__name__: scenario
+    for scenario in (
+        rolling_upgrade,
+        member_handlers,
+        isolated_agent,
+        dead_machines,
+        late_events,
+        lonely_agent,
+        partial_restart,
+        full_restart,
+        silent_backend,
+        blocked_udp,
+    )
+}

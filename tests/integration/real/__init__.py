@@ -1,0 +1,1 @@
+"""Every part of txserf on real agents."""

@@ -1,0 +1,139 @@
+"""Helpers for the tests on real agents: waiting for responses, and a proxy for an agent."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP4ServerEndpoint
+from twisted.internet.interfaces import IStreamServerEndpoint
+from twisted.internet.protocol import Factory
+from twisted.internet.task import deferLater
+
+from tests.helpers.agents import Agent
+from tests.helpers.in_reactor import UNUSED_SEQ, reactor
+from tests.integration.faults.faults import Direction
+from tests.integration.faults.proxy import FaultInjector, FaultProxy, no_faults
+from txserf._core.client.client import Client
+from txserf._core.client.requests import Response
+
+
+async def fails(result: Awaitable[object], kind: type[BaseException]) -> Any:
+    """Return the error that an awaitable fails with. Its class must be exactly *kind*."""
+    try:
+        value = await result
+    except Exception as error:
+        assert type(error) is kind, repr(error)
+        return error
+    raise AssertionError(f"it did not fail, its result is {value!r}")
+
+
+class Waitable:
+    """An object that a test can wait for to change."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
+
+    def until(self, condition: Callable[[], bool]) -> Deferred[None]:
+        """Wait until *condition* is true. It is checked now and at each change."""
+        met: Deferred[None] = Deferred()
+        if condition():
+            met.callback(None)
+        else:
+            self._waiting.append((condition, met))
+        return met
+
+    def changed(self) -> None:
+        """Fire the Deferreds whose condition is true now."""
+        for condition, met in list(self._waiting):
+            if condition():
+                self._waiting.remove((condition, met))
+                met.callback(None)
+
+
+class ResponseRecorder(Waitable):
+    """
+    A callback that keeps its responses, so that a test can wait for them.
+
+    :ivar responses: the responses, in order.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.responses: list[Response] = []
+
+    def __call__(self, response: Response) -> None:
+        self.responses.append(response)
+        self.changed()
+
+    @property
+    def records(self) -> list[Any]:
+        """The bodies of the records."""
+        return [response.body for response in self.responses]
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the events and queries."""
+        return [record["Name"] for record in self.records]
+
+
+async def round_trip(client: Client) -> None:
+    """
+    Wait until the agent has run all commands that *client* sent.
+
+    An agent sends the reply that opens a stream a moment before it registers the stream. After
+    this round trip no event is missed.
+    """
+    await client.stop(Stop=UNUSED_SEQ).request()
+
+
+class Proxy(FaultProxy):
+    """A proxy between clients and a real agent."""
+
+    def __init__(self, agent: Agent) -> None:
+        host, _, port = agent.rpc.partition(":")
+        endpoint = TCP4ClientEndpoint(reactor, host, int(port))
+        super().__init__(FaultInjector(reactor, no_faults, self), endpoint)
+
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
+        """Ignore the traffic, which the `FaultInjector` offers for recording."""
+        return lambda data: None
+
+    def cut(self) -> None:
+        """Close all connections."""
+        for relay in list(self.injector.relays):
+            relay.end(reset=False)
+
+    async def close(self) -> None:
+        """Reset all connections, and wait for their end. A clean end of TLS would need the peer."""
+        while self.injector.relays:
+            for relay in list(self.injector.relays):
+                if relay.has_started:  # otherwise, its attempt to connect would stay in the reactor
+                    relay.end(reset=True)
+            await deferLater(reactor, 0)
+
+
+class Listeners:
+    """Starts servers, and closes them."""
+
+    def __init__(self) -> None:
+        self._ports: list[Any] = []
+        self._factories: list[Factory] = []
+
+    def listen(self, factory: Factory, endpoint: IStreamServerEndpoint | None = None) -> str:
+        """Listen with *factory*, by default on a free loopback port, and return ``host:port``."""
+        if endpoint is None:
+            endpoint = TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1")
+        ports: list[Any] = []
+        endpoint.listen(factory).addCallback(ports.append)
+        self._ports += ports
+        self._factories.append(factory)
+        return f"127.0.0.1:{getattr(ports[0].getHost(), 'port', 0)}"
+
+    async def close(self) -> None:
+        for port in self._ports:
+            await port.stopListening()
+        for factory in self._factories:
+            if isinstance(factory, Proxy):
+                await factory.close()

@@ -1,0 +1,199 @@
+"""The same scenarios in Twisted, asyncio and blocking code, on agents that require an RPC key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster
+from tests.helpers.in_reactor import in_reactor
+from tests.helpers.service_process import ServiceLauncher, ServiceProcess
+from tests.integration.real.certificates import listen_with_tls, new_certificate
+from tests.integration.real.conftest import Listen
+from tests.integration.real.helpers import Proxy
+
+KEY = "s3cret"
+
+#: Starts the program of a style. The argument is Python code for its hosts.
+Start = Callable[[str], ServiceProcess]
+
+# Every program sets a tag, which needs a dedicated connection, and prints what its stream gets.
+BEGINNING = f"""
+import asyncio, logging, os, sys
+from pathlib import Path
+from twisted.internet import ssl
+from twisted.internet.task import react
+from twisted.logger import globalLogBeginner, textFileLogObserver
+import txserf
+from txserf import Host
+
+txserf.constant.SERF_TIMEOUT = txserf.constant.CONNECT_TIMEOUT = {HANG_TIMEOUT}
+KEY = {KEY!r}
+
+def tls(trusted="agent.pem"):
+    return ssl.optionsForClientTLS(
+        "localhost",
+        trustRoot=ssl.Certificate.loadPEM(Path(trusted).read_bytes()),
+        clientCertificate=ssl.PrivateCertificate.loadPEM(Path("client.pem").read_bytes()),
+    )
+
+def show(record):
+    if isinstance(record, txserf.Gap):
+        print("gap")
+    elif record.name == "broken":
+        raise ValueError("a bug in the callback")
+    else:
+        print("event", record.name)
+"""
+PROGRAMS = {
+    "twisted": """
+async def main(reactor):
+    async with txserf.Serf(hosts) as serf:
+        await serf.set_tags({"program": "running"})
+        events = serf.stream("user", gaps=True).add_callback(show)
+        await events.when_active()
+        print("ready on", (await serf.me()).name)
+        await events.when_done()
+
+globalLogBeginner.beginLoggingTo([textFileLogObserver(sys.stderr)], redirectStandardIO=False)
+react(main)
+""",
+    "asyncio": """
+async def main():
+    async with txserf.aio.Serf(hosts) as serf:
+        await serf.set_tags({"program": "running"})
+        events = serf.stream("user", gaps=True).add_callback(show)
+        await events.when_active()
+        print("ready on", (await serf.me()).name)
+        await events.when_done()
+
+logging.basicConfig(format="from logging: %(message)s")
+asyncio.run(main())
+""",
+    "blocking": """
+logging.basicConfig(format="from logging: %(message)s")
+with txserf.blocking.Serf(hosts) as serf:
+    serf.set_tags({"program": "running"})
+    events = serf.stream("user", gaps=True).add_callback(show)
+    events.when_active()
+    print("ready on", serf.me().name)
+    events.when_done()
+""",
+}
+
+
+@pytest.fixture(params=PROGRAMS)
+def style(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def start(style: str, start_service: ServiceLauncher) -> Start:
+    def start(hosts: str) -> ServiceProcess:
+        return start_service.python("-uc", f"{BEGINNING}\nhosts = {hosts}\n{PROGRAMS[style]}")
+
+    return start
+
+
+@pytest.fixture
+def n1() -> Iterator[Agent]:
+    with cluster(1, rpc_auth=KEY) as (agent,):
+        yield agent
+
+
+@pytest.fixture
+def behind_tls(listen: Listen, tmp_path: Path) -> Callable[[Agent], int]:
+    """Put an agent behind a proxy that requires a client certificate, and return its port."""
+    server, client = new_certificate(), new_certificate()
+    (tmp_path / "agent.pem").write_bytes(server.dumpPEM())
+    (tmp_path / "client.pem").write_bytes(client.dumpPEM())
+    return lambda agent: listen_with_tls(listen, Proxy(agent), server, client)
+
+
+async def wait_until_ready(program: ServiceProcess) -> None:
+    await program.until(lambda: bool(program.lines) or program.has_exited)
+    assert program.lines == ["ready on n1"], program.log
+
+
+async def send_and_receive(agent: Agent, program: ServiceProcess, name: str) -> None:
+    agent.serf("event", "-coalesce=false", name)
+    await program.wait_for_line(f"event {name}")
+
+
+@in_reactor
+async def test_a_host_name_and_an_rpc_key_connect(start: Start, n1: Agent) -> None:
+    port = n1.rpc.partition(":")[2]
+    program = start(f"'serf://localhost:{port}?AuthKey={KEY}'")
+    await wait_until_ready(program)
+    await send_and_receive(n1, program, "deploy")
+    assert "program=running" in n1.serf("members")
+
+
+@in_reactor
+async def test_a_wrong_rpc_key_is_an_authentication_error(start: Start, n1: Agent) -> None:
+    program = start(f"'serf://{n1.rpc}?AuthKey=wrong'")
+    assert await program.ended == 1
+    assert f"AuthenticationError: {n1.rpc} refused the RPC key" in program.log
+
+
+@in_reactor
+async def test_an_exception_in_a_callback_reaches_the_log(
+    start: Start, style: str, n1: Agent
+) -> None:
+    program = start(f"'serf://{n1.rpc}?AuthKey={KEY}'")
+    await wait_until_ready(program)
+    n1.serf("event", "-coalesce=false", "broken")
+    await program.wait_for_log("ValueError: a bug in the callback")
+    assert ("from logging" in program.log) == (style != "twisted")
+    await send_and_receive(n1, program, "next")
+
+
+@in_reactor
+async def test_an_untrusted_certificate_is_refused_and_logged(
+    start: Start, n1: Agent, behind_tls: Callable[[Agent], int]
+) -> None:
+    program = start(f"Host('localhost', {behind_tls(n1)}, KEY, tls=tls(trusted='client.pem'))")
+    await program.wait_for_log("certificate verify failed")
+    assert program.lines == []
+
+
+@pytest.mark.parametrize("transport", ["tcp", "tls"])
+@in_reactor
+async def test_a_stream_continues_after_a_failover(
+    start: Start, behind_tls: Callable[[Agent], int], transport: str
+) -> None:
+    with cluster(2, rpc_auth=KEY) as (first, second):
+        if transport == "tls":
+            ports = [behind_tls(first), behind_tls(second)]
+            program = start(f"[Host('localhost', port, KEY, tls=tls()) for port in {ports}]")
+        else:
+            program = start(repr([f"serf://{each.rpc}?AuthKey={KEY}" for each in (first, second)]))
+        await wait_until_ready(program)
+        await send_and_receive(first, program, "before")
+
+        first.kill()
+        await program.wait_for_line("gap")
+        await send_and_receive(second, program, "after")
+
+
+FORK = """
+serf = txserf.blocking.Serf(hosts)
+serf.ping()
+if os.fork() == 0:
+    serf.set_tags({"process": "child"})
+    os._exit(0)
+os.wait()
+print(serf.me().tags["process"], serf.connections)
+"""
+
+
+@in_reactor
+async def test_a_child_and_its_parent_both_use_tls_after_a_fork(
+    start_service: ServiceLauncher, n1: Agent, behind_tls: Callable[[Agent], int]
+) -> None:
+    hosts = f"Host('localhost', {behind_tls(n1)}, KEY, tls=tls())"
+    program = start_service.python("-uc", f"{BEGINNING}\nhosts = {hosts}\n{FORK}")
+    assert await program.ended == 0, program.log
+    assert program.lines == ["child 1"]

@@ -1,0 +1,1 @@
+"""The examples, recipes and documented mistakes on real agents."""

@@ -1,0 +1,412 @@
+"""
+A real Prometheus reads ``/sd``, scrapes ``/metrics``, evaluates the dashboard, and sends alerts.
+
+The tests need ``prometheus`` in ``$PROMETHEUS_BINARY`` or on PATH, and ``promtool`` beside it.
+Debian's package has both.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode, urlsplit
+from urllib.request import urlopen
+
+import pytest
+from twisted.internet.task import deferLater
+from twisted.internet.threads import deferToThread
+from twisted.web.resource import Resource
+from twisted.web.server import Site
+
+from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports
+from tests.helpers.fakes import case
+from tests.helpers.in_reactor import in_reactor, reactor, wait_for
+from tests.helpers.paths import ROOT
+from tests.helpers.service_process import ServiceLauncher
+from tests.integration.real.test_service import ANY_PORT, wait_for_base_url
+from tests.manual.real.test_recipes import Machine, documented_file, start_haproxy
+from txserf import Serf
+
+EXAMPLE = ROOT / "examples" / "prometheus"
+BINARY = os.environ.get("PROMETHEUS_BINARY") or shutil.which("prometheus")
+HAPROXY_METRICS = "10.0.0.1:8405"  # in the recipe
+
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.skipif(BINARY is None, reason="no prometheus in $PROMETHEUS_BINARY or on PATH"),
+]
+
+
+def example_file(name: str, haproxy: str | None = None) -> str:
+    """Return a file of the example. For the address of HAProxy's metrics, add the recipe's part."""
+    text = (EXAMPLE / name).read_text()
+    if haproxy is not None:
+        text += documented_file(f"/etc/prometheus/{name}, at the end")
+        text = text.replace(HAPROXY_METRICS, haproxy)
+    return text
+
+
+class FakeAlertmanager(Resource):
+    """Collects the summaries of the alerts that Prometheus sends."""
+
+    isLeaf = True
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.summaries: set[str] = set()
+
+    def render_POST(self, request: Any) -> bytes:
+        self.summaries |= {alert["annotations"]["summary"] for alert in json.load(request.content)}
+        return b""
+
+
+class Prometheus:
+    """A running Prometheus with the configuration of the example, but shorter intervals."""
+
+    def __init__(
+        self, folder: Path, site: str, machines: int, lookback: str, haproxy: str | None
+    ) -> None:
+        self._alertmanager = FakeAlertmanager()
+        receiver = Site(self._alertmanager, timeout=None)
+        self._port: Any = reactor.listenTCP(0, receiver, interface="127.0.0.1")
+
+        text = example_file("prometheus.yml", haproxy)
+        text = text.replace("localhost:9093", f"127.0.0.1:{self._port.getHost().port}")
+        text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
+        (folder / "prometheus.yml").write_text(text)
+        alerts = example_file("alerts.yml", haproxy)
+        alerts = alerts.replace("< 3", f"< {machines}").replace("[1m]", f"[{lookback}]")
+        (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
+
+        (port,) = free_ports(1)
+        self._url = f"http://127.0.0.1:{port}/api/v1"
+        self._log = open(folder / "prometheus.log", "wb")
+        self._process = subprocess.Popen(
+            [
+                str(BINARY),
+                f"--config.file={folder / 'prometheus.yml'}",
+                f"--storage.tsdb.path={folder / 'data'}",
+                f"--web.listen-address=127.0.0.1:{port}",
+                "--rules.alert.resend-delay=1s",
+            ],
+            stdout=self._log,
+            stderr=self._log,
+        )
+
+    async def poll_until(
+        self, path: str, condition: Callable[[Any], object], **parameters: str
+    ) -> Any:
+        """Poll the API until its data meets the condition, and return that data."""
+        url = f"{self._url}/{path}?{urlencode(parameters)}"
+        while True:
+            assert self._process.poll() is None, Path(self._log.name).read_text()
+            try:
+                response = await deferToThread(
+                    lambda: json.load(urlopen(url, timeout=HANG_TIMEOUT))
+                )
+            except OSError:  # it does not listen yet
+                response = {"status": "no answer"}
+            if response["status"] == "success" and condition(response["data"]):
+                return response["data"]
+            await deferLater(reactor, 0.2)
+
+    async def wait_for_alerts(self, *summaries: str) -> None:
+        """Wait until there are exactly these alerts, and until they have been sent."""
+
+        def has_alerts(data: Any) -> bool:
+            return {alert["annotations"]["summary"] for alert in data["alerts"]} == set(summaries)
+
+        await self.poll_until("alerts", has_alerts)
+        while not self._alertmanager.summaries.issuperset(summaries):
+            await deferLater(reactor, 0.2)
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+        self._log.close()
+        wait_for(self._port.stopListening())
+
+
+@pytest.fixture
+def prometheus(tmp_path: Path) -> Iterator[Callable[..., Prometheus]]:
+    started: list[Prometheus] = []
+
+    def start(
+        site: str, machines: int = 1, lookback: str = "4s", haproxy: str | None = None
+    ) -> Prometheus:
+        started.append(Prometheus(tmp_path, site, machines, lookback, haproxy))
+        return started[0]
+
+    yield start
+    for server in started:
+        server.kill()
+
+
+def member_targets(data: Any) -> list[Any]:
+    return [target for target in data["activeTargets"] if target["labels"]["job"] == "members"]
+
+
+def dashboard_queries(title: str = "") -> list[str]:
+    """Return the queries of the panels whose titles begin with *title*."""
+    text = (EXAMPLE / "dashboard.json").read_text()
+    text = text.replace("$instance", ".*").replace("$__rate_interval", "1m")
+    panels = [panel for panel in json.loads(text)["panels"] if panel["title"].startswith(title)]
+    assert panels
+    return [target["expr"] for panel in panels for target in panel["targets"]]
+
+
+def has_result(data: Any) -> bool:
+    return bool(data["result"])
+
+
+@in_reactor
+async def test_members_become_targets_and_the_dashboard_has_data(
+    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT, "--handler", "user=true")
+    site = await wait_for_base_url(service)
+    await service.wait_for_log("ready: ")
+
+    async with Serf(agent.rpc) as serf:
+        await serf.set_tags({"role": "web", "metrics": site.rpartition(":")[2]})
+        server = prometheus(site)
+        data = await server.poll_until("targets", member_targets)
+        (target,) = member_targets(data)
+        assert target["labels"] == {"job": "members", "instance": "n1", "serf_role": "web"}
+        await server.poll_until("query", has_result, query='up{job="members",instance="n1"} == 1')
+
+        for query in dashboard_queries():
+            with case(query):
+                assert "$" not in query
+                await server.poll_until("query", has_result, query=query)
+
+        # Without the tag, the member is no longer a target.
+        await serf.set_tags(delete=["metrics"])
+        await server.poll_until("targets", lambda data: not member_targets(data))
+
+
+@in_reactor
+async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
+    two_agents: list[Agent], start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    n1, n2 = two_agents
+    n2.serf("tags", "-set", "metrics=9", "-set", "instance=other", "-set", "job=other")
+    while "metrics=9" not in n1.serf("members"):
+        await deferLater(reactor, 0.1)
+    n2.kill()
+
+    site = await wait_for_base_url(start_service("--agent", n1.rpc, "--http", ANY_PORT))
+    server = prometheus(site, machines=2)
+    await server.wait_for_alerts("n2 has failed")
+    await server.poll_until("query", has_result, query='up{job="members",instance="n2"} == 0')
+
+    n1.kill()
+    unreachable = f"txserf on {urlsplit(site).netloc} cannot reach its agent"
+    await server.wait_for_alerts("n2 has failed", unreachable)
+
+
+@in_reactor
+async def test_an_alert_fires_for_a_machine_that_stays_down_after_a_power_loss(
+    two_agents: list[Agent], start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    n1, n2 = two_agents
+    n2.kill()
+    n1.restart()
+
+    site = await wait_for_base_url(start_service("--agent", n1.rpc, "--http", ANY_PORT))
+    server = prometheus(site, machines=2)
+    instance = urlsplit(site).netloc
+    await server.wait_for_alerts(f"the agent of {instance} counts only 1 of your machines")
+
+    n2.start(join=[n1])
+    await server.wait_for_alerts()
+
+
+@in_reactor
+async def test_a_disconnected_txserf_counts_no_members_and_a_dead_one_is_shown_as_down(
+    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT)
+    site = await wait_for_base_url(service)
+    server = prometheus(site, machines=2)
+    await server.poll_until("query", has_result, query="serf_members")
+
+    agent.kill()
+    txserf = f"txserf on {urlsplit(site).netloc}"
+    await server.wait_for_alerts(f"{txserf} cannot reach its agent")
+    for query in dashboard_queries("Members"):
+        with case(query):
+            await server.poll_until("query", has_result, query=f"absent({query})")
+
+    service.process.signalProcess("KILL")
+    await server.wait_for_alerts(f"{txserf} does not answer")
+    (query,) = dashboard_queries("Agent")
+    await server.poll_until("query", has_result, query=f"({query}) == 0")
+
+
+@in_reactor
+async def test_alerts_fire_while_a_template_or_the_reload_fails(
+    agent: Agent,
+    start_service: ServiceLauncher,
+    prometheus: Callable[..., Prometheus],
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "t.j2").write_text("{{ agent.adress }}")
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT, "--template", "t.j2:out")
+    site = await wait_for_base_url(service)
+    server = prometheus(site)
+    txserf = f"txserf on {urlsplit(site).netloc}"
+    unhealthy = f"{txserf} is unhealthy"
+    await server.wait_for_alerts(unhealthy)
+
+    (tmp_path / "t.j2").write_text("{{ agent.address }")
+    service.process.signalProcess("HUP")
+    await server.wait_for_alerts(unhealthy, f"{txserf} has refused its new configuration")
+
+    (tmp_path / "t.j2").write_text("{{ agent.address }}")
+    service.process.signalProcess("HUP")
+    await server.wait_for_alerts()
+
+
+@in_reactor
+async def test_an_alert_names_a_handler_that_has_failed_before_or_after_the_first_scrape(
+    agent: Agent, start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    handlers = ["--handler=user=true", "--handler=user=false", "--handler=query:load=exit 2"]
+    service = start_service("--agent", agent.rpc, "--http", ANY_PORT, *handlers)
+    site = await wait_for_base_url(service)
+    await service.wait_for_log("ready: ")
+    agent.serf("event", "-coalesce=false", "deploy")
+    await service.wait_for_log(" s: failed")
+
+    server = prometheus(site)
+    failed = f"a handler on {urlsplit(site).netloc} has failed"
+    await server.wait_for_alerts(f"{failed}: false")
+
+    agent.serf("query", "load")
+    await server.wait_for_alerts(f"{failed}: false", f"{failed}: exit 2")
+
+
+@in_reactor
+async def test_a_restart_loop_fires_an_alert_and_does_not_resolve_that_of_the_missing_agent(
+    start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    agent_port, port = free_ports(2)
+    server = prometheus(f"http://127.0.0.1:{port}", lookback="10m")
+    unreachable = 'ALERTS_FOR_STATE{alertname="SerfAgentUnreachable"}'  # the time that it began
+
+    for _ in range(4):
+        service = start_service("--agent", f"127.0.0.1:{agent_port}", "--http", str(port))
+        await server.poll_until("query", has_result, query=f"up == 1 and on () {unreachable}")
+        service.process.signalProcess("KILL")
+        await service.wait_for_exit()
+        await server.poll_until("query", has_result, query="up == 0")
+
+    await server.poll_until("query", has_result, query='ALERTS{alertname="TxserfRestarting"}')
+    data = await server.poll_until("query", has_result, query=f"changes({unreachable}[10m])")
+    assert data["result"][0]["value"][1] == "0"
+
+
+@pytest.mark.skipif(shutil.which("haproxy") is None, reason="there is no haproxy")
+@in_reactor
+async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
+    agent: Agent,
+    start_service: ServiceLauncher,
+    prometheus: Callable[..., Prometheus],
+    tmp_path: Path,
+) -> None:
+    site = await wait_for_base_url(start_service("--agent", agent.rpc, "--http", ANY_PORT))
+    async with Serf(agent.rpc) as serf:  # txserf's own page takes the place of the application
+        await serf.set_tags({"role": "web", "http": site.rpartition(":")[2]})
+    metrics = f"127.0.0.1:{free_ports(1)[0]}"
+    section = documented_file("/etc/txserf/haproxy.cfg.j2, at the end")
+    site_down = "HAProxy is unreachable or has no servers"
+
+    with ExitStack() as cleanup:
+        balancer = Machine(agent, tmp_path / "n1", cleanup)
+        haproxy, address = start_haproxy(balancer, section.replace(HAPROXY_METRICS, metrics))
+        server = prometheus(site, haproxy=metrics)
+        scraped = 'count_over_time(up{job="haproxy"}[1h]) >= 3'  # so the rules have seen a scrape
+        await server.poll_until("query", has_result, query=scraped)
+        await deferToThread(lambda: urlopen(f"http://{address}/health", None, HANG_TIMEOUT).close())
+        alerts = 'count_over_time(ALERTS{job="haproxy"}[1h])'
+        assert not has_result(await server.poll_until("query", bool, query=alerts))
+
+        balancer.run("sed s/role=/rloe=/ haproxy.cfg.j2 >typo.j2")
+        balancer.run(f"txserf template typo.j2 haproxy.cfg; sh reload.sh {haproxy.pid}")
+        await server.wait_for_alerts(site_down, "HAProxy has too few servers")
+
+        haproxy.terminate()
+        await server.wait_for_alerts(site_down)
+
+
+def assert_alert(alert: str, scrapes: dict[str, str], fires: bool, folder: Path) -> None:
+    """Let promtool simulate 20 minutes of these scrapes, and check whether the alert then fires."""
+    firing = f'count(ALERTS{{alertname="{alert}",alertstate="firing"}}) or vector(0)'
+    check = {"expr": firing, "eval_time": "20m", "exp_samples": [{"value": int(fires)}]}
+    series = [{"series": name, "values": values} for name, values in scrapes.items()]
+    test = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
+    (folder / "alerts.yml").write_text(example_file("alerts.yml", HAPROXY_METRICS))
+    path = folder / "test.json"
+    path.write_text(
+        json.dumps({"rule_files": ["alerts.yml"], "evaluation_interval": "15s", "tests": [test]})
+    )
+    subprocess.run([Path(str(BINARY)).with_name("promtool"), "test", "rules", path], check=True)
+
+
+FAILURES = 'txserf_handler_results_total{job="txserf",result="failed"}'
+TIMEOUTS = 'txserf_handler_results_total{job="txserf",result="timeout"}'
+CREATED = 'txserf_handler_results_created{job="txserf",result="failed"}'
+STARTED = 'process_start_time_seconds{job="txserf"}'
+UP = 'up{job="txserf"}'
+
+
+# There are four scrapes a minute. "1x59" means 60 times the value 1, or a quarter of an hour.
+@pytest.mark.parametrize(
+    ("alert", "scrapes", "fires"),
+    [
+        pytest.param("HandlerFailed", {TIMEOUTS: "0x59 1x20"}, True, id="a timeout"),
+        pytest.param("HandlerFailed", {FAILURES: "1x80", CREATED: "0x80"}, False, id="long ago"),
+        pytest.param(
+            "HandlerFailed",
+            {FAILURES: "1x80", CREATED: "0x59 900x20"},
+            True,
+            id="long ago, and again directly after a restart",
+        ),
+        pytest.param(
+            "HandlerFailed",
+            {FAILURES: "1x59 0x20", CREATED: "0x59 900x20"},
+            False,
+            id="long ago, and then a restart",
+        ),
+        pytest.param("Restarting", {STARTED: "0x59 900x3 960x16"}, False, id="two restarts"),
+        pytest.param("Down", {UP: "1x75 0x3 1"}, False, id="a slow restart"),
+        pytest.param("Down", {UP: "0x78 1 0"}, True, id="an answer just before the next exit"),
+    ],
+)
+def test_an_alert_tells_a_lasting_or_recent_fault_from_a_past_one(
+    alert: str, scrapes: dict[str, str], fires: bool, tmp_path: Path
+) -> None:
+    assert_alert(f"Txserf{alert}", scrapes, fires, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("servers", "fires"),
+    [
+        pytest.param("3x80", False, id="all servers"),
+        pytest.param("3x59 2x20", False, id="a deploy of five minutes"),
+        pytest.param("3x9 2x70", True, id="a server that stays drained"),
+    ],
+)
+def test_an_alert_fires_if_haproxy_lacks_a_server_for_longer_than_a_deploy(
+    servers: str, fires: bool, tmp_path: Path
+) -> None:
+    scrapes = {'haproxy_backend_active_servers{job="haproxy",proxy="web"}': servers}
+    assert_alert("WebServersMissing", scrapes, fires, tmp_path)

@@ -1,0 +1,227 @@
+"""Every mistake in docs/troubleshooting.rst produces the message that the page shows."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import re
+import subprocess
+import sys
+import textwrap
+import warnings
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import Clock
+
+from tests.app.service.options_case import OptionsCase
+from tests.helpers.fakes import Log
+from tests.helpers.mistakes import MESSAGES
+from tests.manual.test_pages import blocks
+from txserf import aio
+from txserf._cluster.handlers.router import Router
+from txserf._core.client.client import Client
+from txserf._core.rpc.model import UserEvent
+from txserf._core.serf.serf import Serf
+from txserf.embedded import EmbeddedCluster
+from txserf.errors import AuthenticationError, KeyringError, RpcError
+
+
+class MistakeCase(OptionsCase):
+    """A test with an embedded cluster of one agent, and a `Serf` on it."""
+
+    auth_key: str | None = None
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.clock = Clock()
+        self.cluster: Any = EmbeddedCluster(self.clock, nodes=1, auth_key=self.auth_key, seed=1)
+
+    def make_serf(self, **settings: Any) -> Serf:
+        serf = Serf(self.cluster.endpoints(), reactor=self.clock, **settings)
+        self.addCleanup(self.clock.pump, [0.1] * 20)
+        self.addCleanup(serf.close)
+        return serf
+
+    def make_client(self) -> Client:
+        return Client(self.cluster.endpoints(), reactor=self.clock)
+
+    def failure_message(self, result: Any, error_type: type[BaseException]) -> str:
+        """Return the text of the error that a Deferred fails with."""
+        self.clock.pump([0.1] * 50)
+        return str(self.failureResultOf(result, error_type).value)
+
+    def assert_documented(self, mistake: str, message: str) -> None:
+        self.assertEqual(message, MESSAGES[mistake])
+
+
+class KeyTests(MistakeCase):
+    auth_key = "s3cret"
+
+    def assert_documented_with_host(self, mistake: str, message: str) -> None:
+        self.assert_documented(mistake, message.replace("n1 (embedded)", "127.0.0.1:7373"))
+
+    def test_a_missing_key_is_reported(self) -> None:
+        message = self.failure_message(self.make_client().members().request(), AuthenticationError)
+        self.assert_documented_with_host(
+            "The agent's configuration contains an ``rpc_auth``.", message
+        )
+
+    def test_when_connected_reports_a_missing_key(self) -> None:
+        self.failure_message(self.make_serf().when_connected(), AuthenticationError)
+
+    def test_a_wrong_key_is_reported(self) -> None:
+        self.patch(os, "environ", {**os.environ, "SERF_RPC_AUTH": "wrong"})
+        message = self.failure_message(
+            self.make_client().auth(AuthKey="wrong").members().request(), AuthenticationError
+        )
+        self.assert_documented_with_host("The RPC key is not the agent's ``rpc_auth``.", message)
+
+
+class BurstTests(MistakeCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.log = Log(self)
+
+    def send(self, call: Callable[[], Deferred[Any]], times: int) -> None:
+        """Make many calls, which must all succeed within a second."""
+        results = gatherResults([call() for _ in range(times)])
+        self.clock.pump([0.1] * 10)
+        self.successResultOf(results)
+
+    def assert_warnings(self, count: int) -> None:
+        message = MESSAGES["Gossip loses events in a burst, although every call succeeds."]
+        self.assertEqual(self.log.texts.count(message), count)
+
+    def test_a_serf_warns_once_at_the_513th_event_in_ten_seconds(self) -> None:
+        event = partial(self.make_serf().event, "changed")
+        self.send(event, 512)
+        self.assert_warnings(0)
+        self.clock.advance(8.5)
+        self.send(event, 1)
+        self.assert_warnings(1)
+        self.send(event, 600)
+        self.assert_warnings(1)
+
+    def test_a_client_warns_too(self) -> None:
+        client = self.make_client()
+        self.send(lambda: client.event(Name="changed").request(), 513)
+        self.assert_warnings(1)
+
+    def test_fifty_events_a_second_are_not_a_burst_even_among_other_calls(self) -> None:
+        serf = self.make_serf()
+        for _ in range(600):
+            serf.event("changed")
+            serf.ping()
+            self.clock.advance(0.02)
+        self.assert_warnings(0)
+
+    def test_the_documented_way_to_send_many_events_is_not_a_burst(self) -> None:
+        (recipe,) = [block.code for block in blocks() if '"invalidate"' in block.code]
+        self.assertIn("range(100)", recipe)
+        body = textwrap.indent(recipe.replace("range(100)", "range(600)"), "    ")
+        names: dict[str, Any] = {}
+        exec(f"async def send(reactor, serf):\n{body}", names)
+
+        sent = Deferred.fromCoroutine(names["send"](self.clock, self.make_serf()))
+        self.clock.pump([0.005] * 4000)
+        self.successResultOf(sent)
+        self.assert_warnings(0)
+
+
+class ProgramTests(MistakeCase):
+    def test_a_forgotten_request_causes_a_warning(self) -> None:
+        gc.collect()  # the garbage of earlier tests may cause warnings, too
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            self.make_client().members(Status="alive")
+            gc.collect()
+        (warning,) = caught
+        name = warning.category.__name__
+        self.assert_documented(
+            "A `txserf.Client` sends its commands only when you call ``request()``.",
+            f"{name}: {warning.message}",
+        )
+
+    @pytest.mark.subprocess
+    def test_nothing_happens_without_a_running_reactor(self) -> None:
+        program = "import txserf; txserf.Serf().members().addCallback(print)"
+        process = subprocess.run([sys.executable, "-c", program], capture_output=True)
+        self.assertEqual(process.returncode, 0)
+        self.assertEqual(process.stdout, b"")
+        self.assertEqual(process.stderr, b"")
+        self.assert_documented(
+            "The reactor does not run.", "Nothing. The program ends immediately."
+        )
+
+    def test_awaiting_a_deferred_in_an_asyncio_task_fails(self) -> None:
+        members = self.make_serf().members()
+        members.addErrback(lambda _: None)
+
+        async def main() -> None:
+            await members
+
+        error = self.assertRaises(RuntimeError, asyncio.run, main())
+        message = re.sub("0x[0-9a-f]+", "0x...", f"RuntimeError: {error}")
+        self.assert_documented(
+            "You called the Twisted API from an asyncio program.",
+            re.sub(" current result.*>", ">", message),
+        )
+
+    def test_asyncio_calls_fail_outside_the_event_loop(self) -> None:
+        error = self.assertRaises(RuntimeError, aio.ClusterView(aio.Serf()).select)
+        self.assert_documented(
+            "A function of ``txserf.aio`` or asyncio was called outside of the event loop.",
+            f"RuntimeError: {error}",
+        )
+
+    def test_a_blocking_handler_is_reported(self) -> None:
+        router = Router()
+
+        @router.user_event("deploy")
+        def deploy(event: UserEvent) -> None:
+            self.clock.rightNow += 3.0  # time.sleep(3)
+
+        deploy_label = f"{__name__}.{deploy.__qualname__}"
+        log = Log(self)
+        serf = self.make_serf()
+        service = router.bind(serf)
+        serf.startService()
+        service.startService()
+        self.clock.pump([0.1] * 20)
+        serf.event("deploy")
+        self.clock.pump([0.1] * 20)
+        service.stopService()
+        (message,) = (text for text in log.texts if "blocked" in text)
+        self.assert_documented(
+            "A handler called a slow function, such as ``time.sleep()``.",
+            message.replace(deploy_label, "ops.deploy"),
+        )
+
+    def test_an_oversized_event_is_refused(self) -> None:
+        message = self.failure_message(self.make_serf().event("deploy", b"x" * 2000), RpcError)
+        self.assert_documented("Serf is made for short messages.", message)
+
+    def test_a_missing_keyring_is_reported(self) -> None:
+        message = self.failure_message(self.make_serf().list_keys(), KeyringError)
+        self.assert_documented("The agents do not encrypt their gossip.", message)
+
+    def test_an_unread_stream_causes_a_warning(self) -> None:
+        log = Log(self)
+        serf = self.make_serf()
+        stream = serf.stream("user")
+        self.clock.pump([0.1] * 5)
+        for _ in range(8193):
+            stream._deliver(UserEvent("deploy"))
+        (message,) = (text for text in log.texts if "items are waiting" in text)
+        self.assert_documented("Your program opened a stream, but does not read it.", message)
+
+    def test_python_regex_syntax_in_a_filter_is_refused(self) -> None:
+        message = self.failure_message(self.make_serf().members(name="web(?=-1)"), RpcError)
+        self.assert_documented(
+            "The filter uses Python's syntax, such as ``(?=...)`` or ``\\1``.", message
+        )

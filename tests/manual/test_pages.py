@@ -1,0 +1,642 @@
+"""The examples in the docs and the README run, their links work, and the reference is complete."""
+
+from __future__ import annotations
+
+import doctest
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack
+from pathlib import Path
+
+import attrs
+import click
+import pytest
+
+import txserf
+from tests.helpers.agents import HANG_TIMEOUT, PRELUDE, Agent, cluster, free_ports, holds_in_time
+from tests.helpers.paths import ROOT
+from tests.helpers.program import Program, run_program
+from txserf import constant, embedded
+from txserf._app.cli.main import PROGRAM
+from txserf._core.client.requests import Request
+
+DOCS = ROOT / "docs"
+PAGES = [ROOT / "README.rst", *sorted(DOCS.rglob("*.rst"))]
+
+_BLOCK = re.compile(
+    # The marker, such as ".. run: real".
+    r"(?:^ *\.\. (?P<marker>(?:run|not run): [^\n]+)\n\n?)?"
+    # The directive, its options and its code.
+    r"^(?P<indent> *)\.\. code-block:: (?P<language>python|shell)\n"
+    r"(?:(?P=indent) {3,4}:.*\n)*\n"
+    r"(?P<code>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+)"
+    # Optionally, up to three lines of text, ".. prints", and a block with the output.
+    r"(?:(?:[^ \n.][^\n]*\n+){0,3}"
+    r"(?P=indent)\.\. prints\n\n?(?P=indent)\.\. code-block:: text\n\n"
+    r"(?P<output>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+))?",
+    re.MULTILINE,
+)
+
+# Blocks that are marked ``run: body`` become part of this function, and use two real agents.
+_BODY = """\
+from pprint import pprint
+from twisted.internet.task import react
+import txserf
+
+async def main(reactor):
+    hosts = "127.0.0.1:7373,127.0.0.1:7374"
+"""
+_BODY_BLOCK = """\
+
+    # {location}
+    client = txserf.Client(hosts)
+    async with txserf.Serf(hosts) as serf:
+{code}
+    client.disconnect()
+"""
+
+
+@attrs.frozen
+class Block:
+    """A code block in the docs."""
+
+    location: str
+    marker: str
+    language: str
+    code: str
+    expected_output: str
+
+    @property
+    def needs_agents(self) -> bool:
+        return self.marker in ("run: real", "run: body", "run: shell, real")
+
+
+def blocks() -> Iterator[Block]:
+    for page in PAGES:
+        text = page.read_text()
+        matches = list(_BLOCK.finditer(text))
+        directives = re.findall(r"\.\. code-block:: (?:python|shell)\n", text)
+        outputs = [match for match in matches if match["output"] is not None]
+        assert len(matches) == len(directives), f"{page}: a block was not recognized"
+        assert len(outputs) == text.count(".. prints\n"), f"{page}: an output was not recognized"
+
+        for match in matches:
+            line = text.count("\n", 0, match.start("indent")) + 1
+            yield Block(
+                location=f"{page.relative_to(ROOT)}:{line}",
+                marker=match["marker"] or "unmarked",
+                language=match["language"],
+                code=dedent(match["code"]),
+                expected_output=dedent(match["output"] or ""),
+            )
+
+
+def dedent(text: str) -> str:
+    return textwrap.dedent(text).strip("\n") + "\n"
+
+
+def run_command(argv: list[str], folder: Path, environ: dict[str, str], until: str = "") -> str:
+    """
+    Run a command that must succeed, and return its output.
+
+    :param until: interrupt the command when it has printed this text.
+    """
+    output = ""
+    with subprocess.Popen(
+        argv,
+        cwd=folder,
+        env=environ,
+        text=True,
+        start_new_session=True,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    ) as process:
+        assert process.stdout is not None
+        try:
+            for line in process.stdout:
+                output += line
+                if until and until in line:
+                    os.killpg(process.pid, signal.SIGINT)
+                    break
+            output += process.stdout.read()
+            process.wait()
+        finally:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
+
+    if until:
+        assert until in output, output
+    else:
+        assert process.returncode == 0, output
+    assert "Traceback" not in output, output
+    return output
+
+
+def run_python(code: str, folder: Path, environ: dict[str, str]) -> str:
+    script = folder / "example.py"
+    script.write_text(PRELUDE + code)
+    # Not -X dev, with which asyncio would complain about a slow machine.
+    argv = [sys.executable, "-W", "default", "-W", "error::ResourceWarning", str(script)]
+    return run_command(argv, folder, environ)
+
+
+def check_output(block: Block, output: str) -> None:
+    """Check the output if the page shows one. There, ``...`` matches any text."""
+    if block.expected_output.strip():
+        checker = doctest.OutputChecker()
+        assert checker.check_output(block.expected_output, output, doctest.ELLIPSIS), output
+
+
+def environment() -> dict[str, str]:
+    environ = dict(os.environ)
+    environ["PATH"] = os.pathsep.join((str(Path(sys.executable).parent), environ["PATH"]))
+    return environ
+
+
+def with_addresses(agents: list[Agent], code: str) -> str:
+    """Put the agents' addresses into a program."""
+    for documented, agent in zip(("127.0.0.1:7373", "127.0.0.1:7374"), agents, strict=True):
+        code = code.replace(documented, agent.rpc)
+    return code
+
+
+@pytest.fixture
+def agents_with_load() -> Iterator[list[Agent]]:
+    """Two web servers that answer the query ``load``, like those of the demo."""
+    tags = [{"role": "web"}] * 2
+    # The profile "wan" has the longest default timeout for queries.
+    with cluster(2, tags=tags, profile="wan", event_handlers=["query:load=echo 0.31"]) as agents:
+        yield agents
+
+
+def environment_and_code(
+    block: Block, request: pytest.FixtureRequest
+) -> tuple[dict[str, str], str]:
+    """Return a block's environment and code, with the addresses of agents if it needs them."""
+    environ = environment()
+    code = block.code
+    if block.needs_agents:
+        fixture = "agents_with_load" if "txserf query load" in code else "shared_cluster"
+        agents: list[Agent] = request.getfixturevalue(fixture)
+        environ["SERF_RPC_ADDR"] = ",".join(agent.rpc for agent in agents)
+        code = with_addresses(agents, code)
+    return environ, code
+
+
+_SEPARATORS = "\n;&|<>()"
+
+
+def split_commands(script: str) -> list[list[str]]:
+    """Return the words of every command in a shell script."""
+    script = re.sub(r" +#.*", "", script).replace("\\\n", " ")
+    lexer = shlex.shlex(script, posix=True, punctuation_chars=_SEPARATORS)
+    lexer.whitespace = " \t"
+    lexer.whitespace_split = True
+
+    commands: list[list[str]] = [[]]
+    for word in lexer:
+        is_separator = set(word) <= set(_SEPARATORS)
+        if is_separator:
+            commands.append([])
+        else:
+            commands[-1].append(word)
+    return commands
+
+
+def command_lines() -> Iterator[tuple[str, list[str]]]:
+    """Yield the location and the arguments of every call of ``txserf`` in a shell block."""
+    for block in blocks():
+        if block.language != "shell":
+            continue
+        for words in split_commands(block.code):
+            is_program_name = True
+            for index, word in enumerate(words):
+                if word == "txserf" and is_program_name:
+                    yield block.location, words[index + 1 :]
+                    break
+                is_program_name = word == "exec" or "=" in word
+
+
+def blocks_marked(*markers: str) -> Iterator[object]:
+    """Yield the blocks with these markers as parameters for pytest."""
+    for block in blocks():
+        marker, _, _ = block.marker.partition(",")
+        if marker not in markers:
+            continue
+        marks = []
+        if block.needs_agents:
+            marks.append(pytest.mark.real)
+        yield pytest.param(block, id=block.location, marks=marks)
+
+
+def pages_with_bodies() -> list[str]:
+    bodies = [block for block in blocks() if block.marker == "run: body"]
+    return sorted({block.location.partition(":")[0] for block in bodies})
+
+
+def documented_names() -> set[str]:
+    """Return the names in the reference."""
+    directive = re.compile(r"^\.\. (?:auto\w+|py:data)::\s+([\w.]+)", re.M)
+    text = "".join(page.read_text() for page in DOCS.rglob("*.rst"))
+    return set(directive.findall(text))
+
+
+def test_every_public_name_has_a_reference_under_that_name() -> None:
+    public = {f"txserf.{name}" for name in txserf.__all__}
+    public |= {f"txserf.embedded.{name}" for name in embedded.__all__}
+    assert public - documented_names() == set()
+
+
+def test_classes_described_by_hand_have_exactly_those_attributes() -> None:
+    """`Request` is not a public name, so the reference describes it by hand."""
+    class_directive = re.compile(r"^\.\. py:class:: (\w+)\n((?:   .*\n|\n)+)", re.MULTILINE)
+    described = {}
+    for page in DOCS.rglob("*.rst"):
+        for name, text in class_directive.findall(page.read_text()):
+            described[name] = re.findall(r"^   \.\. py:attribute:: (\w+)", text, re.MULTILINE)
+    assert described == {"Request": [*Request.__struct_fields__]}
+
+
+def test_every_constant_is_documented() -> None:
+    source = Path(constant.__file__).read_text()
+    explained = set(re.findall(r"^#: .+\n(?:#: .+\n)*(\w+): ", source, re.MULTILINE))
+    assert {name for name in vars(constant) if name.isupper()} - explained == set()
+
+
+def named_paths(text: str) -> set[str]:
+    """Return the paths of this project in a text. A bare file name may be that of a user's file."""
+    quoted = re.findall(r"`((?:\w+/)+(?:[\w-]+\.(?:py|js|rst))?)[`:]", text)
+    from_root = re.findall(
+        r"(?<![\w/.-])(?:txserf|tests|docs|examples|benchmarks|\.ci)/[\w/.-]*[\w/]", text
+    )
+    build_outputs = ("dist/", "docs/_build")
+    return {path for path in quoted + from_root if not path.startswith(build_outputs)}
+
+
+def test_pages_docstrings_and_comments_only_name_existing_files() -> None:
+    assert len(named_paths((DOCS / "architecture.rst").read_text())) > 30
+    files = [*PAGES, *ROOT.glob("*.rst"), *ROOT.glob("txserf/**/*.py")]
+    missing = []
+    for file in files:
+        for path in named_paths(file.read_text()):
+            if not any((base / path).exists() for base in (ROOT, ROOT / "txserf", file.parent)):
+                missing.append(f"{file.relative_to(ROOT)}: {path}")
+    assert missing == []
+
+
+def test_every_block_has_a_run_marker() -> None:
+    python = re.compile(r"run: (real|alone|body)|not run: .+")
+    shell = re.compile(r"run: shell(, real|, until .+)?|not run: .+")
+    known = {"python": python, "shell": shell}
+    for block in blocks():
+        assert known[block.language].fullmatch(block.marker), block.location
+
+
+def test_a_program_that_answers_queries_has_one_host() -> None:
+    """After a failover, it would answer as another node."""
+    answering = [block for block in blocks() if re.search(r"respond\b|\.handling\(", block.code)]
+    assert answering
+    assert [block.location for block in answering if ":7373," in block.code] == []
+
+
+def test_every_block_has_a_language() -> None:
+    # The README is read by tools that do not know Sphinx's directives.
+    for page in PAGES[1:]:
+        plain = re.findall(r"^(?!\s*\.\. ).*::$", page.read_text(), re.MULTILINE)
+        assert plain == [], (
+            f"{page}: write '.. code-block:: shell' with a marker, or '.. code-block:: text'"
+        )
+
+
+@pytest.mark.parametrize("page", ["README.rst", "CONTRIBUTING.rst"])
+def test_relative_links_and_pictures_exist(page: str) -> None:
+    """Sphinx checks those of the other pages."""
+    text = (ROOT / page).read_text()
+    targets = re.findall(r"<([^:>]+)>`_", text) + re.findall(r"image:: (\S+)", text)
+    assert targets
+    assert [target for target in targets if not (ROOT / target).exists()] == []
+
+
+def test_txserf_is_never_installed_by_name() -> None:
+    """On a package index, the name may belong to a stranger."""
+    by_name = re.compile(r"pipx? install\s+'?txserf|txserf\[")
+    files = [*PAGES, *ROOT.glob("txserf/**/*.py"), *ROOT.glob("examples/**/*.py")]
+    assert [file for file in files if by_name.search(file.read_text())] == []
+
+
+def documented_program(page: str, containing: str) -> str:
+    programs = [block.code for block in blocks() if block.location.startswith(f"{page}:")]
+    (program,) = [program for program in programs if containing in program]
+    return program
+
+
+def readme_program(containing: str) -> str:
+    return documented_program("README.rst", containing)
+
+
+@pytest.mark.real
+def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    readme = (ROOT / "README.rst").read_text()
+    (twistd,) = re.findall(r"^    (twistd .+)", readme, re.MULTILINE)
+    deploys = tmp_path / "deploys.txt"
+    deploys.touch()
+
+    with cluster(2, rpc_auth="s3cret") as agents, ExitStack() as stack:
+
+        def start(containing: str) -> Program:
+            code = PRELUDE + with_addresses(agents, readme_program(containing))
+            return stack.enter_context(
+                run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[], log=containing)
+            )
+
+        monkeypatch.setenv("SERF_RPC_AUTH", "s3cret")
+        client, printer = start("add_callback"), start("SerfProtocol")
+        stack.enter_context(
+            run_program(*shlex.split(twistd), folder=tmp_path, agents=agents[1:], log="twistd")
+        )
+
+        def receive(version: str) -> bool:
+            agents[1].serf("event", "-coalesce=false", "deploy", version)
+            outputs = client.output, printer.output, deploys.read_text()
+            return all(version in output for output in outputs)
+
+        client.wait_for_output("'n1'", "'n2'")
+        assert holds_in_time(lambda: receive("v1")), client.output + printer.output
+        agents[0].kill()
+        assert holds_in_time(lambda: receive("v2")), client.output + printer.output
+        assert client.terminate() == 0
+
+
+@pytest.mark.parametrize(
+    ("page", "containing"),
+    [
+        ("README.rst", "SerfProtocol"),
+        ("docs/protocol.rst", "class EventPrinter"),
+        ("docs/protocol.rst", "MemberPrinter"),
+        ("docs/protocol.rst", "LoadReporter"),
+    ],
+)
+def test_a_documented_protocol_exits_without_the_rpc_key(
+    page: str, containing: str, tmp_path: Path, auth_agent: Agent
+) -> None:
+    code = PRELUDE + with_addresses([auth_agent, auth_agent], documented_program(page, containing))
+    with run_program(sys.executable, "-c", code, folder=tmp_path, agents=[]) as printer:
+        assert printer.process.wait(HANG_TIMEOUT) == 1
+        assert "requires an RPC key" in printer.output
+
+
+_RUN_BUILD = """
+import logging
+from twisted.internet import reactor
+import txserf
+
+router = txserf.Router()
+
+def run_build(payload):
+    logging.getLogger("library").error("a line with {braces}")
+    reactor.callFromThread(router.serf.event, "progress", "50")
+    return payload.decode()
+"""
+
+
+def test_the_documented_handlers_use_a_thread_and_write_a_json_log(
+    tmp_path: Path, agent: Agent
+) -> None:
+    page = [block for block in blocks() if block.location.startswith("docs/handlers.rst:")]
+    handlers = [block.code for block in page if block.marker.endswith("as a service")]
+    (tmp_path / "ops.py").write_text(PRELUDE + _RUN_BUILD + "".join(handlers))
+
+    command = [sys.executable, "-m", "txserf", "run", "--app=ops:router", "--log-format=json"]
+    with run_program(*command, folder=tmp_path, agents=[agent]) as service:
+        service.wait_for_output("ready: ")
+        ask = f"python3 -m txserf query build --payload v2 -a {agent.rpc} --timeout {HANG_TIMEOUT}"
+        assert "v2" in run_command(ask.split(), tmp_path, environment())
+        service.wait_for_output("received 'progress'", "received 'built'")
+        assert service.terminate() == 0
+
+    records = [json.loads(line) for line in service.output.splitlines()]
+    errors = [record["text"] for record in records if record["level"] == "error"]
+    assert errors == ["a line with {braces}"]
+    assert "worker thread" not in service.output
+
+
+@pytest.mark.subprocess
+def test_the_test_of_the_readme_passes_with_trial(tmp_path: Path) -> None:
+    (tmp_path / "test_failover.py").write_text(readme_program("TestCase"))
+    command = ["python3", "-m", "twisted.trial", "test_failover"]
+    output = run_command(command, tmp_path, environment())
+    assert "PASSED (successes=1)" in output
+
+
+@pytest.mark.subprocess
+def test_the_documented_tests_of_a_protocol_pass_with_trial(tmp_path: Path) -> None:
+    failover = documented_program("docs/testing.rst", "class Recorder")
+    transport = documented_program("docs/testing.rst", "StringTransport")
+    (tmp_path / "test_recorder.py").write_text(failover + transport)
+    command = ["python3", "-m", "twisted.trial", "test_recorder"]
+    environ = environment() | {"SERF_RPC_AUTH": "s3cret"}  # as the README advises
+    assert "PASSED (successes=2)" in run_command(command, tmp_path, environ)
+
+
+_BUSY_ASYNCIO_PROGRAM = """
+import asyncio
+import signal
+import txserf
+
+router = txserf.Router()
+
+@router.user_event("deploy")
+async def deploy(event):
+    signal.raise_signal(signal.{signal_name})
+    await asyncio.sleep(0.5)
+    print("the handler has finished")
+
+async def main():
+    async with txserf.aio.Serf() as serf, serf.handling(router):
+        await serf.advertise(dict(deploys="yes")).when_set()
+        print("ready")
+{shutdown}
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("signal_name", ["SIGINT", "SIGTERM"])
+def test_the_documented_shutdown_of_asyncio_finishes_a_handler_and_withdraws_the_tags(
+    signal_name: str, tmp_path: Path, agent: Agent
+) -> None:
+    shutdown = textwrap.indent(documented_program("docs/asyncio.rst", "stopping.set"), " " * 8)
+    code = PRELUDE + _BUSY_ASYNCIO_PROGRAM.format(signal_name=signal_name, shutdown=shutdown)
+    with run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[agent]) as program:
+        program.wait_for_output("ready")
+        agent.serf("event", "-coalesce=false", "deploy")
+        assert program.process.wait(HANG_TIMEOUT) == 0, program.output
+        assert "the handler has finished" in program.output
+    assert "deploys" not in agent.serf("members")
+
+
+def run_factory_service(
+    folder: Path, agent: Agent, extra_code: str = ""
+) -> AbstractContextManager[Program]:
+    """Run the recipe for a factory under twistd."""
+    classes, _, _ = documented_program("docs/protocol.rst", "class EventPrinter").partition("async")
+    code = PRELUDE + classes + documented_program("docs/protocol.rst", "FactoryService")
+    code += extra_code
+    (folder / "printer.tac").write_text(code.replace("127.0.0.1:7373,127.0.0.1:7374", agent.rpc))
+    return run_program("twistd", "-ny", "printer.tac", folder=folder, agents=[])
+
+
+def test_the_documented_service_of_a_factory_waits_for_its_agent(
+    tmp_path: Path, agent: Agent
+) -> None:
+    agent.kill()
+    with run_factory_service(tmp_path, agent) as service:
+        service.wait_for_output("cannot connect")
+        agent.start()
+        service.wait_for_output("subscribed")
+        agent.serf("event", "-coalesce=false", "deploy")
+        service.wait_for_output("event 'deploy'")
+        service.terminate()
+        assert "this program closed the connection" in service.output
+
+
+def test_the_documented_service_of_a_factory_recovers_after_its_agent_had_another_rpc_key(
+    tmp_path: Path, auth_agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key = auth_agent.rpc_auth
+    assert key is not None
+    monkeypatch.setenv("SERF_RPC_AUTH", key)
+    with run_factory_service(tmp_path, auth_agent) as service:
+        service.wait_for_output("subscribed")
+        auth_agent.rpc_auth = "another key"
+        auth_agent.restart()
+        service.wait_for_output("gave up")
+
+        auth_agent.rpc_auth = key
+        auth_agent.restart()
+        assert holds_in_time(lambda: service.output.count("subscribed") == 2), service.output
+        service.terminate()
+
+
+_SAY_GOODBYE = """
+def stopService(self):
+    self.starter.stop()
+    return {goodbye}.addCallback(lambda _: print("stopped cleanly"))
+
+FactoryService.stopService = stopService
+"""
+
+
+@pytest.mark.parametrize("state", ["up", "down", "frozen"])
+def test_the_documented_goodbye_lets_a_service_stop(
+    state: str, tmp_path: Path, agent: Agent
+) -> None:
+    (goodbye,) = re.findall(r"``(announce\(.+)``", (DOCS / "protocol.rst").read_text())
+    code = documented_program("docs/protocol.rst", "def announce")
+    code += _SAY_GOODBYE.format(goodbye=goodbye)
+    with run_factory_service(tmp_path, agent, code) as service:
+        service.wait_for_output("subscribed")
+        if state == "down":
+            agent.kill()
+            service.wait_for_output("cannot connect")
+        elif state == "frozen":
+            agent.pause()
+        service.terminate()
+
+    assert "stopped cleanly" in service.output
+    assert "Traceback" not in service.output
+    if state == "up":
+        assert holds_in_time(lambda: "goodbye" in agent.log), agent.log
+
+
+@pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))
+@pytest.mark.subprocess
+def test_an_example_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    environ, code = environment_and_code(block, request)
+    output = run_python(code, tmp_path, environ)
+    check_output(block, output)
+
+
+@pytest.mark.parametrize("page", pages_with_bodies())
+def test_the_snippets_of_a_page_run(page: str, tmp_path: Path, two_agents: list[Agent]) -> None:
+    code = _BODY
+    for block in blocks():
+        if block.marker == "run: body" and block.location.startswith(f"{page}:"):
+            code += _BODY_BLOCK.format(
+                location=block.location, code=textwrap.indent(block.code, " " * 8)
+            )
+    environ = environment()
+    run_python(with_addresses(two_agents, code + "\nreact(main)\n"), tmp_path, environ)
+
+
+@pytest.mark.parametrize("block", list(blocks_marked("run: shell")))
+@pytest.mark.subprocess
+def test_a_command_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    _, _, until = block.marker.partition(", until ")
+    environ, code = environment_and_code(block, request)
+    command = tmp_path / "bin" / "txserf"  # runs this checkout, even if it is not installed
+    command.parent.mkdir()
+    command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m txserf "$@"\n')
+    command.chmod(0o755)
+    environ["PATH"] = os.pathsep.join((str(command.parent), environ["PATH"]))
+    output = run_command(["bash", "-ec", code], tmp_path, environ, until.strip())
+    check_output(block, output)
+
+
+def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This includes blocks that are not run."""
+    lines = list(command_lines())
+    assert len(lines) > 10
+    table = re.findall(r"``txserf (\w+ .+?)``", (DOCS / "migration.rst").read_text())
+    lines += [("docs/migration.rst", shlex.split(command)) for command in table]
+    for command in PROGRAM.commands.values():
+        monkeypatch.setattr(command, "invoke", lambda context: None)
+    for location, argv in lines:
+        try:
+            PROGRAM.main([word for word in argv if word != "$@"], standalone_mode=False)
+        except click.UsageError as error:
+            raise AssertionError(f"{location}: {' '.join(argv)}: {error}") from error
+
+
+@pytest.mark.subprocess
+def test_the_quickstart_works_from_its_first_block_to_its_last(tmp_path: Path) -> None:
+    port = free_ports(30)[0]
+    page = [block.code for block in blocks() if block.location.startswith("docs/start.rst:")]
+    page = [code.replace("7373", str(port)).replace("7374", str(port + 1)) for code in page]
+    start_demo, look, first, ops, start_service, ask, test_ops = page
+    default_agent = f"export SERF_RPC_ADDR=127.0.0.1:{port}\n"
+
+    def run(script: str) -> str:
+        return run_command(["bash", "-ec", default_agent + script], tmp_path, environment())
+
+    def start(command: str, log: str) -> AbstractContextManager[Program]:
+        script = f"{default_agent}exec {command}"
+        return run_program("bash", "-c", script, folder=tmp_path, agents=[], log=log)
+
+    with start(start_demo, "demo") as demo:
+        # After the second crash, the members do not change for a while.
+        assert holds_in_time(lambda: demo.output.count(" crashed.") >= 2), demo.output
+        assert re.search(r"answer +web-01 +0\.00", run(look))
+
+        (tmp_path / "first.py").write_text(first)
+        assert re.search(r"'web-01' .* alive\n(.*\n)*deploy b'", run("python3 first.py"))
+
+        (tmp_path / "ops.py").write_text(ops)
+        with start(start_service, "service") as service:
+            service.wait_for_output("ready")
+            assert re.search(r"answer +web-01 +\d+\.\d\d", run(ask))
+            service.wait_for_output("deploy b'v3'")
+            assert service.terminate() == 0
+            assert not re.search("#warn|#error", service.output), service.output
+
+        (tmp_path / "test_ops.py").write_text(test_ops)
+        assert "PASSED (successes=1)" in run("python3 -m twisted.trial test_ops")

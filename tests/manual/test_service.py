@@ -1,0 +1,105 @@
+"""The service accepts the options and files that the documentation shows."""
+
+from __future__ import annotations
+
+import configparser
+import json
+import os
+import re
+import shlex
+import textwrap
+from pathlib import Path
+from typing import Any
+
+from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.helpers.fakes import new_folder
+from tests.helpers.paths import ROOT
+from txserf import constant
+from txserf._app.service.context import ServiceContext
+
+PAGE = (ROOT / "docs" / "service.rst").read_text()
+PRODUCTION = (ROOT / "docs" / "production.rst").read_text()
+
+
+def code_block(language: str, containing: str = "") -> str:
+    """Return the page's only block of a language that contains this text."""
+    directive = rf"^\.\. code-block:: {language}\n(?:    :caption: .*\n)?"
+    blocks = re.findall(rf"{directive}\n((?:    .*\n|\n)+)", PAGE, re.MULTILINE)
+    (found,) = [text for text in blocks if containing in text]
+    return textwrap.dedent(found)
+
+
+def production_file(path: str) -> str:
+    """Return the content that the page "Production" shows for a file."""
+    (found,) = re.findall(rf":caption: {path}\n\n((?:    .*\n|\n)+)", PRODUCTION)
+    return textwrap.dedent(found)
+
+
+class DocumentationTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.folder = new_folder(self)
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(self.folder)
+
+    def write_file(self, name: str, text: str, mode: int = 0o644) -> str:
+        path = self.folder / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+        path.chmod(mode)
+        return str(path)
+
+    def parse(self, arguments: list[str]) -> ServiceContext:
+        """Parse the arguments with ``twistd``, and return what txserf has loaded."""
+        twistd: Any = ServerOptions()
+        twistd.parseOptions(arguments)
+        context: ServiceContext = twistd.subOptions.context
+        return context
+
+    def test_the_config_file_is_accepted(self) -> None:
+        for name in ("haproxy.cfg.j2", "deploy"):
+            self.write_file(name, "", 0o755)
+
+        folders = "/(etc/txserf|etc/haproxy|usr/local/bin|var/lib/txserf)/"
+        text = re.sub(folders, f"{self.folder}/", code_block("toml"))
+        options = self.parse(["txserf", "--config", self.write_file("txserf.toml", text)])
+        self.assertEqual(len(options.config.handler), 2)
+        self.assertEqual(options.config.concurrency, 1, "a deploy could overtake another")
+
+        (template,) = options.config.template
+        self.assertTrue(template.check and template.reload)
+
+    def test_the_systemd_unit_starts_and_reloads_the_service(self) -> None:
+        unit = configparser.ConfigParser(interpolation=None)
+        unit.optionxform = str  # type: ignore[assignment,method-assign]  # keeps the case
+        unit.read_string(production_file("/etc/systemd/system/txserf.service"))
+        program, command, *arguments = shlex.split(unit["Service"]["ExecStart"])
+        self.assertEqual(Path(program).name, "txserf")
+        self.assertEqual(command, "run")
+
+        self.write_file("txserf/rpc.key", "s3cret", 0o600)
+        config = re.sub("/etc/|/var/lib/", "", production_file("/etc/txserf.toml"))
+        self.write_file("txserf.toml", config)
+        options = self.parse(["txserf", *(word.replace("/etc/", "") for word in arguments)])
+        self.assertIsNotNone(options.config.config)
+        self.assertEqual(unit["Service"]["ExecReload"].split(), ["/bin/kill", "-HUP", "$MAINPID"])
+        self.assertGreater(int(unit["Service"]["TimeoutStopSec"]), constant.DRAIN_TIMEOUT)
+
+    def check_container(self, arguments: list[str], stop_timeout: int) -> None:
+        self.write_file("txserf/rpc.key", "s3cret", 0o440)
+        options = self.parse(["txserf", *(re.sub("/etc/|/var/lib/", "", a) for a in arguments)])
+        self.assertTrue(options.config.handler, "payloads would be logged")
+        self.assertGreater(options.config.drain_timeout, constant.DRAIN_TIMEOUT)
+        self.assertGreaterEqual(stop_timeout, options.config.drain_timeout + 5)
+
+    def test_the_docker_container_has_a_handler_and_time_to_finish_it(self) -> None:
+        (command,) = re.findall(r"docker run .*", PRODUCTION.replace("\\\n", ""))
+        words = shlex.split(command)
+        stop_timeout = int(words[words.index("--stop-timeout") + 1])
+        self.check_container(words[words.index("my-txserf") + 1 :], stop_timeout)
+
+    def test_the_pod_has_a_handler_and_time_to_finish_it(self) -> None:
+        (arguments,) = re.findall(r"args: (\[.*?\])", PRODUCTION, re.DOTALL)
+        (stop_timeout,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", PRODUCTION)
+        self.check_container(json.loads(arguments), int(stop_timeout))

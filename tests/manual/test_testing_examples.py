@@ -1,0 +1,79 @@
+"""The samples of the page "Testing your application" pass with their documented commands."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.helpers.agents import HANG_TIMEOUT
+from tests.helpers.paths import ROOT
+
+pytestmark = pytest.mark.subprocess
+
+
+_COMMAND = re.compile(r"Run it with ``(.+?)``")
+
+EMPTY_TRIAL_TEST = """
+from twisted.trial.unittest import TestCase
+
+class UnrelatedTests(TestCase):
+    def test_nothing(self):
+        pass
+"""
+
+
+def run_as_documented(sample: str, folder: Path) -> str:
+    """Copy a sample into *folder*, run the command in its docstring, and return the output."""
+    copy = Path(shutil.copy(ROOT / "examples" / "testing" / sample, folder))
+    command = _COMMAND.search(copy.read_text())
+    assert command is not None, f"{sample} does not say how to run it"
+
+    scripts = str(Path(sys.executable).parent)
+    search_path = os.pathsep.join([scripts, *os.get_exec_path()])
+    result = subprocess.run(
+        shlex.split(command[1]),
+        cwd=folder,
+        env={**os.environ, "PATH": search_path},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+@pytest.mark.parametrize("sample", ["test_deploy_listener.py", "test_several_nodes.py"])
+def test_a_sample_for_trial_passes(sample: str, tmp_path: Path) -> None:
+    assert "PASSED (successes=1)" in run_as_documented(sample, tmp_path)
+
+
+@pytest.mark.parametrize("sample", ["test_mean_load.py", "test_deploy_handler.py"])
+def test_a_sample_for_pytest_passes(sample: str, tmp_path: Path) -> None:
+    assert "1 passed" in run_as_documented(sample, tmp_path)
+
+
+def test_the_samples_leave_nothing_for_a_trial_test(tmp_path: Path) -> None:
+    samples = sorted((ROOT / "examples" / "testing").glob("test_*.py"))
+    files = []
+    for sample in samples:
+        unrelated = tmp_path / f"{sample.stem}_then_trial.py"
+        unrelated.write_text(EMPTY_TRIAL_TEST)
+        files += [shutil.copy(sample, tmp_path), unrelated]
+
+    result = subprocess.run(
+        [sys.executable, "-m", "pytest", *files],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=HANG_TIMEOUT,
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert f"{2 * len(samples)} passed" in result.stdout

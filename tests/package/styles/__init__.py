@@ -1,0 +1,1 @@
+"""Twisted, asyncio and blocking programs have the same API."""

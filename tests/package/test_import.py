@@ -1,0 +1,118 @@
+"""Importing txserf installs no reactor, and loads the upper layers at their first use."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+from twisted.trial.unittest import SynchronousTestCase
+
+import txserf
+from tests.helpers.paths import ROOT
+
+pytestmark = pytest.mark.subprocess
+
+
+def modules_after(statement: str) -> set[str]:
+    """Run *statement* in a new interpreter, and return the modules that it loaded."""
+    script = f"import sys; sys.path.insert(0, sys.argv[1]); {statement}\nprint(*sys.modules)"
+    argv = [sys.executable, "-W", "error", "-c", script, str(ROOT)]
+    process = subprocess.run(argv, check=True, capture_output=True, text=True)
+    return set(process.stdout.split())
+
+
+_USE_A_SERF = """import txserf
+from twisted.internet.task import Clock
+clock = Clock()
+cluster = txserf.embedded.EmbeddedCluster(clock, nodes=2)
+serf = txserf.Serf(cluster.endpoints(), reactor=clock)
+serf.stream("user")
+calls = [serf.members(), serf.event("deploy"), serf.query("load")]
+cluster.settle(clock)
+assert all(call.called for call in calls)
+serf.close()
+"""
+
+_EXIT_DURING_A_WAIT = """import txserf
+from twisted.internet.defer import Deferred
+async def main():
+    try:
+        await txserf.SerfProtocol().when_closed()
+    except txserf.Disconnected:
+        pass
+waiting = Deferred.fromCoroutine(main())
+"""
+
+
+class ImportTests(SynchronousTestCase):
+    def test_importing_txserf_loads_only_the_constants(self) -> None:
+        loaded = modules_after("import txserf")
+        ours = {name for name in loaded if name.partition(".")[0] == "txserf"}
+        self.assertEqual(ours, {"txserf", "txserf._version", "txserf.constant"})
+
+    def test_the_help_of_the_command_does_not_load_twisted(self) -> None:
+        loaded = modules_after("from txserf._app.cli.main import main; main(['--help'])")
+        self.assertNotIn("twisted", loaded)
+
+    def test_creating_a_serf_does_not_import_endpoints_or_tls(self) -> None:
+        loaded = modules_after("import txserf; txserf.Serf()")
+        deferred_modules = {"twisted.internet.endpoints", "twisted.internet.reactor", "OpenSSL"}
+        self.assertEqual(loaded & deferred_modules, set())
+
+    def test_the_embedded_cluster_does_not_import_endpoints(self) -> None:
+        self.assertNotIn("twisted.internet.endpoints", modules_after(_USE_A_SERF))
+
+    def test_using_a_serf_loads_nothing_of_the_upper_packages(self) -> None:
+        loaded = modules_after(_USE_A_SERF)
+        upper = {name for name in loaded if name.startswith(("txserf._cluster", "txserf._app"))}
+        self.assertIn("txserf._core.serf.serf", loaded)
+        self.assertEqual(upper, set())
+
+    def test_closing_an_unused_client_or_serf_installs_no_reactor(self) -> None:
+        loaded = modules_after("import txserf; txserf.Client().disconnect(); txserf.Serf().close()")
+        self.assertNotIn("twisted.internet.reactor", loaded)
+
+    def test_the_embedded_cluster_is_loaded_at_its_first_use(self) -> None:
+        loaded = modules_after("import txserf; txserf.embedded.EmbeddedCluster()")
+        self.assertIn("txserf.embedded", loaded)
+        self.assertNotIn("twisted.internet.reactor", loaded)
+        self.assertIn("embedded", dir(txserf))
+
+    def test_a_coroutine_that_still_waits_at_the_exit_can_name_an_error(self) -> None:
+        argv = [sys.executable, "-c", _EXIT_DURING_A_WAIT]
+        self.assertEqual(subprocess.run(argv, cwd=ROOT, capture_output=True).stderr, b"")
+
+    def test_no_import_installs_a_reactor(self) -> None:
+        statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"
+        others = "import txserf._app.cli.main, txserf._app.service.tap, txserf._app.web.service"
+        self.assertNotIn("twisted.internet.reactor", modules_after(f"{statement}; {others}"))
+
+
+# This is what Twisted 26 does if pyOpenSSL is installed, but service_identity is not.
+_BREAK_ENDPOINTS = """
+import sys, txserf
+class Finder:
+    def find_spec(name, *_):
+        if name == "twisted.internet.endpoints":
+            raise ModuleNotFoundError(name="service_identity")
+sys.meta_path.insert(0, Finder)
+"""
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "from twisted.internet.task import react; react(lambda _: txserf.Serf().members())",
+        "import asyncio, txserf.aio; asyncio.run(txserf.aio.Serf().members())",
+        "import txserf.blocking; txserf.blocking.Serf().members()",
+        "from txserf._app.cli.main import main; main(['members'])",
+        "import txserf.service; txserf.service.Options",
+    ],
+    ids=["twisted", "aio", "blocking", "command", "twistd"],
+)
+def test_without_service_identity_a_call_says_what_to_install(program: str) -> None:
+    argv = [sys.executable, "-c", _BREAK_ENDPOINTS + program]
+    errors = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True).stderr
+    assert "pip install service_identity" in errors
+    assert "RequestTimeout" not in errors

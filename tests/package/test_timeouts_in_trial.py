@@ -1,0 +1,98 @@
+"""A trial test that uses txserf can time out. Each test here runs trial in a new process."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.helpers.agents import HANG_TIMEOUT
+
+pytestmark = pytest.mark.subprocess
+
+MODULE = """
+import gc
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from twisted.trial.unittest import TestCase
+
+from txserf import Serf
+from txserf.embedded import EmbeddedCluster
+
+# trial abandons its own coroutine after a timeout, and reports another error if that is collected.
+gc.disable()
+
+
+class QueryTests(TestCase):
+    timeout = 0.1
+
+    def test_1_times_out(self):
+        clock = Clock()
+        serf = Serf(EmbeddedCluster(clock, nodes=1).endpoints(), reactor=clock)
+        query = serf.query("load", timeout={query_timeout})
+        clock.pump([0.1] * 20)
+        return query.addCallback(lambda result: Deferred())
+
+    def test_2_passes(self):
+        pass
+"""
+
+
+STUCK_HANDLER = """
+import math
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import TestCase
+
+from txserf import Router, Serf
+from txserf.embedded import EmbeddedCluster
+
+router = Router()
+router.member_event("join", existing=True)(lambda event: Deferred())
+
+
+class RouterTests(TestCase):
+    timeout = 1
+
+    async def test_times_out_during_the_drain(self):
+        serf = Serf(EmbeddedCluster(nodes=1).endpoints())
+        async with serf.handling(router, drain_timeout=math.inf):
+            pass
+"""
+
+
+def run_trial(folder: Path, module: str) -> str:
+    """Run a module of tests, and return trial's output."""
+    (folder / "test_it.py").write_text(module)
+    trial = subprocess.run(
+        [sys.executable, "-m", "twisted.trial", "test_it"],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(folder)},
+        capture_output=True,
+        text=True,
+        timeout=HANG_TIMEOUT,
+    )
+    return trial.stdout
+
+
+def assert_one_timeout(folder: Path, query_timeout: float) -> None:
+    """Run a test that returns a query after two seconds, with a callback that never finishes."""
+    output = run_trial(folder, MODULE.format(query_timeout=query_timeout))
+    assert "TimeoutError" in output
+    assert "FAILED (errors=1, successes=1)" in output
+
+
+def test_a_query_that_is_still_running_gives_one_error(tmp_path: Path) -> None:
+    assert_one_timeout(tmp_path, query_timeout=60)
+
+
+def test_a_callback_that_is_stuck_after_the_query_gives_one_error(tmp_path: Path) -> None:
+    assert_one_timeout(tmp_path, query_timeout=1)
+
+
+def test_trial_exits_after_a_test_has_timed_out_during_a_drain(tmp_path: Path) -> None:
+    assert "TimeoutError" in run_trial(tmp_path, STUCK_HANDLER)
