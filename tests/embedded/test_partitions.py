@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.embedded.cluster_case import RawClient, RPCTestCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf.embedded import EmbeddedCluster
 
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import maybeDeferred
 
 import txserf
 from tests.embedded.cluster_case import sleep
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from tests.helpers.in_reactor import in_reactor, reactor
 from txserf.embedded import EmbeddedCluster
 

@@ -50,3 +50,36 @@ def in_folder(folder: Path, command: list[str]) -> list[str]:
     With its argument ``path``, ``spawnProcess`` would fork, which is unsafe beside threads.
     """
     return ["/bin/sh", "-c", 'cd "$0" && exec "$@"', str(folder), *command]
+
+
+async def fails(result: Awaitable[object], kind: type[BaseException]) -> Any:
+    """Return the error that an awaitable fails with. Its class must be exactly *kind*."""
+    try:
+        value = await result
+    except Exception as error:
+        assert type(error) is kind, repr(error)
+        return error
+    raise AssertionError(f"it did not fail, its result is {value!r}")
+
+
+class Waitable:
+    """An object that a test can wait for to change."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
+
+    def until(self, condition: Callable[[], bool]) -> Deferred[None]:
+        """Wait until *condition* is true. It is checked now and at each change."""
+        met: Deferred[None] = Deferred()
+        if condition():
+            met.callback(None)
+        else:
+            self._waiting.append((condition, met))
+        return met
+
+    def changed(self) -> None:
+        """Fire the Deferreds whose condition is true now."""
+        for condition, met in list(self._waiting):
+            if condition():
+                self._waiting.remove((condition, met))
+                met.callback(None)

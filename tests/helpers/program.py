@@ -14,10 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
-from tests.helpers.paths import ROOT
 from tests.helpers.user_settings import python_path
-
-EXAMPLES = ROOT / "examples" / "applications"
 
 
 def requires(*packages: str) -> pytest.MarkDecorator:
@@ -28,6 +25,12 @@ def requires(*packages: str) -> pytest.MarkDecorator:
     )
 
 
+def environment() -> dict[str, str]:
+    """Return the environment of this process, with the folder of this Python first in PATH."""
+    search_path = [str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)]
+    return {**os.environ, "PATH": os.pathsep.join(search_path)}
+
+
 class Program:
     """A running program. Its output is appended to the file *log*, which it may also write to."""
 
@@ -35,17 +38,14 @@ class Program:
         self, argv: Sequence[str | Path], folder: Path, agents: list[Agent], log: str
     ) -> None:
         self._log_file = folder / log
-        search_path = [str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)]
-        environment = {
-            **os.environ,
-            "PATH": os.pathsep.join(search_path),
+        environ = environment() | {
             "PYTHONPATH": python_path(folder),
             "SERF_RPC_ADDR": ",".join(agent.rpc for agent in agents),
         }
         self.process = subprocess.Popen(
             argv,
             cwd=folder,
-            env=environment,
+            env=environ,
             stdin=subprocess.DEVNULL,
             stdout=self._log_file.open("a"),
             stderr=subprocess.STDOUT,

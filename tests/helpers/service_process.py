@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.helpers.in_reactor import in_folder, reactor, wait_for
-from tests.integration.real.helpers import Waitable
+from tests.helpers.in_reactor import Waitable, in_folder, reactor, wait_for
+
+ANY_PORT = "tcp:0:interface=127.0.0.1"
 
 
 class ServiceProcess(Waitable, ProcessProtocol):
@@ -92,3 +94,10 @@ class ServiceLauncher:
                 with contextlib.suppress(error.ProcessExitedAlready):
                     service.process.signalProcess("KILL")
                 wait_for(service.wait_for_exit())
+
+
+async def wait_for_base_url(service: ServiceProcess) -> str:
+    """Wait until the pages are served, and return their base URL."""
+    pattern = re.compile(r"serving the cluster on (http://[0-9.:]+)/\n")
+    await service.until(lambda: pattern.search(service.log) is not None)
+    return str(pattern.findall(service.log)[0])

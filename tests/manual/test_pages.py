@@ -15,34 +15,24 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
 
-import attrs
 import click
 import pytest
 
 import txserf
 from tests.helpers.agents import HANG_TIMEOUT, PRELUDE, Agent, cluster, free_ports, holds_in_time
-from tests.helpers.paths import ROOT
-from tests.helpers.program import Program, run_program
+from tests.helpers.code_blocks import (
+    PAGES,
+    Block,
+    blocks,
+    documented_program,
+    readme_program,
+    with_addresses,
+)
+from tests.helpers.paths import DOCS, ROOT
+from tests.helpers.program import Program, environment, run_program
 from txserf import constant, embedded
 from txserf._app.cli.main import PROGRAM
 from txserf._core.client.requests import Request
-
-DOCS = ROOT / "docs"
-PAGES = [ROOT / "README.rst", *sorted(DOCS.rglob("*.rst"))]
-
-_BLOCK = re.compile(
-    # The marker, such as ".. run: real".
-    r"(?:^ *\.\. (?P<marker>(?:run|not run): [^\n]+)\n\n?)?"
-    # The directive, its options and its code.
-    r"^(?P<indent> *)\.\. code-block:: (?P<language>python|shell)\n"
-    r"(?:(?P=indent) {3,4}:.*\n)*\n"
-    r"(?P<code>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+)"
-    # Optionally, up to three lines of text, ".. prints", and a block with the output.
-    r"(?:(?:[^ \n.][^\n]*\n+){0,3}"
-    r"(?P=indent)\.\. prints\n\n?(?P=indent)\.\. code-block:: text\n\n"
-    r"(?P<output>(?:(?:(?P=indent) {3,4}[^\n]*)?\n)+))?",
-    re.MULTILINE,
-)
 
 # Blocks that are marked ``run: body`` become part of this function, and use two real agents.
 _BODY = """\
@@ -61,45 +51,6 @@ _BODY_BLOCK = """\
 {code}
     client.disconnect()
 """
-
-
-@attrs.frozen
-class Block:
-    """A code block in the docs."""
-
-    location: str
-    marker: str
-    language: str
-    code: str
-    expected_output: str
-
-    @property
-    def needs_agents(self) -> bool:
-        return self.marker in ("run: real", "run: body", "run: shell, real")
-
-
-def blocks() -> Iterator[Block]:
-    for page in PAGES:
-        text = page.read_text()
-        matches = list(_BLOCK.finditer(text))
-        directives = re.findall(r"\.\. code-block:: (?:python|shell)\n", text)
-        outputs = [match for match in matches if match["output"] is not None]
-        assert len(matches) == len(directives), f"{page}: a block was not recognized"
-        assert len(outputs) == text.count(".. prints\n"), f"{page}: an output was not recognized"
-
-        for match in matches:
-            line = text.count("\n", 0, match.start("indent")) + 1
-            yield Block(
-                location=f"{page.relative_to(ROOT)}:{line}",
-                marker=match["marker"] or "unmarked",
-                language=match["language"],
-                code=dedent(match["code"]),
-                expected_output=dedent(match["output"] or ""),
-            )
-
-
-def dedent(text: str) -> str:
-    return textwrap.dedent(text).strip("\n") + "\n"
 
 
 def run_command(argv: list[str], folder: Path, environ: dict[str, str], until: str = "") -> str:
@@ -153,19 +104,6 @@ def check_output(block: Block, output: str) -> None:
     if block.expected_output.strip():
         checker = doctest.OutputChecker()
         assert checker.check_output(block.expected_output, output, doctest.ELLIPSIS), output
-
-
-def environment() -> dict[str, str]:
-    environ = dict(os.environ)
-    environ["PATH"] = os.pathsep.join((str(Path(sys.executable).parent), environ["PATH"]))
-    return environ
-
-
-def with_addresses(agents: list[Agent], code: str) -> str:
-    """Put the agents' addresses into a program."""
-    for documented, agent in zip(("127.0.0.1:7373", "127.0.0.1:7374"), agents, strict=True):
-        code = code.replace(documented, agent.rpc)
-    return code
 
 
 @pytest.fixture
@@ -330,16 +268,6 @@ def test_txserf_is_never_installed_by_name() -> None:
     by_name = re.compile(r"pipx? install\s+'?txserf|txserf\[")
     files = [*PAGES, *ROOT.glob("txserf/**/*.py"), *ROOT.glob("examples/**/*.py")]
     assert [file for file in files if by_name.search(file.read_text())] == []
-
-
-def documented_program(page: str, containing: str) -> str:
-    programs = [block.code for block in blocks() if block.location.startswith(f"{page}:")]
-    (program,) = [program for program in programs if containing in program]
-    return program
-
-
-def readme_program(containing: str) -> str:
-    return documented_program("README.rst", containing)
 
 
 @pytest.mark.real

@@ -14,21 +14,13 @@ from typing import Any
 from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import new_folder
+from tests.helpers.cases import new_folder
+from tests.helpers.code_blocks import service_block
 from tests.helpers.paths import ROOT
 from txserf import constant
 from txserf._app.service.context import ServiceContext
 
-PAGE = (ROOT / "docs" / "service.rst").read_text()
 PRODUCTION = (ROOT / "docs" / "production.rst").read_text()
-
-
-def code_block(language: str, containing: str = "") -> str:
-    """Return the page's only block of a language that contains this text."""
-    directive = rf"^\.\. code-block:: {language}\n(?:    :caption: .*\n)?"
-    blocks = re.findall(rf"{directive}\n((?:    .*\n|\n)+)", PAGE, re.MULTILINE)
-    (found,) = [text for text in blocks if containing in text]
-    return textwrap.dedent(found)
 
 
 def production_file(path: str) -> str:
@@ -62,7 +54,7 @@ class DocumentationTests(SynchronousTestCase):
             self.write_file(name, "", 0o755)
 
         folders = "/(etc/txserf|etc/haproxy|usr/local/bin|var/lib/txserf)/"
-        text = re.sub(folders, f"{self.folder}/", code_block("toml"))
+        text = re.sub(folders, f"{self.folder}/", service_block("toml"))
         options = self.parse(["txserf", "--config", self.write_file("txserf.toml", text)])
         self.assertEqual(len(options.config.handler), 2)
         self.assertEqual(options.config.concurrency, 1, "a deploy could overtake another")

@@ -16,7 +16,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import directlyProvides
 
 import txserf
-from tests.helpers.fakes import Endpoint, Log, Reactor, case
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import Endpoint, Reactor
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import parse_hosts
 from txserf._core.rpc.commands import BY_NAME

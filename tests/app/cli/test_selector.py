@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.app.cli.cli_case import CliCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 
 
 class SelectorTests(CliCase):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError
 
 from tests.app.cli.cli_case import CliCase
-from tests.helpers.fakes import case, new_folder
+from tests.helpers.cases import case, new_folder
 
 
 class TemplateTests(CliCase):

@@ -10,7 +10,7 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import case, new_folder
+from tests.helpers.cases import case, new_folder
 from txserf._app.config import settings
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError

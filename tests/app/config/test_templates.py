@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from tests.app.service.options_case import OptionsCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf._app.config.templates import TemplateConfig
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.service.test_runners import TWIST, TWISTD, run_python
+from tests.app.service.runners import TWIST, TWISTD, run_python
 
 pytestmark = pytest.mark.subprocess
 

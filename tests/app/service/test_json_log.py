@@ -12,7 +12,7 @@ from twisted.python import log
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import Log, new_folder
+from tests.helpers.cases import Log, new_folder
 from txserf._app.service import json_log
 from txserf._cluster.handlers.task import describe
 from txserf._core.rpc.model import UserEvent

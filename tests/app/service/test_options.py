@@ -14,7 +14,7 @@ from twisted.python import usage
 
 import txserf
 from tests.app.service.options_case import OptionsCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf import constant
 from txserf._app.config.settings import SETTINGS, ConfigError
 from txserf._app.service.options import Options

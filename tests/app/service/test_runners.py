@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.helpers.user_settings import python_path
-from tests.manual.test_service import code_block
+from tests.app.service.runners import TWIST, TWISTD, run_python
+from tests.helpers.code_blocks import service_block
 
 pytestmark = pytest.mark.subprocess
 
-TWISTD = ["-c", "from twisted.scripts.twistd import run; run()"]
-TWIST = ["-m", "twisted"]
 
 APPLICATION = """
 import os, signal, sys
@@ -119,17 +115,6 @@ react(main)
 """
 
 
-def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, *arguments],
-        cwd=directory,
-        env={**os.environ, "PYTHONPATH": python_path(directory)},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-    )
-
-
 @pytest.mark.parametrize(("runner", "option"), [(TWISTD, "--http"), (TWIST, "--embedded-port")])
 def test_a_port_in_use_fails_the_start(runner: list[str], option: str, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -169,10 +154,10 @@ def test_in_an_application_the_service_changes_nothing_global(tmp_path: Path) ->
     ids=["twistd", "twist"],
 )
 def test_another_plugin_keeps_its_process(runner: list[str], tmp_path: Path) -> None:
-    (tmp_path / "shop.py").write_text(code_block("python", "class Options") + PLUGIN_CHECK)
+    (tmp_path / "shop.py").write_text(service_block("python", "class Options") + PLUGIN_CHECK)
     plugins = tmp_path / "twisted" / "plugins"
     plugins.mkdir(parents=True)
-    (plugins / "shop_plugin.py").write_text(code_block("python", "ServiceMaker"))
+    (plugins / "shop_plugin.py").write_text(service_block("python", "ServiceMaker"))
 
     result = run_python(tmp_path, *runner, "shop", "--currency", "CHF", "--embedded", "1")
     assert result.returncode == 0, result.stderr

@@ -13,7 +13,7 @@ from twisted.application.service import Application
 from twisted.logger import ILogObserver, Logger
 
 from tests.app.service.options_case import OptionsCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf._app.service import tap
 from txserf._app.service.event_printer import EventPrinter
 from txserf._app.service.lifecycle import MainService

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from tests.app.web.web_case import WebCase
-from tests.helpers.fakes import Log, case
+from tests.helpers.cases import Log, case
 from txserf._app.config.settings import ConfigError
 from txserf._app.web import server
 from txserf._app.web.app import WebApp

@@ -13,7 +13,7 @@ from zope.interface.verify import verifyObject
 
 from tests.cluster.discovery.endpoint_case import FACTORY, EndpointCase
 from tests.cluster.membership.view_case import EVENT_DELAY
-from tests.helpers.fakes import Log, case
+from tests.helpers.cases import Log, case
 from txserf import constant
 from txserf._cluster.discovery.endpoint import ServiceEndpoint
 from txserf._core.rpc.model import Coordinate, Member

@@ -11,7 +11,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cluster.handlers.router_case import RouterCase
-from tests.helpers.fakes import Endpoint, Log, new_folder
+from tests.helpers.cases import Log, new_folder
+from tests.helpers.fakes import Endpoint
 from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._core.rpc.model import Event

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cluster.handlers.router_case import RouterCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf import (
     Disconnected,
     InvalidRequest,

@@ -18,9 +18,9 @@ from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.agents import holds_in_time, is_alive
-from tests.helpers.fakes import Endpoint, case, new_folder
-from tests.helpers.in_reactor import in_reactor, reactor
-from tests.integration.real.helpers import fails
+from tests.helpers.cases import case, new_folder
+from tests.helpers.fakes import Endpoint
+from tests.helpers.in_reactor import fails, in_reactor, reactor
 from txserf import InvalidRequest, Member, MemberEvent, QueryEvent, Router, Serf, UserEvent
 from txserf._cluster.handlers.handler import Context, ScriptHandler
 from txserf._cluster.handlers.local_node import LocalNode

@@ -14,7 +14,8 @@ from twisted.python.failure import Failure
 
 from tests.cluster.handlers.router_case import RouterCase
 from tests.core.serf.serf_case import SerfCase
-from tests.helpers.fakes import Log, case, new_folder, user_event
+from tests.helpers.cases import Log, case, new_folder
+from tests.helpers.fakes import user_event
 from txserf import (
     AuthenticationError,
     ConnectionLost,

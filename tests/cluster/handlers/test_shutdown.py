@@ -9,7 +9,8 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from tests.cluster.handlers.router_case import RouterCase
-from tests.helpers.fakes import StoppableClock, case
+from tests.helpers.cases import case
+from tests.helpers.fakes import StoppableClock
 from txserf import UserEvent
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.cluster.handlers.router_case import RouterCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf import EventStream, Router, Serf
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.routes import Routes

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cluster.membership.view_case import ChangeRecorder
-from tests.helpers.fakes import Log
+from tests.helpers.cases import Log
 from txserf import constant
 from txserf._cluster.membership.changes import Change, ChangeCallback
 from txserf._core.rpc.model import Member

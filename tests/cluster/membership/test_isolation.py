@@ -8,7 +8,7 @@ from unittest import mock
 from twisted.internet.defer import succeed
 
 from tests.cluster.membership.view_case import ViewCase
-from tests.helpers.fakes import Log
+from tests.helpers.cases import Log
 from txserf import Router
 from txserf._cluster.membership.trust import Trust
 from txserf._cluster.membership.view import trust_of

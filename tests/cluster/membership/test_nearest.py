@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.cluster.membership.view_case import ViewCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Coordinate, Member
 from txserf.errors import Disconnected, InvalidRequest, RpcError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.cluster.membership.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf import constant
 from txserf._cluster.membership.changes import Change, Changes
 from txserf._core.rpc.model import Member

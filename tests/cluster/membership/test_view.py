@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
 from tests.cluster.membership.view_case import EVENT_DELAY, ViewCase, names_of
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from txserf import Router, ServiceEndpoint
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member, UserEvent

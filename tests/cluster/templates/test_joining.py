@@ -6,7 +6,7 @@ from typing import Any
 from unittest import mock
 
 from tests.core.serf.large_agent import LargeAgentCase
-from tests.helpers.fakes import new_folder
+from tests.helpers.cases import new_folder
 from txserf import ClusterView, Template
 from txserf._cluster.membership import trust
 from txserf._support import processes

@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.membership.view_case import EVENT_DELAY
 from tests.cluster.templates.template_case import TemplateCase
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from tests.helpers.paths import ROOT
 
 EXAMPLES = ROOT / "examples"

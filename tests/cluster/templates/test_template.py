@@ -18,7 +18,7 @@ from tests.cluster.membership.view_case import EVENT_DELAY
 from tests.cluster.templates.template_case import LIST_NAMES, TemplateCase
 from tests.conftest import ControlTime
 from tests.helpers.agents import holds_in_time, is_alive
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from tests.helpers.in_reactor import in_reactor, reactor
 from txserf import constant
 from txserf._cluster.membership.view import ClusterView

@@ -17,7 +17,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.testing import MemoryReactorClock
 
 from tests.core.client.client_case import ClientCase
-from tests.helpers.fakes import Log, StoppableClock, body_of, case, user_event
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import StoppableClock, body_of, user_event
 from txserf import Closed, ConnectionLost, Response, Responses, StopReceiveData
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from tests.core.connection.test_protocol import ProtocolCase
-from tests.core.rpc.test_commands import REQUIRED
-from tests.helpers.fakes import case
+from tests.core.connection.protocol_case import ProtocolCase
+from tests.helpers.arguments import REQUIRED
+from tests.helpers.cases import case
 from txserf import Client, InvalidRequest, RequestTimeout, SerfProtocol
 from txserf._core.rpc import commands
 

@@ -8,7 +8,7 @@ from unittest import mock
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.core.connection.test_protocol import ProtocolCase
+from tests.core.connection.protocol_case import ProtocolCase
 from tests.helpers.fakes import DONE, answer, body_of, header, reply
 from txserf import Closed, ConnectionLost, RequestTimeout, RpcError, StopReceiveData
 

@@ -8,8 +8,9 @@ from typing import Any
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.components import proxyForInterface
 
-from tests.core.connection.test_factory import FactoryCase
-from tests.helpers.fakes import Endpoint, Log, Reactor, case
+from tests.core.connection.factory_case import FactoryCase
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import Endpoint, Reactor
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.serf.serf import Serf
 from txserf.errors import AuthenticationError, ConnectError, RequestTimeout

@@ -14,7 +14,8 @@ from twisted.internet.protocol import ClientFactory, Protocol, ReconnectingClien
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import FakeAgent, Log, Reactor, case
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import FakeAgent, Reactor
 from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
 from txserf._core.connection import connector as failover
 

@@ -8,7 +8,8 @@ from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from tests.helpers.fakes import Endpoint, FakeAgent, Log, Reactor, case
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import Endpoint, FakeAgent, Reactor
 from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
 from txserf._core.connection import hosts
 

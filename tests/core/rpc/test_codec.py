@@ -9,7 +9,8 @@ import msgspec
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import case, header, split_at
+from tests.helpers.cases import case
+from tests.helpers.fakes import header, split_at
 from tests.helpers.properties import given
 from txserf import constant
 from txserf._core.rpc import codec

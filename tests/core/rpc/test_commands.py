@@ -11,7 +11,9 @@ import msgpack
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import DONE, answer, case
+from tests.helpers.arguments import REQUIRED
+from tests.helpers.cases import case
+from tests.helpers.fakes import DONE, answer
 from tests.helpers.properties import given, settings
 from txserf._core.rpc import arguments, codec, commands
 from txserf._core.rpc.arguments import Kind
@@ -26,22 +28,6 @@ from txserf.errors import (
     QueryError,
     RpcError,
 )
-
-#: The required arguments of each command that has some.
-REQUIRED: dict[str, dict[str, Any]] = {
-    "auth": {"AuthKey": "k"},
-    "event": {"Name": "e"},
-    "force-leave": {"Node": "n"},
-    "join": {"Existing": ["a:1"]},
-    "monitor": {"LogLevel": "INFO"},
-    "stop": {"Stop": 1},
-    "query": {"Name": "q"},
-    "respond": {"ID": 1},
-    "install-key": {"Key": "k"},
-    "use-key": {"Key": "k"},
-    "remove-key": {"Key": "k"},
-    "get-coordinate": {"Node": "n"},
-}
 
 _UINT64 = "must be from 0 to 18446744073709551615, not"
 _INT64 = "must be from 0 to 9223372036854775807, not"

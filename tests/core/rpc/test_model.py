@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, case, user_event
+from tests.helpers.cases import case
+from tests.helpers.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
 from tests.helpers.properties import given, settings
 from txserf import constant
 from txserf._core.rpc import codec, decoders, model

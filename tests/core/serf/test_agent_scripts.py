@@ -6,7 +6,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from tests.core.serf.serf_case import SerfCase
-from tests.helpers.fakes import Log, StoppableClock, case, user_event
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import StoppableClock, user_event
 from txserf import Closed, EventStream
 
 DEPLOY = "[INFO] agent: Received event: user-event: deploy"

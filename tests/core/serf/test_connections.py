@@ -7,7 +7,8 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.core.serf.serf_case import SerfCase
-from tests.helpers.fakes import MEMBERS, Reactor, case, header
+from tests.helpers.cases import case
+from tests.helpers.fakes import KEYS, MEMBERS, Reactor, header
 from txserf import constant
 from txserf._core.connection.hosts import Host
 from txserf._core.rpc.model import KeyReply
@@ -25,8 +26,6 @@ from txserf.errors import (
     RequestTimeout,
     RpcError,
 )
-
-KEYS = {"Keys": {"secret==": 2}, "Messages": {"n1": "hm"}, "NumNodes": 2, "NumErr": 0, "NumResp": 2}
 
 
 class LossTests(SerfCase):

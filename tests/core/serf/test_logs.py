@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from tests.core.serf.serf_case import SerfCase
-from tests.helpers.fakes import Log, case, reply
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import reply
 from txserf._core.serf.logs import LogStream
 from txserf.errors import RpcError
 

@@ -12,7 +12,8 @@ from twisted.internet.defer import Deferred
 from zope.interface.verify import verifyObject
 
 from tests.core.serf.serf_case import SerfCase
-from tests.helpers.fakes import MEMBER, MEMBERS, NO_MEMBERS, case, member_of
+from tests.helpers.cases import case
+from tests.helpers.fakes import MEMBER, MEMBERS, NO_MEMBERS, member_of
 from txserf._core.rpc import commands
 from txserf._core.rpc.model import Coordinate
 from txserf._core.serf.serf import Serf

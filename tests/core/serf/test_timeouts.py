@@ -9,7 +9,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.core.serf.serf_case import SerfCase
-from tests.helpers.fakes import MEMBER, case, user_event
+from tests.helpers.cases import case
+from tests.helpers.fakes import MEMBER, user_event
 from txserf._cluster.handlers.router import Router
 from txserf._cluster.membership.view import ClusterView
 from txserf.errors import Closed, Disconnected, RequestTimeout

@@ -12,7 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.serf.large_agent import LargeAgentCase
 from tests.core.serf.serf_case import SerfCase
-from tests.helpers.fakes import MEMBER, MEMBERS, Log, case
+from tests.helpers.cases import Log, case
+from tests.helpers.fakes import MEMBER, MEMBERS
 from txserf import ClusterView, Host, Router, Serf
 from txserf._core.rpc.decoders import is_oversized
 from txserf._core.serf import watcher

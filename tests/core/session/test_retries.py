@@ -10,16 +10,14 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.fakes import Endpoint, FakeAgent, case
+from tests.helpers.arguments import ARGUMENTS, MORE_ARGUMENTS
+from tests.helpers.cases import case
+from tests.helpers.fakes import Endpoint, FakeAgent
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._core.serf.call import Call
 from txserf._core.session.session import Session
 from txserf.errors import AuthenticationError, SerfError
-
-# The name is a pattern that gives ``members-filtered`` a dedicated connection.
-ARGUMENTS = {"name": "n[12]", "node": "n1", "addresses": ["n2"], "level": "INFO", "key": "k"}
-MORE_ARGUMENTS = {"auth_key": "wrong", "seq": 1, "id": 1}
 
 
 def serve(agent: FakeAgent, fault: str) -> bool:

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.agents import cluster, holds_in_time
-from tests.helpers.program import EXAMPLES, requires, run_program
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import requires, run_program
 
 pytestmark = [pytest.mark.real, requires("buildbot")]
 
@@ -20,7 +21,7 @@ def test_every_event_starts_a_build_on_a_worker_that_is_alive(tmp_path: Path) ->
     master = tmp_path / "master"
     buildbot = Path(sys.executable).with_name("buildbot")
     subprocess.run([buildbot, "create-master", master], check=True, capture_output=True)
-    for file in (EXAMPLES / "buildbot").iterdir():
+    for file in (APPLICATIONS / "buildbot").iterdir():
         shutil.copy(file, master)
 
     with cluster(2) as agents:

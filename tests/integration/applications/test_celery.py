@@ -6,7 +6,8 @@ import shutil
 from pathlib import Path
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
-from tests.helpers.program import EXAMPLES, requires, run_program
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import requires, run_program
 from txserf import blocking
 
 pytestmark = requires("celery")
@@ -19,7 +20,7 @@ worker_max_tasks_per_child = 1  # so that it also forks while its stream is open
 
 
 def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> None:
-    shutil.copy(EXAMPLES / "tasks.py", tmp_path)
+    shutil.copy(APPLICATIONS / "tasks.py", tmp_path)
     (tmp_path / "celeryconfig.py").write_text(CONFIG)
     (tmp_path / "queue").mkdir()
 

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.agents import Agent, holds_in_time
-from tests.helpers.program import EXAMPLES, Program, requires, run_program
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import Program, requires, run_program
 from tests.integration.applications.web_server import check_in_gunicorn
 
 pytestmark = requires("django", "gunicorn")
@@ -52,7 +53,7 @@ class cache:
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")
-    shutil.copytree(EXAMPLES / "django", tmp_path, dirs_exist_ok=True)
+    shutil.copytree(APPLICATIONS / "django", tmp_path, dirs_exist_ok=True)
     (tmp_path / "shop" / "tests.py").write_text(TESTS)
     return tmp_path
 

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.helpers.program import EXAMPLES, requires, run_program
-from tests.manual.test_pages import documented_program
+from tests.helpers.code_blocks import documented_program
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import requires, run_program
 
 pytestmark = requires("fastapi", "httpx2", "pytest_asyncio")
 
@@ -17,7 +18,7 @@ pytestmark = requires("fastapi", "httpx2", "pytest_asyncio")
 @pytest.mark.subprocess
 def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path) -> None:
     for name in ("web.py", "test_web.py", "test_live_view.py"):
-        shutil.copy(EXAMPLES / name, tmp_path)
+        shutil.copy(APPLICATIONS / name, tmp_path)
     listening = documented_program("docs/testing.rst", "answers_on_its_port")
     (tmp_path / "test_port.py").write_text(listening)
     (tmp_path / "conftest.py").write_text("from twisted.internet import reactor  # it never runs")

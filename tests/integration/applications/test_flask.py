@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.agents import Agent, holds_in_time
-from tests.helpers.program import EXAMPLES, Program, requires, run_program
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import Program, requires, run_program
 from tests.integration.applications.web_server import check_in_gunicorn
 
 pytestmark = requires("flask", "gunicorn", "gevent")
@@ -21,7 +22,7 @@ def test_workers_follow_the_cluster_across_a_restart(
     def cleared(server: Program) -> int:
         return server.output.count("cleared the cache after UserEvent")
 
-    shutil.copytree(EXAMPLES / "flask", tmp_path, dirs_exist_ok=True)
+    shutil.copytree(APPLICATIONS / "flask", tmp_path, dirs_exist_ok=True)
     with (tmp_path / "app.py").open("a") as app:
         app.write("view.select()  # the workers inherit a running view\n")
     check_in_gunicorn("-k", worker, "app:app", folder=tmp_path, agent=agent, cleared=cleared)
@@ -34,7 +35,7 @@ def test_a_worker_subscribes_again_after_its_agent_has_refused_it(
         auth_agent.serf("event", "-coalesce=false", "clear-cache")
         return "cleared the cache after UserEvent" in server.output
 
-    shutil.copytree(EXAMPLES / "flask", tmp_path, dirs_exist_ok=True)
+    shutil.copytree(APPLICATIONS / "flask", tmp_path, dirs_exist_ok=True)
     argv = ["gunicorn", "--bind=127.0.0.1:0", "app:app"]
     with run_program(*argv, folder=tmp_path, agents=[auth_agent]) as server:
         server.wait_for_output("requires an RPC key")

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.agents import cluster, holds_in_time
-from tests.helpers.program import EXAMPLES, requires, run_program
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import requires, run_program
 
 pytestmark = [pytest.mark.real, requires("scrapy")]
 
@@ -57,7 +58,7 @@ class Spider(scrapy.Spider):
 
 def test_a_crawl_uses_a_proxy_of_the_cluster_and_follows_events(tmp_path: Path) -> None:
     requested_urls: list[str] = []
-    middleware = (EXAMPLES / "serf_middleware.py").read_text()
+    middleware = (APPLICATIONS / "serf_middleware.py").read_text()
     (tmp_path / "spider.py").write_text(SPIDER)
     key_file = tmp_path / "rpc.key"
     key_file.write_text("s3cret")

@@ -10,12 +10,13 @@ from urllib.request import urlopen
 import pytest
 
 from tests.helpers.agents import Agent, free_ports, holds_in_time
-from tests.helpers.program import EXAMPLES, run_program
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import run_program
 
 
 def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent: Agent) -> None:
     (port,) = free_ports(1)
-    source = (EXAMPLES / "node.tac").read_text()
+    source = (APPLICATIONS / "node.tac").read_text()
     (tmp_path / "node.tac").write_text(source.replace("8080", str(port)))
 
     def member_names() -> list[str]:
@@ -43,7 +44,7 @@ def test_a_draining_service_still_answers_when_another_node_has_seen_the_withdra
 ) -> None:
     near, far = two_agents
     (port,) = free_ports(1)
-    source = (EXAMPLES / "draining.tac").read_text()
+    source = (APPLICATIONS / "draining.tac").read_text()
     source = source.replace("tcp:8080", f"tcp:{port}:interface=127.0.0.1")
     source = source.replace("PAUSE = 3", "PAUSE = 10")  # for a busy machine
     (tmp_path / "draining.tac").write_text(source)

@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
-from tests.helpers.fakes import case
+from tests.helpers.cases import case
 from tests.integration.faults.checker import SLACK, Checker
 from tests.integration.faults.faults import Direction, Fault, FaultKind, Pipe
 from tests.integration.faults.invariants import delivery_violations

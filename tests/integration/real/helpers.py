@@ -2,54 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP4ServerEndpoint
 from twisted.internet.interfaces import IStreamServerEndpoint
 from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
 
 from tests.helpers.agents import Agent
-from tests.helpers.in_reactor import UNUSED_SEQ, reactor
+from tests.helpers.in_reactor import UNUSED_SEQ, Waitable, reactor
 from tests.integration.faults.faults import Direction
 from tests.integration.faults.proxy import FaultInjector, FaultProxy, no_faults
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response
-
-
-async def fails(result: Awaitable[object], kind: type[BaseException]) -> Any:
-    """Return the error that an awaitable fails with. Its class must be exactly *kind*."""
-    try:
-        value = await result
-    except Exception as error:
-        assert type(error) is kind, repr(error)
-        return error
-    raise AssertionError(f"it did not fail, its result is {value!r}")
-
-
-class Waitable:
-    """An object that a test can wait for to change."""
-
-    def __init__(self) -> None:
-        self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
-
-    def until(self, condition: Callable[[], bool]) -> Deferred[None]:
-        """Wait until *condition* is true. It is checked now and at each change."""
-        met: Deferred[None] = Deferred()
-        if condition():
-            met.callback(None)
-        else:
-            self._waiting.append((condition, met))
-        return met
-
-    def changed(self) -> None:
-        """Fire the Deferreds whose condition is true now."""
-        for condition, met in list(self._waiting):
-            if condition():
-                self._waiting.remove((condition, met))
-                met.callback(None)
 
 
 class ResponseRecorder(Waitable):

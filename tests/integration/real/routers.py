@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.helpers.agents import Agent
-from tests.integration.real.helpers import Waitable
+from tests.helpers.in_reactor import Waitable
 from txserf import Router, Serf
 from txserf.handlers import Observer, Outcome, RouterService
 

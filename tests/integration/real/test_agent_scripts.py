@@ -20,7 +20,8 @@ from tests.helpers.agents import (
     new_encrypt_key,
 )
 from tests.helpers.cli_process import TXSERF, environment
-from tests.helpers.program import EXAMPLES, requires
+from tests.helpers.paths import APPLICATIONS
+from tests.helpers.program import requires
 
 SHOW_LOG = """
 import logging, sys
@@ -385,7 +386,7 @@ def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
 @pytest.mark.ci
 @requires("flask", "gunicorn")
 def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) -> None:
-    folder = EXAMPLES / "flask"
+    folder = APPLICATIONS / "flask"
     options = [f"--chdir={folder}", f"--config={folder}/gunicorn.conf.py", "--bind=127.0.0.1:0"]
     server = node.start(["-m", "gunicorn", *options, "app:app"])
     try:

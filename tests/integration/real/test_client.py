@@ -7,9 +7,9 @@ from twisted.internet.endpoints import UNIXClientEndpoint, UNIXServerEndpoint
 
 import txserf
 from tests.helpers.agents import Agent
-from tests.helpers.in_reactor import in_reactor, reactor
+from tests.helpers.in_reactor import fails, in_reactor, reactor
 from tests.integration.real.conftest import Listen, NewClient
-from tests.integration.real.helpers import Proxy, ResponseRecorder, fails, round_trip
+from tests.integration.real.helpers import Proxy, ResponseRecorder, round_trip
 from txserf._core.client.requests import Response
 from txserf._core.connection.factory import SerfClientFactory
 

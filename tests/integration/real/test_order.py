@@ -11,9 +11,8 @@ from twisted.internet.defer import gatherResults
 
 import txserf
 from tests.helpers.agents import Agent
-from tests.helpers.in_reactor import in_reactor
+from tests.helpers.in_reactor import fails, in_reactor
 from tests.integration.real.conftest import NewClient
-from tests.integration.real.helpers import fails
 from txserf._core.rpc.tags import tags_fit
 
 

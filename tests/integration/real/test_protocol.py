@@ -11,9 +11,9 @@ import pytest
 from twisted.internet.defer import DeferredQueue
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time, new_encrypt_key
+from tests.helpers.code_blocks import documented_program, with_addresses
 from tests.helpers.in_reactor import in_reactor, wait_for
 from tests.helpers.program import run_program
-from tests.manual.test_pages import documented_program, with_addresses
 from txserf import ConnectionLost, SerfClientFactory, SerfProtocol, StopReceiveData
 
 GOSSIP_KEY = new_encrypt_key()

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core.session.test_retries import ARGUMENTS, MORE_ARGUMENTS
 from tests.helpers.agents import Agent
-from tests.helpers.fakes import case
-from tests.helpers.in_reactor import TEST_TIMEOUT, in_reactor
-from tests.integration.real.helpers import fails
+from tests.helpers.arguments import ARGUMENTS, MORE_ARGUMENTS
+from tests.helpers.cases import case
+from tests.helpers.in_reactor import TEST_TIMEOUT, fails, in_reactor
 from txserf._core.connection.hosts import parse_hosts
 from txserf._core.rpc import commands
 from txserf._core.serf.call import Call

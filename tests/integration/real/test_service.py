@@ -18,10 +18,12 @@ from twisted.internet.threads import deferToThread
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time, is_alive
 from tests.helpers.in_reactor import in_reactor
-from tests.helpers.service_process import ServiceLauncher, ServiceProcess
+from tests.helpers.service_process import (
+    ANY_PORT,
+    ServiceLauncher,
+    ServiceProcess,
+)
 from txserf import Serf
-
-ANY_PORT = "tcp:0:interface=127.0.0.1"
 
 APP = """
 import asyncio, txserf
@@ -37,13 +39,6 @@ async def handle(event):
 async def load(query):
     return await asyncio.to_thread(lambda: b"0.31")
 """
-
-
-async def wait_for_base_url(service: ServiceProcess) -> str:
-    """Wait until the pages are served, and return their base URL."""
-    pattern = re.compile(r"serving the cluster on (http://[0-9.:]+)/\n")
-    await service.until(lambda: pattern.search(service.log) is not None)
-    return str(pattern.findall(service.log)[0])
 
 
 def handled_events(service: ServiceProcess) -> list[str]:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.helpers.agents import HANG_TIMEOUT, PRELUDE, Agent, holds_in_time
-from tests.helpers.program import run_program
-from tests.manual.test_pages import blocks, documented_program, environment, with_addresses
+from tests.helpers.code_blocks import blocks, documented_program, with_addresses
+from tests.helpers.program import environment, run_program
 from txserf import blocking
 
 #: Runs a program, and sends this signal to itself as soon as the program has written a line.

@@ -24,9 +24,8 @@ from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports
-from tests.helpers.in_reactor import in_reactor, reactor, wait_for
+from tests.helpers.in_reactor import Waitable, in_reactor, reactor, wait_for
 from tests.helpers.paths import ROOT
-from tests.integration.real.helpers import Waitable
 from txserf import Serf
 from txserf._app.web.app import WebApp
 from txserf._app.web.service import WebService

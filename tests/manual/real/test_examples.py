@@ -22,9 +22,8 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
-from tests.helpers.in_reactor import in_reactor, reactor
+from tests.helpers.in_reactor import Waitable, in_reactor, reactor
 from tests.helpers.paths import ROOT
-from tests.integration.real.helpers import Waitable
 from tests.integration.real.web_servers import WebProcess
 
 EXAMPLES = sorted(path.name for path in (ROOT / "examples").glob("*.py"))

@@ -1,0 +1,24 @@
+"""Run ``twistd``, ``twist`` or other Python code in a new process."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.helpers.user_settings import python_path
+
+TWISTD = ["-c", "from twisted.scripts.twistd import run; run()"]
+TWIST = ["-m", "twisted"]
+
+
+def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, *arguments],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": python_path(directory)},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+    )

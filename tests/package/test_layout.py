@@ -1,0 +1,46 @@
+"""The tests themselves are arranged as ``docs/developing.rst`` says."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.helpers.paths import ROOT
+
+TESTS = ROOT / "tests"
+
+
+def imports_from_tests(folder: Path) -> Iterator[tuple[str, str]]:
+    """Yield the file and the full name for every import from ``tests`` in a folder."""
+    for path in folder.rglob("*.py"):
+        names = []
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                names += [alias.name for alias in node.names]
+            elif isinstance(node, ast.ImportFrom):
+                assert node.level == 0, f"{path}: imports are absolute here"
+                names += [f"{node.module}.{alias.name}" for alias in node.names]
+        for name in names:
+            if name.startswith("tests."):
+                yield str(path.relative_to(ROOT)), name
+
+
+def test_nothing_imports_from_a_test_module() -> None:
+    imports = [*imports_from_tests(TESTS), *imports_from_tests(ROOT / "benchmarks")]
+    assert imports
+    assert [(file, name) for file, name in imports if ".test_" in name] == []
+
+
+def test_the_helpers_import_from_no_other_folder_of_the_tests() -> None:
+    imports = imports_from_tests(TESTS / "helpers")
+    assert [(file, name) for file, name in imports if not name.startswith("tests.helpers.")] == []
+
+
+def test_every_test_is_in_a_folder_that_says_what_it_contains() -> None:
+    assert {path.name for path in TESTS.glob("*.py")} == {"__init__.py", "conftest.py"}
+    for folder in {path.parent for path in TESTS.rglob("*.py")}:
+        init = folder / "__init__.py"
+        assert init.exists(), f"trial would leave out {folder}"
+        if folder.parent == TESTS:
+            assert ast.get_docstring(ast.parse(init.read_text())), init
