@@ -1,12 +1,15 @@
-"""Read the code blocks of the README and the docs."""
+"""
+Read the code blocks of the README and the docs.
+
+This needs only the standard library, because ``.ci/release`` uses it before it installs anything.
+"""
 
 from __future__ import annotations
 
 import re
 import textwrap
 from collections.abc import Iterator
-
-import attrs
+from dataclasses import dataclass
 
 from tests.helpers.agents import Agent
 from tests.helpers.paths import DOCS, ROOT
@@ -28,7 +31,7 @@ _BLOCK = re.compile(
 )
 
 
-@attrs.frozen
+@dataclass(frozen=True)
 class Block:
     """A code block in the docs."""
 

@@ -1,0 +1,28 @@
+"""Save the README's program that needs no agent, for ``.ci/release`` and ``tox -e types``."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+from tests.helpers.code_blocks import blocks
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser("python -m tests.manual.first_program", description=__doc__)
+    parser.add_argument("folder", type=Path, help="receives first.py, first_typed.py and expected")
+    folder: Path = parser.parse_args().folder
+
+    in_readme = [block for block in blocks() if block.location.startswith("README.rst:")]
+    (first,) = [block for block in in_readme if block.marker == "run: alone"]
+    (folder / "first.py").write_text(first.code)
+    (folder / "expected").write_text(first.expected_output)
+
+    # The README leaves out the annotations, without which mypy would not check the function.
+    typed = first.code.replace("main(reactor):", "main(reactor: object) -> None:")
+    assert typed != first.code, f"{first.location}: there is no main(reactor)"
+    (folder / "first_typed.py").write_text(typed)
+
+
+if __name__ == "__main__":
+    main()
