@@ -31,7 +31,7 @@ ControlTime = Callable[[Any], Callable[[float], None]]
 
 _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "shared_cluster"}
 _TESTS = Path(__file__).parent
-_REAL_FOLDERS = {_TESTS / "integration" / "real", _TESTS / "manual" / "real"}
+_REAL_FOLDERS = {_TESTS / "integration" / "real", _TESTS / "docs" / "real"}
 _APPLICATIONS = _TESTS / "integration" / "applications"
 
 

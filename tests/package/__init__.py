@@ -1,1 +1,1 @@
-"""Tests of what all parts share: ``txserf/_support/``, errors, imports, plugins and the layout."""
+"""Rules for the whole package: errors, secrets, imports, layers, plugins and the layout."""

@@ -25,12 +25,12 @@ from twisted.internet.threads import deferToThread
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
+from tests.docs.real.machines import Machine, documented_file, start_haproxy
 from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports
 from tests.helpers.cases import case
 from tests.helpers.in_reactor import in_reactor, reactor, wait_for
 from tests.helpers.paths import ROOT
 from tests.helpers.service_process import ANY_PORT, ServiceLauncher, wait_for_base_url
-from tests.manual.real.machines import Machine, documented_file, start_haproxy
 from txserf import Serf
 
 EXAMPLE = ROOT / "examples" / "prometheus"

@@ -9,7 +9,7 @@ from tests.helpers.code_blocks import blocks
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser("python -m tests.manual.first_program", description=__doc__)
+    parser = argparse.ArgumentParser("python -m tests.docs.first_program", description=__doc__)
     parser.add_argument("folder", type=Path, help="receives first.py, first_typed.py and expected")
     folder: Path = parser.parse_args().folder
 

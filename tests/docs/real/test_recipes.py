@@ -13,6 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.real.machines import (
+    RPC_KEY,
+    Machine,
+    documented,
+    documented_file,
+    start_haproxy,
+)
 from tests.helpers.agents import (
     HANG_TIMEOUT,
     PRELUDE,
@@ -21,13 +28,6 @@ from tests.helpers.agents import (
     cluster,
     holds_in_time,
     new_encrypt_key,
-)
-from tests.manual.real.machines import (
-    RPC_KEY,
-    Machine,
-    documented,
-    documented_file,
-    start_haproxy,
 )
 
 
