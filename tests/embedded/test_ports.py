@@ -8,8 +8,8 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 import txserf
-from tests.embedded.cluster_case import sleep
 from tests.helpers.cases import case
+from tests.helpers.cluster_case import sleep
 from tests.helpers.in_reactor import in_reactor, reactor
 from txserf.embedded import EmbeddedCluster
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.embedded.cluster_case import RPCTestCase
+from tests.helpers.cluster_case import RPCTestCase
 from txserf._core.rpc.model import QueryEvent
 from txserf.embedded import EmbeddedCluster
 

@@ -11,8 +11,8 @@ import pytest
 from twisted.internet.threads import deferToThread
 from twisted.internet.utils import getProcessOutputAndValue
 
-from tests.embedded.cluster_case import sleep
 from tests.helpers.agents import GROWING_TIMEOUTS, serf_binary
+from tests.helpers.cluster_case import sleep
 from tests.helpers.in_reactor import in_reactor, reactor, wait_for
 from txserf import Host, Serf
 from txserf.embedded import EmbeddedCluster, _queries

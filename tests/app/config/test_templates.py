@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from tests.app.service.options_case import OptionsCase
 from tests.helpers.cases import case
+from tests.helpers.options_case import OptionsCase
 from txserf._app.config.templates import TemplateConfig
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.fakes import user_event
+from tests.helpers.serf_case import SerfCase
 from txserf._app.formatting.records import as_text
 from txserf._app.service.event_printer import EventPrinter
 

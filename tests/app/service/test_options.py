@@ -13,8 +13,8 @@ from unittest import mock
 from twisted.python import usage
 
 import txserf
-from tests.app.service.options_case import OptionsCase
 from tests.helpers.cases import case
+from tests.helpers.options_case import OptionsCase
 from txserf import constant
 from txserf._app.config.settings import SETTINGS, ConfigError
 from txserf._app.service.options import Options

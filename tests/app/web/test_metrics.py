@@ -13,8 +13,8 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from tests.cluster.handlers.router_case import RouterCase
 from tests.helpers.paths import ROOT
+from tests.helpers.router_case import RouterCase
 from txserf import Router, Serf, UserEvent
 from txserf._app.web.app import WebApp
 from txserf._app.web.metrics import METRICS, HandlerMetrics, Metrics

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from tests.app.web.web_case import TOKEN, ActionCase
 from tests.helpers.paths import ROOT
-from tests.helpers.properties import given, settings
+from tests.helpers.property_tests import given, settings
 from txserf import Router
 from txserf._app.web.app import WebApp
 from txserf._app.web.metrics import HandlerMetrics, Metrics

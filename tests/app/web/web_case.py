@@ -10,7 +10,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from tests.cluster.membership.view_case import ViewCase
+from tests.helpers.view_case import ViewCase
 from txserf._app.web.app import WebApp
 from txserf._app.web.server import LimitedSite
 

@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 
-from tests.cluster.membership.view_case import EVENT_DELAY, ViewCase
+from tests.helpers.view_case import EVENT_DELAY, ViewCase
 
 FACTORY = Factory.forProtocol(Protocol)
 FACTORY.noisy = False

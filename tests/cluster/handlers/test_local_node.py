@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from tests.cluster.handlers.router_case import RouterCase
 from tests.helpers.fakes import Endpoint
+from tests.helpers.router_case import RouterCase
 from txserf import Router, Serf
 from txserf._cluster.handlers.local_node import LocalNode
 from txserf._support.processes import ScriptFailed

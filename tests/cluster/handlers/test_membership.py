@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.cluster.handlers.router_case import RouterCase
 from tests.helpers.cases import case
 from tests.helpers.fakes import Endpoint
+from tests.helpers.router_case import RouterCase
 from txserf import Host, InvalidRequest, MemberEvent, Serf
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.service import replace_routes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred, fail
 
-from tests.cluster.handlers.router_case import RouterCase
+from tests.helpers.router_case import RouterCase
 from txserf import QueryEvent
 from txserf._cluster.handlers.handler import ScriptHandler
 from txserf._support.processes import ScriptFailed

@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cluster.handlers.router_case import RouterCase
 from tests.helpers.cases import case
+from tests.helpers.router_case import RouterCase
 from txserf import (
     Disconnected,
     InvalidRequest,

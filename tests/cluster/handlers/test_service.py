@@ -12,10 +12,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.cluster.handlers.router_case import RouterCase
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.cases import Log, case, new_folder
 from tests.helpers.fakes import user_event
+from tests.helpers.router_case import RouterCase
+from tests.helpers.serf_case import SerfCase
 from txserf import (
     AuthenticationError,
     ConnectionLost,

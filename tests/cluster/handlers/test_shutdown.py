@@ -8,9 +8,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.cluster.handlers.router_case import RouterCase
 from tests.helpers.cases import case
 from tests.helpers.fakes import StoppableClock
+from tests.helpers.router_case import RouterCase
 from txserf import UserEvent
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.cluster.handlers.router_case import RouterCase
 from tests.helpers.cases import case
+from tests.helpers.router_case import RouterCase
 from txserf import EventStream, Router, Serf
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.routes import Routes

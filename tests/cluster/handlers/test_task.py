@@ -12,8 +12,8 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher, textFileLogObserver
 from twisted.python.failure import Failure
 
-from tests.cluster.handlers.router_case import RouterCase
 from tests.helpers.cases import case
+from tests.helpers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
 from txserf._cluster.handlers.handler import FunctionHandler, ScriptHandler
 from txserf._cluster.handlers.task import describe

@@ -5,8 +5,8 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cluster.membership.view_case import ChangeRecorder
 from tests.helpers.cases import Log
+from tests.helpers.view_case import ChangeRecorder
 from txserf import constant
 from txserf._cluster.membership.changes import Change, ChangeCallback
 from txserf._core.rpc.model import Member

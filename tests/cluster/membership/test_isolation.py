@@ -7,8 +7,8 @@ from unittest import mock
 
 from twisted.internet.defer import succeed
 
-from tests.cluster.membership.view_case import ViewCase
 from tests.helpers.cases import Log
+from tests.helpers.view_case import ViewCase
 from txserf import Router
 from txserf._cluster.membership.trust import Trust
 from txserf._cluster.membership.view import trust_of

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.cases import case
-from tests.helpers.properties import given
+from tests.helpers.property_tests import given
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
 from txserf._cluster.membership.members import _CACHE_SIZE, Members
 from txserf._core.rpc.model import Member

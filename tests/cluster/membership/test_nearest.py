@@ -6,8 +6,8 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.cluster.membership.view_case import ViewCase
 from tests.helpers.cases import case
+from tests.helpers.view_case import ViewCase
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Coordinate, Member
 from txserf.errors import Disconnected, InvalidRequest, RpcError

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.cases import case
-from tests.helpers.properties import given
+from tests.helpers.property_tests import given
 from txserf._cluster.membership.ring import Ring
 from txserf._core.rpc.model import Member
 from txserf.errors import InvalidRequest

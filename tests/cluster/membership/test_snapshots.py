@@ -7,10 +7,10 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.cluster.membership.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.cases import Log, case
 from tests.helpers.fakes import MEMBER
+from tests.helpers.serf_case import SerfCase
+from tests.helpers.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.connection.hosts import Host
 from txserf._core.serf.serf import Serf

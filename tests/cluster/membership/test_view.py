@@ -6,8 +6,8 @@ from twisted.application.service import MultiService
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
-from tests.cluster.membership.view_case import EVENT_DELAY, ViewCase, names_of
 from tests.helpers.cases import case
+from tests.helpers.view_case import EVENT_DELAY, ViewCase, names_of
 from txserf import Router, ServiceEndpoint
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member, UserEvent

@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from tests.cluster.membership.view_case import ChangeRecorder, names_of
-from tests.helpers.properties import settings
+from tests.helpers.property_tests import settings
+from tests.helpers.view_case import ChangeRecorder, names_of
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member
 from txserf._core.serf.serf import Serf

@@ -7,8 +7,8 @@ from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, succeed
 
-from tests.cluster.membership.view_case import ViewCase
 from tests.helpers.cases import Log, new_folder
+from tests.helpers.view_case import ViewCase
 from txserf._cluster.membership.view import ClusterView
 from txserf._cluster.templates.template import Template
 from txserf._support import processes

@@ -9,10 +9,10 @@ from unittest import SkipTest
 
 import pytest
 
-from tests.cluster.membership.view_case import EVENT_DELAY
 from tests.cluster.templates.template_case import TemplateCase
 from tests.helpers.cases import case
 from tests.helpers.paths import ROOT
+from tests.helpers.view_case import EVENT_DELAY
 
 EXAMPLES = ROOT / "examples"
 

@@ -31,7 +31,7 @@ from tests.helpers.fakes import (
     reply,
     user_event,
 )
-from tests.helpers.properties import given, settings
+from tests.helpers.property_tests import given, settings
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response
 from txserf._core.rpc.model import KeyReply, to_wire

@@ -22,7 +22,7 @@ from zope.interface import implementer
 
 from tests.helpers.cases import case
 from tests.helpers.fakes import ADDRESS, Endpoint, Reactor
-from tests.helpers.properties import given
+from tests.helpers.property_tests import given
 from txserf import Client, ConnectError, InvalidRequest, Serf, SerfClientFactory, constant
 from txserf._core.connection.hosts import Host, Hosts, make_endpoint, parse_hosts
 from txserf.embedded import EmbeddedCluster

@@ -31,7 +31,7 @@ from tests.helpers.fakes import (
     split_at,
     user_event,
 )
-from tests.helpers.properties import given
+from tests.helpers.property_tests import given
 from txserf import constant
 from txserf._core.connection.exchange import Reply
 from txserf._core.connection.protocol import SerfProtocol

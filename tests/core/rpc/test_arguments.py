@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.cases import case
-from tests.helpers.properties import given, settings
+from tests.helpers.property_tests import given, settings
 from txserf._core.rpc.arguments import anchor_pattern, timeout_to_nanoseconds
 from txserf._support.checks import check_positive_int, check_seconds
 from txserf._support.text import did_you_mean

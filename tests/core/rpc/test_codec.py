@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.cases import case
 from tests.helpers.fakes import header, split_at
-from tests.helpers.properties import given
+from tests.helpers.property_tests import given
 from txserf import constant
 from txserf._core.rpc import codec
 from txserf.errors import ProtocolError

@@ -11,10 +11,10 @@ import msgpack
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.arguments import REQUIRED
 from tests.helpers.cases import case
+from tests.helpers.command_arguments import REQUIRED
 from tests.helpers.fakes import DONE, answer
-from tests.helpers.properties import given, settings
+from tests.helpers.property_tests import given, settings
 from txserf._core.rpc import arguments, codec, commands
 from txserf._core.rpc.arguments import Kind
 from txserf._core.rpc.commands import Command

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.cases import case
 from tests.helpers.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
-from tests.helpers.properties import given, settings
+from tests.helpers.property_tests import given, settings
 from txserf import constant
 from txserf._core.rpc import codec, decoders, model
 from txserf._core.rpc.model import (

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
-from tests.helpers.properties import given, settings
+from tests.helpers.property_tests import given, settings
 from txserf.embedded import EmbeddedCluster
 from txserf.errors import ConnectionLost
 

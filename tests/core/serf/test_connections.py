@@ -6,9 +6,9 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.cases import case
 from tests.helpers.fakes import KEYS, MEMBERS, Reactor, header
+from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.connection.hosts import Host
 from txserf._core.rpc.model import KeyReply

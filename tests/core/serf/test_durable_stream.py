@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.fakes import user_event
+from tests.helpers.serf_case import SerfCase
 from txserf import Gap, UserEvent
 from txserf._core.serf.durable_stream import DurableStream
 from txserf._core.serf.serf import parts_of

@@ -6,9 +6,9 @@ import math
 
 from twisted.internet.defer import CancelledError
 
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.cases import case
 from tests.helpers.fakes import KEYS, FakeAgent
+from tests.helpers.serf_case import SerfCase
 from txserf import Serf, blocking
 from txserf._core.rpc.tags import TAGS_TOO_LARGE
 from txserf.errors import Closed, ConnectionLost, RpcError

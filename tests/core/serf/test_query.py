@@ -19,9 +19,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import txserf._core.serf.query
 import txserf.embedded
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.cases import Log, case
 from tests.helpers.fakes import DONE, MEMBER, ReceivedRequest, answer
+from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.rpc.model import Ack, Answer, QueryResult
 from txserf._core.serf.query import Query

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.properties import given
+from tests.helpers.property_tests import given
 from txserf._core.session.deadlines import Deadlines
 
 

@@ -10,8 +10,8 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.arguments import ARGUMENTS, MORE_ARGUMENTS
 from tests.helpers.cases import case
+from tests.helpers.command_arguments import ARGUMENTS, MORE_ARGUMENTS
 from tests.helpers.fakes import Endpoint, FakeAgent
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command

@@ -24,7 +24,7 @@ import txserf
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
 from tests.helpers.in_reactor import Waitable, in_reactor, reactor
 from tests.helpers.paths import ROOT
-from tests.integration.real.web_servers import WebProcess
+from tests.helpers.web_server_process import WebProcess
 
 EXAMPLES = sorted(path.name for path in (ROOT / "examples").glob("*.py"))
 

@@ -13,8 +13,8 @@ from twisted.internet.protocol import Factory, Protocol
 
 from tests.helpers.agents import Agent
 from tests.helpers.cli_process import PROGRAM
+from tests.helpers.documented_errors import MESSAGES
 from tests.helpers.in_reactor import fails, in_reactor, reactor
-from tests.helpers.mistakes import MESSAGES
 from txserf._core.client.client import Client
 from txserf.errors import ConnectError
 

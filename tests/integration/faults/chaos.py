@@ -29,10 +29,10 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports
+from tests.helpers.fault_proxy import FaultInjector, FaultProxy, no_faults
+from tests.helpers.faults import Direction
 from tests.helpers.in_reactor import in_folder, reactor
 from tests.integration.faults.environments import rpc_endpoint, wait_until
-from tests.integration.faults.faults import Direction
-from tests.integration.faults.proxy import FaultInjector, FaultProxy, no_faults
 from tests.integration.faults.scenarios import Report
 from txserf import constant
 from txserf._core.rpc import codec

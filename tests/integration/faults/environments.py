@@ -13,8 +13,8 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.helpers.agents import Agent
+from tests.helpers.fault_proxy import FaultInjector, FaultPlan, FaultProxy
 from tests.helpers.in_reactor import reactor
-from tests.integration.faults.proxy import FaultInjector, FaultPlan, FaultProxy
 from tests.integration.faults.recorders import TrafficLog
 from txserf.embedded import EmbeddedCluster
 

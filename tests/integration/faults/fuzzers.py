@@ -14,10 +14,10 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.helpers.fakes import DONE, MEMBER, MEMBERS, answer, user_event
+from tests.helpers.fault_proxy import memory_endpoint, no_faults
 from tests.integration.faults.checker import Checker
 from tests.integration.faults.environments import MemoryEnvironment
 from tests.integration.faults.fuzz_data import invalid_bytes, mutate, random_value
-from tests.integration.faults.proxy import memory_endpoint, no_faults
 from tests.integration.faults.recorders import new_unpacker, pack_all
 from tests.integration.faults.scenarios import (
     AUTH_KEY,

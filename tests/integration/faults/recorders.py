@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.integration.faults.faults import Direction
+from tests.helpers.faults import Direction
 
 #: For each command that changes something: the argument whose value a workload never repeats.
 UNIQUE_ARGUMENTS = {

@@ -12,11 +12,11 @@ from twisted.internet import error
 from twisted.python.failure import Failure
 
 from tests.helpers.agents import Agent
+from tests.helpers.fault_proxy import no_faults
+from tests.helpers.faults import Direction, Fault, FaultKind, random_fault
 from tests.integration.faults.checker import Checker
 from tests.integration.faults.environments import MemoryEnvironment, RealEnvironment
-from tests.integration.faults.faults import Direction, Fault, FaultKind, random_fault
 from tests.integration.faults.invariants import run_and_check
-from tests.integration.faults.proxy import no_faults
 from tests.integration.faults.workloads import KEY_PREFIX, WORKLOADS
 
 #: The key of each agent's RPC.

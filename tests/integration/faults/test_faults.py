@@ -17,11 +17,11 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import Clock, deferLater
 
 from tests.helpers.agents import Agent, cluster
+from tests.helpers.faults import FaultKind
 from tests.helpers.in_reactor import TEST_TIMEOUT, in_reactor, reactor
 from tests.integration.faults.chaos import run_chaos_test
 from tests.integration.faults.checker import Checker
 from tests.integration.faults.environments import wait_until
-from tests.integration.faults.faults import FaultKind
 from tests.integration.faults.fuzzers import FUZZERS
 from tests.integration.faults.scenarios import (
     AUTH_KEY,

@@ -13,9 +13,9 @@ from twisted.logger import ILogObserver, formatEvent, globalLogPublisher
 from zope.interface import implementer
 
 from tests.helpers.in_reactor import reactor, wait_for
+from tests.helpers.router_harness import NewHarness, RouterHarness
 from tests.helpers.service_process import ServiceLauncher
 from tests.integration.real.helpers import Listeners
-from tests.integration.real.routers import NewHarness, RouterHarness
 from txserf._core.client.client import Client
 
 #: Makes a `Client` that is disconnected after the test.

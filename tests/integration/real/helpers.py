@@ -11,9 +11,9 @@ from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
 
 from tests.helpers.agents import Agent
+from tests.helpers.fault_proxy import FaultInjector, FaultProxy, no_faults
+from tests.helpers.faults import Direction
 from tests.helpers.in_reactor import UNUSED_SEQ, Waitable, reactor
-from tests.integration.faults.faults import Direction
-from tests.integration.faults.proxy import FaultInjector, FaultProxy, no_faults
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response
 

@@ -15,8 +15,8 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from tests.helpers.agents import Agent
+from tests.helpers.documented_errors import MESSAGES
 from tests.helpers.in_reactor import in_reactor, reactor
-from tests.helpers.mistakes import MESSAGES
 from txserf import Client, Serf
 
 

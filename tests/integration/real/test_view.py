@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 from twisted.internet.task import deferLater
 
-from tests.cluster.membership.view_case import ChangeRecorder
 from tests.helpers.agents import Agent, cluster
 from tests.helpers.in_reactor import in_reactor, reactor
+from tests.helpers.view_case import ChangeRecorder
 from txserf import ClusterView, Serf
 
 

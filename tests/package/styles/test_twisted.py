@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from tests.cluster.handlers.router_case import RouterCase
+from tests.helpers.router_case import RouterCase
 from txserf import ClusterView, RequestTimeout, SerfState
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from tests.embedded.cluster_case import ClusterTestCase
+from tests.helpers.cluster_case import ClusterTestCase
 from txserf._cluster.membership.changes import Change
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from tests.core.serf.serf_case import SerfCase
 from tests.helpers.fakes import MEMBER
+from tests.helpers.serf_case import SerfCase
 
 
 class LargeAgentCase(SerfCase):

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IAddress, IReactorTime, IStreamClientEnd
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from tests.integration.faults.faults import Direction, Fault, FaultKind, Pipe
+from tests.helpers.faults import Direction, Fault, FaultKind, Pipe
 from txserf.embedded._memory import MemoryEndpoint
 
 #: Returns the faults of a connection by its number. The first connection has the number 0.
