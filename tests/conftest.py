@@ -1,33 +1,26 @@
 """
-Fixtures with real Serf agents, with a browser, and for tests in real time.
+Fixtures with real Serf agents, and for tests in real time.
 
 Tests that use an agent, and all tests in the two folders named ``real``, get the mark ``real``
-automatically. Tests that use the browser, and all tests in ``tests/integration/applications``, get
-the mark ``ci``.
+automatically. All tests in ``tests/integration/applications`` get the mark ``ci``.
 """
 
 from __future__ import annotations
 
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
+from tests.helpers.time_control import control_time as control_time  # a fixture
 from tests.helpers.user_settings import ignore_user_settings
 from txserf import constant
 
-if TYPE_CHECKING:
-    from tests.app.web.browser import Browser
-
 #: A key of characters that have to be percent-encoded in a URL, or escaped in a shell or in JSON.
 ODD_KEY = "s3cret %2F/?&=+#@:,'\"é"
-
-#: Takes a reactor, and returns a function that sets its clock forward by some seconds.
-ControlTime = Callable[[Any], Callable[[float], None]]
 
 _AGENT_FIXTURES = {"agent", "two_agents", "auth_agent", "shared_cluster"}
 _TESTS = Path(__file__).parent
@@ -45,9 +38,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         fixtures = set(getattr(item, "fixturenames", ()))
         if fixtures & _AGENT_FIXTURES or _REAL_FOLDERS & set(item.path.parents):
             item.add_marker(pytest.mark.real)
-        if "browser" in fixtures or item.get_closest_marker("real"):
+        if item.get_closest_marker("real"):
             item.add_marker(pytest.mark.subprocess)
-        if "browser" in fixtures or _APPLICATIONS in item.path.parents:
+        if _APPLICATIONS in item.path.parents:
             item.add_marker(pytest.mark.ci)
         if item.get_closest_marker("linux"):
             item.add_marker(pytest.mark.skipif(sys.platform != "linux", reason="it needs Linux"))
@@ -73,24 +66,6 @@ def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make txserf's default timeouts so long that only a hang reaches them."""
     for name in ("DEFAULT_TIMEOUT", "SERF_TIMEOUT", "CONNECT_TIMEOUT"):
         monkeypatch.setattr(constant, name, HANG_TIMEOUT)
-
-
-@pytest.fixture
-def control_time(monkeypatch: pytest.MonkeyPatch) -> ControlTime:
-    """Let a long timeout expire when the test says so. Call it before txserf uses the reactor."""
-
-    def control(reactor: Any) -> Callable[[float], None]:
-        real_seconds = reactor.seconds
-        skipped: list[float] = []
-        monkeypatch.setattr(reactor, "seconds", lambda: real_seconds() + sum(skipped))
-
-        def skip_time(seconds: float) -> None:
-            skipped.append(seconds)
-            reactor.wakeUp()
-
-        return skip_time
-
-    return control
 
 
 @pytest.fixture
@@ -127,13 +102,3 @@ def shared_cluster() -> Iterator[list[Agent]]:
     # With the profile "lan", a join may take 10 s instead of 1 s.
     with cluster(2, tags=[{"role": "web"}, {"role": "db"}], profile="lan") as agents:
         yield agents
-
-
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    """A headless Chromium. Where there is none, the test is skipped."""
-    # pytest reads this file before pytest-twisted has chosen the reactor, which this module loads.
-    from tests.app.web.served_page import running_browser
-
-    with running_browser(tmp_path_factory.mktemp("browser")) as running:
-        yield running

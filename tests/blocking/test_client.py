@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import txserf.blocking as serf
-from tests.conftest import ControlTime
 from tests.helpers.agents import holds_in_time
 from tests.helpers.fakes import Endpoint
+from tests.helpers.time_control import ControlTime
 from txserf import Response
 from txserf.blocking._thread import reactor_thread
 

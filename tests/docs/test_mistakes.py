@@ -18,9 +18,9 @@ import pytest
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import Clock
 
-from tests.helpers.cases import Log
 from tests.helpers.code_blocks import blocks
 from tests.helpers.documented_errors import MESSAGES
+from tests.helpers.log import Log
 from tests.helpers.options_case import OptionsCase
 from txserf import aio
 from txserf._cluster.handlers.router import Router

@@ -14,8 +14,8 @@ from typing import Any
 from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import new_folder
 from tests.helpers.code_blocks import service_block
+from tests.helpers.folders import new_folder
 from tests.helpers.paths import ROOT
 from txserf import constant
 from txserf._app.service.context import ServiceContext

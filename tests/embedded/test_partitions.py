@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.helpers.cases import case
 from tests.helpers.cluster_case import RawClient, RPCTestCase
+from tests.helpers.loops import case
 from txserf.embedded import EmbeddedCluster
 
 

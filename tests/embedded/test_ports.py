@@ -8,9 +8,9 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 import txserf
-from tests.helpers.cases import case
 from tests.helpers.cluster_case import sleep
 from tests.helpers.in_reactor import in_reactor, reactor
+from tests.helpers.loops import case
 from txserf.embedded import EmbeddedCluster
 
 

@@ -1,1 +1,1 @@
-"""What the tests of several folders share: fake and real agents, processes and settings."""
+"""What the tests of several folders share: base classes, fixtures, agents and processes."""

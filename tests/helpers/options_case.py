@@ -9,7 +9,7 @@ from typing import Any
 from twisted.application.app import ServerOptions
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import new_folder
+from tests.helpers.folders import new_folder
 from txserf._app.service.context import ServiceContext
 from txserf._app.service.options import Options
 

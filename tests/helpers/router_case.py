@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log
+from tests.helpers.log import Log
 from txserf import Query, QueryResult, Router, Serf
 from txserf.embedded import EmbeddedCluster
 from txserf.handlers import RouterService

@@ -32,9 +32,11 @@ def test_nothing_imports_from_a_test_module() -> None:
     assert [(file, name) for file, name in imports if ".test_" in name] == []
 
 
-def test_the_helpers_import_from_no_other_folder_of_the_tests() -> None:
-    imports = imports_from_tests(TESTS / "helpers")
-    assert [(file, name) for file, name in imports if not name.startswith("tests.helpers.")] == []
+def test_what_several_folders_use_is_in_helpers() -> None:
+    for init in TESTS.glob("*/__init__.py"):
+        allowed = ("tests.helpers.", f"tests.{init.parent.name}.")
+        imports = imports_from_tests(init.parent)
+        assert [(file, name) for file, name in imports if not name.startswith(allowed)] == []
 
 
 def test_every_test_is_in_a_folder_that_says_what_it_contains() -> None:

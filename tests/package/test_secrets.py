@@ -16,8 +16,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import directlyProvides
 
 import txserf
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import Endpoint, Reactor
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import parse_hosts
 from txserf._core.rpc.commands import BY_NAME

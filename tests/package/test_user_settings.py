@@ -14,7 +14,7 @@ pytestmark = pytest.mark.subprocess
 
 SAMPLE = """
 import os, socket, subprocess, unittest
-from tests.helpers.cases import new_folder
+from tests.helpers.folders import new_folder
 
 class SampleTests(unittest.TestCase):
     def test_settings(self):

@@ -15,7 +15,8 @@ from unittest import SkipTest, mock
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import case, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.loops import case
 from tests.helpers.paths import ROOT
 from txserf._support.atomic_file import AtomicWriter
 

@@ -8,7 +8,7 @@ import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.agents import HANG_TIMEOUT, holds_in_time
-from tests.helpers.cases import Log
+from tests.helpers.log import Log
 from txserf._support.output import BackgroundWriter
 
 

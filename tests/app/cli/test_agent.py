@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.app.cli.cli_case import CliCase
-from tests.helpers.cases import case
+from tests.helpers.loops import case
 
 
 class AgentTests(CliCase):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from tests.app.cli.cli_case import CliCase
-from tests.helpers.cases import case
+from tests.helpers.loops import case
 
 NAMES = [f"web-{number}" for number in range(10, 40)]
 

@@ -10,8 +10,8 @@ from twisted.internet.error import ConnectionRefusedError
 from twisted.logger import LogLevel
 
 from tests.app.cli.cli_case import CliCase, Terminal
-from tests.helpers.cases import case
 from tests.helpers.fakes import Endpoint
+from tests.helpers.loops import case
 from txserf._app.cli.output import StderrLog
 from txserf._app.formatting.console import display_width
 from txserf._core.rpc.model import Coordinate

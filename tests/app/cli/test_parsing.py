@@ -16,7 +16,8 @@ from click.shell_completion import ShellComplete
 from twisted.internet import asyncioreactor
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import case, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.loops import case
 from txserf._app.cli import runner
 from txserf._app.cli.main import PROGRAM, main
 from txserf._app.service import runner as service_runner

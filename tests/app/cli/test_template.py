@@ -5,7 +5,8 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError
 
 from tests.app.cli.cli_case import CliCase
-from tests.helpers.cases import case, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.loops import case
 
 
 class TemplateTests(CliCase):

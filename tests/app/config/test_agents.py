@@ -9,7 +9,9 @@ from unittest import mock
 from twisted.internet.endpoints import TCP4ClientEndpoint, UNIXClientEndpoint
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log, case, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.options_case import OptionsCase
 from txserf._app.config import agents
 from txserf._app.config.agents import MAX_KEY_SIZE, read_agents, read_key

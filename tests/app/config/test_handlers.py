@@ -6,7 +6,8 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import case, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.loops import case
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import ConfigError
 from txserf._cluster.handlers.router import routes_of

@@ -12,7 +12,8 @@ from twisted.python import log
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.log import Log
 from txserf._app.service import json_log
 from txserf._cluster.handlers.task import describe
 from txserf._core.rpc.model import UserEvent

@@ -15,7 +15,8 @@ import pytest
 from twisted.internet.interfaces import IReactorFromThreads
 from zope.interface import implementer
 
-from tests.helpers.cases import case, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.loops import case
 from tests.helpers.router_case import RouterCase
 from txserf import constant
 from txserf._app.service.context import ServiceContext

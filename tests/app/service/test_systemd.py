@@ -10,8 +10,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import new_folder
 from tests.helpers.fakes import Endpoint
+from tests.helpers.folders import new_folder
 from txserf import Serf
 from txserf._app.service.systemd import SystemdNotifier
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.helpers.cases import new_folder
+from tests.helpers.folders import new_folder
 from tests.helpers.view_case import ViewCase
 from txserf._app.config.templates import TemplateConfig
 from txserf._app.service.templates import TemplateService

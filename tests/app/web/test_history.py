@@ -8,7 +8,8 @@ from typing import Any
 from unittest import mock
 
 from tests.app.web.web_case import TOKEN, ActionCase, MemoryClient
-from tests.helpers.cases import Log, case
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._app.web import server, sse
 from txserf._app.web.history import History
 from txserf._core.rpc.model import Answer, Member, UserEvent

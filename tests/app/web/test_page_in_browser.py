@@ -14,18 +14,27 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from tests.app.web.browser import Browser, Page
-from tests.app.web.served_page import TOKEN, PageServer, row_of, wait_for_status
+from tests.app.web.served_page import TOKEN, PageServer, row_of, running_browser, wait_for_status
 from tests.helpers.in_reactor import in_reactor, wait_for
 from txserf._core.rpc import codec
 from txserf._core.rpc.model import MemberEvent, QueryEvent
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 
+pytestmark = [pytest.mark.subprocess, pytest.mark.ci]
+
 _SCRIPT = "<script>alert(1)</script>"
 _IMAGE = '"><img src=x onerror=alert(1)>'
 _MAY_HAVE_BEEN_SENT = "It may have been sent"
 
 Serve = Callable[..., PageServer]
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    """A headless Chromium. Where there is none, the test is skipped."""
+    with running_browser(tmp_path_factory.mktemp("browser")) as running:
+        yield running
 
 
 @pytest.fixture

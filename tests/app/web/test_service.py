@@ -13,7 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from tests.app.web.web_case import WebCase
-from tests.helpers.cases import Log, case
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._app.config.settings import ConfigError
 from txserf._app.web import server
 from txserf._app.web.app import WebApp

@@ -12,7 +12,8 @@ from twisted.internet.protocol import Factory
 from zope.interface.verify import verifyObject
 
 from tests.cluster.discovery.endpoint_case import FACTORY, EndpointCase
-from tests.helpers.cases import Log, case
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.view_case import EVENT_DELAY
 from txserf import constant
 from txserf._cluster.discovery.endpoint import ServiceEndpoint

@@ -10,8 +10,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log, new_folder
 from tests.helpers.fakes import Endpoint
+from tests.helpers.folders import new_folder
+from tests.helpers.log import Log
 from tests.helpers.router_case import RouterCase
 from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf._cluster.handlers.deduplication import Deduplicator

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.helpers.cases import case
 from tests.helpers.fakes import Endpoint
+from tests.helpers.loops import case
 from tests.helpers.router_case import RouterCase
 from txserf import Host, InvalidRequest, MemberEvent, Serf
 from txserf._cluster.handlers.router import routes_of

@@ -18,9 +18,10 @@ from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.agents import holds_in_time, is_alive
-from tests.helpers.cases import case, new_folder
 from tests.helpers.fakes import Endpoint
+from tests.helpers.folders import new_folder
 from tests.helpers.in_reactor import fails, in_reactor, reactor
+from tests.helpers.loops import case
 from txserf import InvalidRequest, Member, MemberEvent, QueryEvent, Router, Serf, UserEvent
 from txserf._cluster.handlers.handler import Context, ScriptHandler
 from txserf._cluster.handlers.local_node import LocalNode

@@ -12,8 +12,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.helpers.cases import Log, case, new_folder
 from tests.helpers.fakes import user_event
+from tests.helpers.folders import new_folder
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.router_case import RouterCase
 from tests.helpers.serf_case import SerfCase
 from txserf import (

@@ -8,8 +8,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.helpers.cases import case
 from tests.helpers.fakes import StoppableClock
+from tests.helpers.loops import case
 from tests.helpers.router_case import RouterCase
 from txserf import UserEvent
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log
+from tests.helpers.log import Log
 from tests.helpers.view_case import ChangeRecorder
 from txserf import constant
 from txserf._cluster.membership.changes import Change, ChangeCallback

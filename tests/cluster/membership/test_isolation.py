@@ -7,7 +7,7 @@ from unittest import mock
 
 from twisted.internet.defer import succeed
 
-from tests.helpers.cases import Log
+from tests.helpers.log import Log
 from tests.helpers.view_case import ViewCase
 from txserf import Router
 from txserf._cluster.membership.trust import Trust

@@ -7,8 +7,9 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import MEMBER
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.serf_case import SerfCase
 from tests.helpers.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from txserf._cluster.membership.view import ClusterView

@@ -7,7 +7,8 @@ from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, succeed
 
-from tests.helpers.cases import Log, new_folder
+from tests.helpers.folders import new_folder
+from tests.helpers.log import Log
 from tests.helpers.view_case import ViewCase
 from txserf._cluster.membership.view import ClusterView
 from txserf._cluster.templates.template import Template

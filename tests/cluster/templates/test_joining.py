@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from tests.helpers.cases import new_folder
+from tests.helpers.folders import new_folder
 from tests.helpers.large_agent_case import LargeAgentCase
 from txserf import ClusterView, Template
 from txserf._cluster.membership import trust

@@ -17,8 +17,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.testing import MemoryReactorClock
 
 from tests.core.client.client_case import ClientCase
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import StoppableClock, body_of, user_event
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf import Closed, ConnectionLost, Response, Responses, StopReceiveData
 
 

@@ -11,8 +11,9 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.core.client.client_case import ClientCase
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import DONE, MEMBERS, Endpoint, answer, body_of, header, reply, user_event
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf import constant
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response, Responses

@@ -8,8 +8,9 @@ from collections.abc import Callable
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.core.client.client_case import ClientCase
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import MEMBERS, Endpoint, FakeAgent, body_of, header, reply, user_event
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Host

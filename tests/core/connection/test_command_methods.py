@@ -6,8 +6,8 @@ import inspect
 from typing import Any
 
 from tests.core.connection.protocol_case import ProtocolCase
-from tests.helpers.cases import case
 from tests.helpers.command_arguments import REQUIRED
+from tests.helpers.loops import case
 from txserf import Client, InvalidRequest, RequestTimeout, SerfProtocol
 from txserf._core.rpc import commands
 

@@ -14,8 +14,9 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import LogLevel, formatEvent
 
 from tests.core.connection.factory_case import FactoryCase
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import ADDRESS, MEMBERS, Endpoint, FakeAgent, Reactor, Transport
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host
 from txserf._core.session.session import Session

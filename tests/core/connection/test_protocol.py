@@ -21,7 +21,6 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.connection.protocol_case import HOST, ProtocolCase
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import (
     MEMBERS,
     FakeAgent,
@@ -31,6 +30,8 @@ from tests.helpers.fakes import (
     split_at,
     user_event,
 )
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.property_tests import given
 from txserf import constant
 from txserf._core.connection.exchange import Reply

@@ -9,8 +9,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.components import proxyForInterface
 
 from tests.core.connection.factory_case import FactoryCase
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import Endpoint, Reactor
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.serf.serf import Serf
 from txserf.errors import AuthenticationError, ConnectError, RequestTimeout

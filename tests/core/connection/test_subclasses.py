@@ -14,8 +14,9 @@ from twisted.internet.protocol import ClientFactory, Protocol, ReconnectingClien
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import FakeAgent, Reactor
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
 from txserf._core.connection import connector as failover
 

@@ -8,8 +8,9 @@ from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import Endpoint, FakeAgent, Reactor
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
 from txserf._core.connection import hosts
 

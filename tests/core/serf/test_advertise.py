@@ -15,7 +15,8 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
-from tests.helpers.cases import Log, case
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._core.serf.advertise import AdvertisementState
 from txserf.embedded import EmbeddedCluster
 from txserf.embedded import _member_commands as member_commands

@@ -5,8 +5,9 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import StoppableClock, user_event
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.serf_case import SerfCase
 from txserf import Closed, EventStream
 

@@ -8,8 +8,8 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import case
 from tests.helpers.fakes import Endpoint
+from tests.helpers.loops import case
 from txserf import Client, Host, RequestTimeout, Serf, SerfClientFactory, constant
 
 

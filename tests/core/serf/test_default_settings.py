@@ -13,8 +13,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import case
 from tests.helpers.fakes import Endpoint
+from tests.helpers.loops import case
 from txserf import (
     AuthenticationError,
     Client,

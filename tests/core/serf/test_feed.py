@@ -5,7 +5,8 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log, case
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from txserf._core.serf.feed import EndlessFeed
 from txserf.errors import Closed, ConnectionLost
 

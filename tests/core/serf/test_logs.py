@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import reply
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.serf_case import SerfCase
 from txserf._core.serf.logs import LogStream
 from txserf.errors import RpcError

@@ -19,8 +19,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import txserf._core.serf.query
 import txserf.embedded
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import DONE, MEMBER, ReceivedRequest, answer
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.rpc.model import Ack, Answer, QueryResult

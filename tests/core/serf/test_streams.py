@@ -7,8 +7,9 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError
 
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import DONE, MEMBER, ReceivedRequest, member_of, reply, user_event
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.rpc.model import Gap, MemberEvent, QueryEvent, UserEvent

@@ -10,9 +10,10 @@ from unittest import mock
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.cases import Log, case
 from tests.helpers.fakes import MEMBER, MEMBERS
 from tests.helpers.large_agent_case import LargeAgentCase
+from tests.helpers.log import Log
+from tests.helpers.loops import case
 from tests.helpers.serf_case import SerfCase
 from txserf import ClusterView, Host, Router, Serf
 from txserf._core.rpc.decoders import is_oversized

@@ -1,5 +1,1 @@
-"""These tests have the same timeouts and checks as those in ``tests/integration/real/``."""
-
-from tests.integration.real.conftest import clean_reactor, start_service
-
-__all__ = ["clean_reactor", "start_service"]
+from tests.helpers.real_fixtures import *  # noqa: F403  # pytest finds fixtures by their names

@@ -8,8 +8,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
-from tests.helpers.cases import case
 from tests.helpers.faults import Direction, Fault, FaultKind, Pipe
+from tests.helpers.loops import case
 from tests.integration.faults.checker import SLACK, Checker
 from tests.integration.faults.invariants import delivery_violations
 from tests.integration.faults.recorders import TrafficLog, pack_all

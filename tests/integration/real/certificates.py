@@ -12,9 +12,9 @@ from twisted.internet.abstract import isIPAddress
 from twisted.internet.endpoints import SSL4ServerEndpoint
 from twisted.internet.ssl import PrivateCertificate
 
+from tests.helpers.agent_proxy import Proxy
 from tests.helpers.in_reactor import reactor
-from tests.integration.real.conftest import Listen
-from tests.integration.real.helpers import Proxy
+from tests.helpers.real_fixtures import Listen
 
 
 def new_certificate(*, alt_name: str | None = "localhost") -> PrivateCertificate:

@@ -6,10 +6,11 @@ import pytest
 from twisted.internet.endpoints import UNIXClientEndpoint, UNIXServerEndpoint
 
 import txserf
+from tests.helpers.agent_proxy import Proxy
 from tests.helpers.agents import Agent
 from tests.helpers.in_reactor import fails, in_reactor, reactor
-from tests.integration.real.conftest import Listen, NewClient
-from tests.integration.real.helpers import Proxy, ResponseRecorder, round_trip
+from tests.helpers.real_fixtures import Listen, NewClient
+from tests.integration.real.responses import ResponseRecorder, round_trip
 from txserf._core.client.requests import Response
 from txserf._core.connection.factory import SerfClientFactory
 

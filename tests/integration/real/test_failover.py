@@ -14,12 +14,12 @@ from twisted.internet.task import deferLater
 
 import txserf
 from tests.helpers.agents import Agent
-from tests.helpers.cases import case
 from tests.helpers.code_blocks import documented_program, with_addresses
 from tests.helpers.in_reactor import fails, in_reactor, reactor
+from tests.helpers.loops import case
 from tests.helpers.program import run_program
-from tests.integration.real.conftest import NewClient
-from tests.integration.real.helpers import ResponseRecorder, round_trip
+from tests.helpers.real_fixtures import NewClient
+from tests.integration.real.responses import ResponseRecorder, round_trip
 from txserf._core.client.requests import Responses
 from txserf._core.connection.factory import SerfClientFactory
 

@@ -14,10 +14,10 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
-from tests.conftest import ControlTime
 from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
 from tests.helpers.in_reactor import in_reactor, reactor
 from tests.helpers.router_harness import EventRecorder, NewHarness
+from tests.helpers.time_control import ControlTime
 from txserf import constant
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.service import replace_routes

@@ -12,7 +12,7 @@ from twisted.internet.defer import gatherResults
 import txserf
 from tests.helpers.agents import Agent
 from tests.helpers.in_reactor import fails, in_reactor
-from tests.integration.real.conftest import NewClient
+from tests.helpers.real_fixtures import NewClient
 from txserf._core.rpc.tags import tags_fit
 
 

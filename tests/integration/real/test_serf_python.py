@@ -8,8 +8,8 @@ from urllib.parse import quote
 import pytest
 
 import txserf.blocking as serf
-from tests.conftest import ControlTime
 from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
+from tests.helpers.time_control import ControlTime
 from txserf import Response
 from txserf.blocking._thread import reactor_thread
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.helpers.agent_proxy import Proxy
 from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster
 from tests.helpers.in_reactor import in_reactor
+from tests.helpers.real_fixtures import Listen
 from tests.helpers.service_process import ServiceLauncher, ServiceProcess
 from tests.integration.real.certificates import listen_with_tls, new_certificate
-from tests.integration.real.conftest import Listen
-from tests.integration.real.helpers import Proxy
 
 KEY = "s3cret"
 

@@ -21,13 +21,13 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 import txserf
+from tests.helpers.agent_proxy import Proxy
 from tests.helpers.agents import Agent
-from tests.helpers.cases import case
 from tests.helpers.in_reactor import fails, in_reactor, reactor
+from tests.helpers.loops import case
+from tests.helpers.real_fixtures import Listen
 from tests.helpers.service_process import ServiceLauncher
 from tests.integration.real.certificates import listen_with_tls, new_certificate
-from tests.integration.real.conftest import Listen
-from tests.integration.real.helpers import Proxy
 from txserf import blocking
 
 
