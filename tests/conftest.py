@@ -2,7 +2,7 @@
 Fixtures with real Serf agents, and for tests in real time.
 
 Tests that use an agent, and all tests in the two folders named ``real``, get the mark ``real``
-automatically. All tests in ``tests/integration/applications`` get the mark ``ci``.
+automatically. All tests in ``tests/integration/applications`` get the mark ``slow_or_extra``.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.get_closest_marker("real"):
             item.add_marker(pytest.mark.subprocess)
         if _APPLICATIONS in item.path.parents:
-            item.add_marker(pytest.mark.ci)
+            item.add_marker(pytest.mark.slow_or_extra)
         if item.get_closest_marker("linux"):
             item.add_marker(pytest.mark.skipif(sys.platform != "linux", reason="it needs Linux"))
 

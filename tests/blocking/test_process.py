@@ -310,7 +310,7 @@ def test_it_works_inside_an_event_loop_as_in_jupyter(run_program: ProgramRunner)
     """)
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 def test_timeouts_fire_under_freezegun(run_program: ProgramRunner) -> None:
     pytest.importorskip("freezegun", reason="freezegun not installed here; .ci/run installs it")
     run_program("""
@@ -328,7 +328,7 @@ def test_timeouts_fire_under_freezegun(run_program: ProgramRunner) -> None:
     """)
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 def test_it_works_under_eventlet(run_program: ProgramRunner) -> None:
     if find_spec("eventlet") is None:
         pytest.skip("eventlet not installed here; .ci/run installs it")
@@ -343,7 +343,7 @@ def test_it_works_under_eventlet(run_program: ProgramRunner) -> None:
     """)
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 def test_it_survives_a_late_monkey_patch_and_a_fork_under_gevent(
     run_program: ProgramRunner,
 ) -> None:

@@ -20,7 +20,7 @@ def test_the_benchmarks_compare_the_events_of_txserf_with_msgpack() -> None:
     assert output.count(" times as fast as msgpack alone") == 3, output
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.real
 @pytest.mark.linux
 def test_a_real_agent_accepts_the_fake_members(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -228,7 +228,7 @@ class InPlaceTests(SynchronousTestCase):
             writer.replace()
         self.assertEqual(stat.S_IMODE(self.path.stat().st_mode), 0o600)
 
-    @pytest.mark.ci
+    @pytest.mark.slow_or_extra
     def test_a_protected_file_of_another_user_is_not_replaced(self) -> None:
         if os.geteuid() != 0:
             raise SkipTest("only root can act as two users")

@@ -38,10 +38,10 @@ def prepare_request(case: Any, token: str | None) -> Any:
     return requests.Request(**arguments).prepare()
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 class OpenAPITests(ActionCase):
     if find_spec("schemathesis") is None:
-        skip = "schemathesis is not installed; install the extra 'ci'"
+        skip = "schemathesis is not installed; install the extra 'test-extra'"
 
     def setUp(self) -> None:
         import schemathesis

@@ -21,7 +21,7 @@ from txserf._core.rpc.model import MemberEvent, QueryEvent
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 
-pytestmark = [pytest.mark.subprocess, pytest.mark.ci]
+pytestmark = [pytest.mark.subprocess, pytest.mark.slow_or_extra]
 
 _SCRIPT = "<script>alert(1)</script>"
 _IMAGE = '"><img src=x onerror=alert(1)>'

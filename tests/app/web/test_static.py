@@ -56,7 +56,7 @@ def test_the_modules_only_use_existing_element_ids() -> None:
         assert set(re.findall(r'byId\("([^"]+)"\)', module)) <= ids, name
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.subprocess
 def test_the_modules_pass_their_own_tests() -> None:
     node = shutil.which("node")

@@ -162,7 +162,7 @@ class UnsafeMemberTests(TemplateCase):
         self.assertEqual(self.file.read_text(), "False False")
 
     @pytest.mark.subprocess
-    @pytest.mark.ci
+    @pytest.mark.slow_or_extra
     def test_the_examples_render_valid_files(self) -> None:
         for name, expected in (
             ("hosts.j2", ["n1.serf", "n2.serf", "n3.serf", "w1.serf", "w7.serf", "w8.serf"]),

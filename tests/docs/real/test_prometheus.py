@@ -38,7 +38,7 @@ BINARY = os.environ.get("PROMETHEUS_BINARY") or shutil.which("prometheus")
 HAPROXY_METRICS = "10.0.0.1:8405"  # in the recipe
 
 pytestmark = [
-    pytest.mark.ci,
+    pytest.mark.slow_or_extra,
     pytest.mark.skipif(BINARY is None, reason="no prometheus in $PROMETHEUS_BINARY or on PATH"),
 ]
 

@@ -50,7 +50,7 @@ def fleet(tmp_path: Path) -> Iterator[list[Machine]]:
 
 
 @pytest.mark.subprocess
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.skipif(
     not (shutil.which("haproxy") and shutil.which("curl")), reason="it needs haproxy and curl"
 )
@@ -65,7 +65,7 @@ def test_the_recipes_work_when_something_goes_wrong(fleet: list[Machine]) -> Non
 
 
 @pytest.mark.subprocess
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 def test_an_agent_that_leaves_when_it_stops_replays_no_old_deploy(tmp_path: Path) -> None:
     config = json.loads("{" + documented('"leave_on_terminate"').rstrip(",\n") + "}")
     agent = Agent("n2", tmp_path, snapshot_path=str(tmp_path / "snapshot"), **config)
@@ -103,7 +103,7 @@ def test_an_agent_that_leaves_when_it_stops_replays_no_old_deploy(tmp_path: Path
 
 
 @pytest.mark.subprocess
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 def test_the_agent_of_a_removed_machine_cannot_rejoin(tmp_path: Path) -> None:
     def adapt(text: str) -> str:
         return text.replace("/var/lib/serf", str(tmp_path)).replace("RPC_KEY", RPC_KEY)

@@ -57,7 +57,7 @@ def reactor_resources() -> set[object]:
     return {*reactor.getDelayedCalls(), *reactor.getReaders(), *reactor.getWriters()}
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.parametrize("kind", STRIDES)
 @pytest.mark.parametrize("api", WORKLOADS)
 def test_a_connection_may_break_at_any_byte(api: str, kind: FaultKind) -> None:
@@ -66,7 +66,7 @@ def test_a_connection_may_break_at_any_byte(api: str, kind: FaultKind) -> None:
     assert_no_violations(run_with_plan(api, plan) for plan in plans)
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("api", WORKLOADS)
 def test_random_operations_survive_random_faults(api: str, kind: FaultKind | None) -> None:
@@ -74,7 +74,7 @@ def test_random_operations_survive_random_faults(api: str, kind: FaultKind | Non
     assert_no_violations(run_random_in_memory(api, kind, seed) for seed in seeds)
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.parametrize("target", FUZZERS)
 def test_garbage_from_the_peer_does_no_harm(target: str) -> None:
     fuzz = FUZZERS[target]
@@ -88,7 +88,7 @@ def agent_with_key() -> Iterator[Agent]:
         yield agent
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.real
 @pytest.mark.parametrize("api", WORKLOADS)
 @pytest.mark.parametrize("repetition", range(SCALE))

@@ -383,7 +383,7 @@ def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
     node.assert_handles_events()
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @requires("flask", "gunicorn")
 def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) -> None:
     folder = APPLICATIONS / "flask"

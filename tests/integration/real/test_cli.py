@@ -159,12 +159,12 @@ PLAYBOOK = """
 """
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Path) -> None:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     program = shutil.which("ansible-playbook", path=path)
     if program is None:
-        pytest.skip("ansible is missing; install the extra 'ci' with Python 3.13 or older")
+        pytest.skip("ansible is missing; install the extra 'test-extra' with Python 3.13 or older")
 
     script = tmp_path / "inventory.sh"
     script.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m txserf members -o ansible "$@"\n')

@@ -77,7 +77,7 @@ def fetch_backend_name(port: int) -> str | None:
         return None
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="there is no haproxy")
 @in_reactor
 async def test_haproxy_serves_the_members_that_are_alive(

@@ -170,7 +170,7 @@ async def test_a_dead_agent_causes_bad_health_and_then_a_gap(agent: Agent, serve
     assert state["gaps"] == 1
 
 
-@pytest.mark.ci
+@pytest.mark.slow_or_extra
 @pytest.mark.linux  # other systems lack the address 127.0.0.2
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="no nginx on PATH")
 @in_reactor
