@@ -21,6 +21,7 @@ import pytest
 import txserf
 from tests.helpers.agents import HANG_TIMEOUT, PRELUDE, Agent, cluster, free_ports, holds_in_time
 from tests.helpers.code_blocks import (
+    MANUAL,
     PAGES,
     Block,
     blocks,
@@ -183,7 +184,7 @@ def pages_with_bodies() -> list[str]:
 def documented_names() -> set[str]:
     """Return the names in the reference."""
     directive = re.compile(r"^\.\. (?:auto\w+|py:data)::\s+([\w.]+)", re.M)
-    text = "".join(page.read_text() for page in DOCS.rglob("*.rst"))
+    text = "".join(page.read_text() for page in MANUAL)
     return set(directive.findall(text))
 
 
@@ -197,7 +198,7 @@ def test_classes_described_by_hand_have_exactly_those_attributes() -> None:
     """`Request` is not a public name, so the reference describes it by hand."""
     class_directive = re.compile(r"^\.\. py:class:: (\w+)\n((?:   .*\n|\n)+)", re.MULTILINE)
     described = {}
-    for page in DOCS.rglob("*.rst"):
+    for page in MANUAL:
         for name, text in class_directive.findall(page.read_text()):
             described[name] = re.findall(r"^   \.\. py:attribute:: (\w+)", text, re.MULTILINE)
     assert described == {"Request": [*Request.__struct_fields__]}
@@ -247,7 +248,7 @@ def test_a_program_that_answers_queries_has_one_host() -> None:
 
 def test_every_block_has_a_language() -> None:
     # The README is read by tools that do not know Sphinx's directives.
-    for page in PAGES[1:]:
+    for page in MANUAL:
         plain = re.findall(r"^(?!\s*\.\. ).*::$", page.read_text(), re.MULTILINE)
         assert plain == [], (
             f"{page}: write '.. code-block:: shell' with a marker, or '.. code-block:: text'"

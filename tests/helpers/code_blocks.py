@@ -14,7 +14,9 @@ from dataclasses import dataclass
 from tests.helpers.agents import Agent
 from tests.helpers.paths import DOCS, ROOT
 
-PAGES = [ROOT / "README.rst", *sorted(DOCS.rglob("*.rst"))]
+#: The sources of the manual. Sphinx copies the pages that it offers for download into ``_build``.
+MANUAL = sorted(page for page in DOCS.rglob("*.rst") if DOCS / "_build" not in page.parents)
+PAGES = [ROOT / "README.rst", *MANUAL]
 
 _BLOCK = re.compile(
     # The marker, such as ".. run: real".
