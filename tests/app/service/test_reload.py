@@ -9,7 +9,6 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 from twisted.internet.interfaces import IReactorFromThreads
@@ -18,10 +17,11 @@ from zope.interface import implementer
 from tests.helpers.folders import new_folder
 from tests.helpers.loops import case
 from tests.helpers.router_case import RouterCase
-from txserf import constant
+from txserf import Serf, constant
 from txserf._app.service.context import ServiceContext
 from txserf._app.service.options import Options
 from txserf._app.service.reload import Reloader
+from txserf._app.service.templates import TemplateService
 
 
 @implementer(IReactorFromThreads)
@@ -31,6 +31,8 @@ class FakeReactor:
     def callFromThread(self, callable: Callable[..., Any], *args: object, **kwargs: object) -> None:
         callable(*args, **kwargs)
 
+
+TEMPLATE = 'template = [{source = "t.j2", destination = "out"}]'
 
 APP = """
 import txserf
@@ -47,7 +49,14 @@ class ReloadCase(RouterCase):
         os.chdir(new_folder(self))
         self.patch(sys, "path", list(sys.path))
         self.options = Options()
-        self.templates = mock.Mock()
+
+        # As in a service with several hosts, the templates have a Serf of their own.
+        template_serf = Serf([self.cluster.agents["n1"].endpoint()], reactor=self.clock)
+        template_serf.startService()
+        self.addCleanup(template_serf.close)
+        self.templates = TemplateService(template_serf, [])
+        self.templates.startService()
+        self.addCleanup(self.templates.stopService)
 
     def configure(self, *lines: str) -> None:
         Path("txserf.toml").write_text("\n".join(lines))
@@ -141,20 +150,20 @@ class SignalTests(ReloadCase):
 class ReloadTests(ReloadCase):
     def test_new_scripts_limits_and_templates_take_effect(self) -> None:
         reloader = self.start_reloader('handler = ["user:a=true"]')
-        Path("t.j2").touch()
+        Path("t.j2").write_text("{{ members | length }} members")
         self.configure(
             'handler = ["user:b=true"]',
             "concurrency = 7",
             "handler-timeout = 2.5",
-            'template = [{source = "t.j2", destination = "out"}]',
+            TEMPLATE,
         )
         reloader.reload()
         self.assertEqual(repr(self.service), "<RouterService: user:b>")
         self.assertEqual(self.service.concurrency, 7)
         self.assertEqual(self.service.handler_timeout, 2.5)
 
-        (template,) = self.templates.replace.call_args.args[0]
-        self.assertEqual(template.destination, os.path.abspath("out"))
+        self.advance(1.0)
+        self.assertEqual(Path("out").read_text(), "2 members")
         self.assertEqual(self.logged("restart"), [])
         self.assert_logged("reloaded: handling user:b; templates: 1")
 
@@ -192,11 +201,13 @@ class ReloadTests(ReloadCase):
         agents = 'agent = "127.0.0.1:1,127.0.0.1:2"'
         reloader = self.start_reloader(agents)
         previous = self.options.context.config
-        self.configure(agents, 'handler = ["true"]')
+        Path("t.j2").write_text("text")
+        self.configure(agents, 'handler = ["true"]', TEMPLATE)
         reloader.reload()
         self.assert_logged("changed nothing: the script 'true' acts for one node")
         self.assertIs(self.options.context.config, previous)
-        self.templates.replace.assert_not_called()
+        self.advance(1.0)
+        self.assertFalse(Path("out").exists())
 
     def test_an_option_that_needs_a_restart_fails_the_whole_reload(self) -> None:
         reloader = self.start_reloader('agent = "127.0.0.1:1"')
