@@ -97,18 +97,19 @@ def _make_children(
     """Return the services in the order in which they start."""
     config = context.config
     cluster = _make_cluster(config)
-    serf = _make_serf(config, cluster)
-    children: list[Service] = [serf]
+    handler_serf = _make_serf(config, cluster)
+    children: list[Service] = [handler_serf]
 
-    view_serf = serf
+    # This Serf does everything else: templates, printed events, and all that HTTP reads or sends.
+    view_and_web_serf = handler_serf
     if len(config.hosts) > 1:
         # Views leave an isolated agent, but handlers stay for the events that it delivers later.
-        view_serf = _make_serf(config, cluster)
-        children.append(_CloseOnStop(view_serf))
+        view_and_web_serf = _make_serf(config, cluster)
+        children.append(_CloseOnStop(view_and_web_serf))
 
     metrics = _make_handler_metrics(config)
-    router_service = _bind_router(config, serf, metrics, on_failure)
-    templates = TemplateService(view_serf, config.template, config.resync or "auto")
+    router_service = _bind_router(config, handler_serf, metrics, on_failure)
+    templates = TemplateService(view_and_web_serf, config.template, config.resync or "auto")
 
     def why_not_working() -> str | None:
         return router_service.why_not_ready or templates.why_not_ready
@@ -118,7 +119,9 @@ def _make_children(
     if context.http is not None:
         from txserf._app.web.service import WebService
 
-        app = _make_web_app(context, serf, view_serf, router_service, metrics, why_not_working)
+        app = _make_web_app(
+            context, handler_serf, view_and_web_serf, router_service, metrics, why_not_working
+        )
         why_unhealthy = app.why_unhealthy  # also covers the stream of the web server
         web = WebService(context.http, app.site, on_failure)
         children += [app.monitor, web]
@@ -127,20 +130,22 @@ def _make_children(
     children += [templates, router_service]
     prints_events = not (config.handler or config.app or config.template or context.is_demo)
     if prints_events and context.owns_process:
-        children.append(_make_event_printer(config, view_serf, write))
+        children.append(_make_event_printer(config, view_and_web_serf, write))
     if cluster is not None:
         children.insert(0, _make_demo(context, cluster, write, on_failure, web))
 
     if context.owns_process:
         # A template must not fail the start, because systemd would then end the handlers, too.
         notifier = SystemdNotifier(
-            serf,
+            handler_serf,
             is_ready=lambda: not router_service.why_not_ready,
             why_unhealthy=why_unhealthy,
             reload_failed=lambda: context.reload_failed,
         )
         if hasattr(signal, "SIGHUP"):
-            children.append(Reloader(context, serf, router_service, templates, notifier.reloading))
+            children.append(
+                Reloader(context, handler_serf, router_service, templates, notifier.reloading)
+            )
         children.append(notifier)
     return children
 
@@ -210,8 +215,8 @@ def _make_handler_metrics(config: Config) -> HandlerMetrics | None:
 
 def _make_web_app(
     context: ServiceContext,
-    serf: Serf,
-    view_serf: Serf,
+    handler_serf: Serf,
+    view_and_web_serf: Serf,
     router_service: RouterService,
     handler_metrics: HandlerMetrics | None,
     why_not_ready: Callable[[], str | None],
@@ -223,10 +228,10 @@ def _make_web_app(
         from txserf._app.web.metrics import Metrics
 
         make_metrics = partial(
-            Metrics, serf, router_service, handler_metrics, lambda: context.reload_failed
+            Metrics, handler_serf, router_service, handler_metrics, lambda: context.reload_failed
         )
     return WebApp(
-        view_serf,
+        view_and_web_serf,
         resync=context.config.resync or "auto",
         why_not_ready=why_not_ready,
         make_metrics=make_metrics,

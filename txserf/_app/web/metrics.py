@@ -180,7 +180,8 @@ class Metrics(Collector):
     """
     All metrics of one daemon. Most of them are read when Prometheus asks.
 
-    :param serf: the connection of the router.
+    :param handler_serf: the connection of the handlers. With several hosts, templates and HTTP
+        requests use another one, which is ``monitor.serf``.
     :param service: the router's service.
     :param handler_metrics: the observer of that service.
     :param reload_failed: returns whether the latest reload was refused.
@@ -190,14 +191,14 @@ class Metrics(Collector):
 
     def __init__(
         self,
-        serf: Serf,
+        handler_serf: Serf,
         service: RouterService,
         handler_metrics: HandlerMetrics,
         reload_failed: Callable[[], bool],
         monitor: ClusterMonitor,
         why_unhealthy: Callable[[], str | None],
     ) -> None:
-        self._serf = serf
+        self._handler_serf = handler_serf
         self._service = service
         self._reload_failed = reload_failed
         self._monitor = monitor
@@ -226,11 +227,10 @@ class Metrics(Collector):
             yield self._members_by_status()
         yield self._events_by_type()
 
-        serf = self._serf
         yield _gauge_family(HEALTHY, self._why_unhealthy() is None)
         yield _gauge_family(RELOADED, not self._reload_failed())
-        yield _counter_family(CONNECTIONS, serf.connections)
-        yield _counter_family(FAILOVERS, serf.failovers)
+        yield _counter_family(CONNECTIONS, self._handler_serf.connections)
+        yield _counter_family(FAILOVERS, self._handler_serf.failovers)
 
         yield _counter_family(DROPPED, self._service.dropped)
         yield _counter_family(UNREADABLE, self._service.unreadable)
