@@ -32,13 +32,19 @@ def test_events_start_tasks_across_a_restart(tmp_path: Path, agent: Agent) -> No
             assert next(deployed).as_dict()["payload"] == f"n1 {version}"
         worker.wait_for_output(f"deploying '{version}' to ['n1']")
 
-    argv = "celery -A tasks --config celeryconfig worker --pool prefork --concurrency 1".split()
+    def wait_for_finished_tasks(count: int) -> None:
+        """A task's event can reach us before the agent has sent the task its reply."""
+        assert holds_in_time(lambda: worker.output.count("succeeded in") == count), worker.output
+
+    command = "celery -A tasks --config celeryconfig worker --pool prefork --concurrency 1 -l INFO"
     with (
-        run_program(*argv, folder=tmp_path, agents=[agent]) as worker,
+        run_program(*command.split(), folder=tmp_path, agents=[agent]) as worker,
         blocking.Serf(agent.rpc) as serf,
     ):
         check_deploy("v1")
+        wait_for_finished_tasks(1)
         agent.restart()
         check_deploy("v2")
+        wait_for_finished_tasks(2)
         assert worker.terminate() == 0
         assert "celery" not in serf.me().tags
