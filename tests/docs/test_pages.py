@@ -301,6 +301,7 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
 
         client.wait_for_output("'n1'", "'n2'")
         assert holds_in_time(lambda: receive("v1")), client.output + printer.output
+        assert "txserf:" not in client.output + printer.output  # there was nothing to warn about
         agents[0].kill()
         assert holds_in_time(lambda: receive("v2")), client.output + printer.output
         assert client.terminate() == 0
@@ -322,6 +323,15 @@ def test_a_documented_protocol_exits_without_the_rpc_key(
     with run_program(sys.executable, "-c", code, folder=tmp_path, agents=[]) as printer:
         assert printer.process.wait(HANG_TIMEOUT) == 1
         assert "requires an RPC key" in printer.output
+
+
+@pytest.mark.subprocess
+def test_the_protocol_of_the_readme_says_that_there_is_no_agent(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    code = readme_program("SerfProtocol").replace("7373,127.0.0.1:7374", str(port))
+    with run_program(sys.executable, "-c", PRELUDE + code, folder=tmp_path, agents=[]) as printer:
+        printer.wait_for_output(f"txserf: cannot connect to 127.0.0.1:{port}: connection refused")
+        assert printer.terminate() == 0
 
 
 _RUN_BUILD = """

@@ -125,13 +125,18 @@ class _EscapedFailure(Failure):
 def _format_with_causes(failure: Failure) -> str:
     """Format a traceback as Python does. Twisted omits its causes, and the errors in a group."""
     error: Any = failure.value
-    traceback = TracebackException(type(error), error, None)
+    traceback = TracebackException(type(error), error, None, compact=True)
+    # Twisted may have deleted the error's own traceback, but keeps its frames in the failure.
     frames = [FrameSummary(path, line, function) for function, path, line, *_ in failure.frames]
     traceback.stack = StackSummary.from_list(frames)
-
-    # Twisted runs callbacks inside ``except``, so a context may belong to an unrelated event.
-    link: TracebackException | None = traceback
-    while link is not None:
-        link.__suppress_context__ = True
-        link = link.__cause__
+    _suppress_contexts(traceback)
     return "".join(traceback.format())
+
+
+def _suppress_contexts(traceback: TracebackException) -> None:
+    """Twisted runs callbacks inside ``except``, so a context may be the error of another event."""
+    traceback.__suppress_context__ = True
+    group = getattr(traceback, "exceptions", None) or []  # since Python 3.11
+    for linked in (traceback.__cause__, *group):
+        if linked is not None:
+            _suppress_contexts(linked)

@@ -48,6 +48,14 @@ class WarningTests(SerfCase):
         self.assertEqual(self.expect_request("stop").body, {"Stop": seq})
         self.successResultOf(stopped)
 
+    def test_the_warning_about_a_frozen_agent_does_not_claim_that_it_has_scripts(self) -> None:
+        log = Log(self)
+        stopped = self.serf.stream("user").stop()
+        self.clock.pump([1, 1])
+        self.successResultOf(stopped)
+        (warning,) = log.texts
+        self.assertIn("harmless if the agent has no -event-handler scripts", warning)
+
     def test_the_next_agent_may_be_the_first_with_an_overlap(self) -> None:
         log = Log(self)
         self.serf.stream("user")

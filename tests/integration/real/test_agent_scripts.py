@@ -364,7 +364,9 @@ def test_a_router_handles_the_events_that_a_script_holds_back_at_sigterm(node: N
         program.wait(0.6)
     node.release_script()
     assert program.wait() == 0
-    assert node.output == "ready\nhandled v1\nhandled v2\n"
+    warning, *lines = node.output.splitlines()
+    assert "has its own -event-handler script" in warning
+    assert lines == ["ready", "handled v1", "handled v2"]
 
 
 @pytest.mark.parametrize("name", ["events", "page", "aio", "blocking", "blocking-client"])

@@ -413,7 +413,10 @@ def _read_filter(element: str) -> EventFilter:
 
 def _log_failed_wait(failure: Failure) -> None:
     if failure.check(TimeoutError, CancelledError):
-        _log.warn("ending a stream, although a script of the agent may still be running")
+        _log.warn(
+            "ending a stream, although a script of the agent may still be running; "
+            "this is harmless if the agent has no -event-handler scripts"
+        )
     else:
         _log.warn("cannot wait for the agent's scripts: {why}", why=reason_text(failure))
 
