@@ -89,6 +89,36 @@ class SpecTests(SynchronousTestCase):
                 error = self.assertRaises(InvalidRequest, check_executable, command, str(folder))
                 self.assertEqual(str(error), message)
 
+    def check_script(self, first_line: str) -> None:
+        script = new_folder(self) / "deploy"
+        script.write_bytes(first_line.encode())
+        script.chmod(0o755)
+        check_executable("./deploy", str(script.parent))
+
+    def test_windows_line_endings_are_refused_if_they_keep_a_script_from_starting(self) -> None:
+        for line in (
+            "#!/bin/sh",
+            "#! /bin/sh ",
+            "#!/bin/bash -e",
+            "#!/usr/bin/env bash",
+            "#!/usr/bin/perl",
+            "#!/usr/bin/python3.11 -u",
+        ):
+            with case(line):
+                self.check_script(f"{line}\n")
+                error = self.assertRaises(InvalidRequest, self.check_script, f"{line}\r\n")
+                self.assertIn("./deploy has Windows line endings", str(error))
+
+    def test_a_script_that_runs_with_windows_line_endings_is_accepted(self) -> None:
+        for line in (
+            "#!/usr/bin/perl -w",
+            "#!/usr/bin/env -S python3 -u",
+            "#!/usr/bin/python3 -Wignore",
+            "#!/bin/sh\n# only the second line",
+        ):
+            with case(line):
+                self.check_script(f"{line}\r\n")
+
 
 class InputTests(SynchronousTestCase):
     def test_the_environment_names_the_event_and_the_agent(self) -> None:

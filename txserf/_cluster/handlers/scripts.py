@@ -28,6 +28,17 @@ from txserf.errors import InvalidRequest
 _VARIABLE_CHARACTERS = frozenset(string.ascii_uppercase + string.digits)
 _SHELL_CHARACTERS = frozenset("'\"\\$`;&|<>(){}*?[~=")
 
+# The first lines that cannot work with CRLF. Others may, as ``#!/usr/bin/perl -w`` does.
+_BROKEN_CRLF_SHEBANG = re.compile(
+    rb"""\#!\s*
+    ( \S+                            # the CR becomes part of the interpreter's name,
+    | \S*/env \s+ [^-\s].*           # of the name that env looks for,
+    | \S*/(ba|da|k|z)?sh \s .*       # or of an option, which shells refuse,
+    | \S*/python[\d.]* \s [^WX]*     # as Python does, except after -W and -X
+    )\r\n""",
+    re.VERBOSE,
+)
+
 
 def run_script(
     reactor: IReactor, command: str, event: Event, node: LocalNode, *, rpc_auth: bool = False
@@ -171,13 +182,13 @@ def check_executable(command: str, directory: str = ".") -> None:
         raise InvalidRequest(f"{program} does not exist")
     if os.path.isdir(path) or not os.access(path, os.X_OK):
         raise InvalidRequest(f"{program} is not executable")
-    if _has_windows_shebang(path):  # a shell would only say "not found"
+    if _BROKEN_CRLF_SHEBANG.fullmatch(_first_line(path)):
         raise InvalidRequest(f"{program} has Windows line endings (CRLF); convert it with dos2unix")
 
 
-def _has_windows_shebang(path: str) -> bool:
+def _first_line(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
-            return re.fullmatch(rb"#! ?(/usr/bin/env )?\S+\r\n", file.readline(256)) is not None
+            return file.readline(256)
     except OSError:  # a compiled program can run without being readable
-        return False
+        return b""
