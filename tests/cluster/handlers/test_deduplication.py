@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
 import os
 from unittest import mock
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import Clock
+from twisted.internet.task import Clock, deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import Endpoint
 from tests.helpers.folders import new_folder
 from tests.helpers.log import Log
 from tests.helpers.router_case import RouterCase
-from txserf import Member, QueryEvent, Router, Serf, SerfError, UserEvent
+from txserf import Closed, Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._core.rpc.model import Event
 from txserf._core.serf.watcher import Snapshot
@@ -67,6 +68,58 @@ class DuplicateTests(RouterCase):
         service.startService()
         self.feed(service, UserEvent("a", b"", 1))
         self.assertEqual(self.received_names(), ["a", "a"])
+
+    def test_only_the_next_process_repeats_an_event_that_asyncio_has_cancelled(self) -> None:
+        state = new_folder(self) / "state"
+
+        @self.router.user_event()
+        def is_superseded(event: UserEvent) -> None:
+            self.received.append(event)
+            raise asyncio.CancelledError
+
+        service = self.bind(state=state)
+        self.send("a")
+        self.feed(service, UserEvent("a", b"", 1))
+        self.assertEqual(self.received_names(), ["a"])
+
+        self.successResultOf(service.stopService())
+        self.feed(self.bind(state=state), UserEvent("a", b"", 1))
+        self.assertEqual(self.received_names(), ["a", "a"])
+        self.flushLoggedErrors(asyncio.CancelledError)
+
+    def test_an_event_whose_handler_fails_on_a_closed_serf_is_not_saved(self) -> None:
+        state = new_folder(self) / "state"
+
+        @self.router.user_event()
+        async def deploy(event: UserEvent) -> None:
+            await deferLater(self.clock, 1.0)
+            if event.name == "broken":
+                raise OSError("the disk is full")
+            try:
+                await self.serf.set_tags({"version": event.name})
+            except Closed as error:
+                if event.name == "wrapped":
+                    raise OSError("the deploy failed") from error
+                raise
+            self.received.append(event)
+
+        service = self.bind(state=state)
+        self.send("broken", "plain", "wrapped")
+        self.advance(1.0)
+        self.serf.close()
+        self.advance(3.0)
+        self.successResultOf(service.stopService())
+        self.assertEqual(len(self.flushLoggedErrors(OSError, Closed)), 3)
+
+        replay = (
+            UserEvent("broken", b"", 1),
+            UserEvent("plain", b"", 2),
+            UserEvent("wrapped", b"", 3),
+        )
+        self.feed(self.bind(state=state), *replay)
+        self.advance(4.0)
+        self.assertEqual(self.received_names(), ["plain", "wrapped"])
+        self.assert_logged("'broken' (LTime 1) was already handled")
 
     def test_a_state_file_is_locked_until_the_last_handler_has_ended(self) -> None:
         state = new_folder(self) / "state"

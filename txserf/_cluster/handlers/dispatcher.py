@@ -178,7 +178,8 @@ class Dispatcher:
         elif isinstance(event, UserEvent):
             if result is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
-            elif not any(task.was_interrupted for task in tasks):  # or the next process repeats it
+            elif not any(task.was_interrupted for task in tasks):
+                # An interrupted event stays "started", so only the next process handles its replay.
                 self._deduplicator.mark_finished(event)
         _log.info(
             "{event} handled in {duration:.6f} s: {result}",

@@ -26,6 +26,7 @@ from txserf._cluster.handlers.observer import Outcome
 from txserf._cluster.handlers.responses import OK, Response, ResponseFailed
 from txserf._core.rpc.codec import as_bytes
 from txserf._core.rpc.model import Event, MemberEvent, QueryEvent
+from txserf._core.session.state import SerfState
 from txserf._support.callbacks import as_deferred
 from txserf._support.log import Logger
 from txserf._support.processes import ScriptCancelled, ScriptFailed, with_last_output
@@ -62,11 +63,13 @@ class HandlerTask:
     A handler that runs for an event.
 
     :param respond: whether to send the answer to a query. If not, the caller sends the `status`.
+    :ivar was_interrupted: whether the handler has failed because the program is ending.
     """
 
     def __init__(self, handler: Handler, event: Event, context: Context, *, respond: bool) -> None:
         self.handler = handler
         self.event = event
+        self.was_interrupted = False
         self._context = context
         self._respond = respond
         self._response: Response | None = None
@@ -124,13 +127,6 @@ class HandlerTask:
         )
         self._finished.callback(None)
 
-    @property
-    def was_interrupted(self) -> bool:
-        """Whether an exit has ended the handler: by Ctrl-C, by asyncio, or by a closed `Serf`."""
-        if self._cancel_outcome is not None or self._failure is None:
-            return False
-        return isinstance(self._failure.value, KeyboardInterrupt | asyncio.CancelledError | Closed)
-
     def status(self) -> Response | None:
         """Return the answer that says how the handler has ended. A function may have none."""
         if self._cancel_outcome is Outcome.TIMEOUT:
@@ -187,7 +183,14 @@ class HandlerTask:
             self._cleanup_timer.cancel()
         if isinstance(result, Failure):
             self._failure = result
+            self.was_interrupted = self._cancel_outcome is None and self._is_interruption(result)
         self._finished.callback(None)
+
+    def _is_interruption(self, failure: Failure) -> bool:
+        if self._context.serf.state is SerfState.CLOSED:
+            # A function may have wrapped `Closed` in any other error. A script needs no `Serf`.
+            return not isinstance(self.handler, ScriptHandler)
+        return isinstance(failure.value, KeyboardInterrupt | asyncio.CancelledError | Closed)
 
     async def _wait(self, timeout: float) -> None:
         if timeout == math.inf:
