@@ -200,6 +200,25 @@ def test_the_documented_program_for_a_changing_value_exits_if_the_rpc_key_change
         assert "requires an RPC key" in program.output.strip().splitlines()[-1]
 
 
+@pytest.mark.parametrize("state", ["up", "down", "frozen"])
+def test_the_documented_goodbye_lets_a_program_end(
+    state: str, agent: Agent, tmp_path: Path
+) -> None:
+    code = PRELUDE + documented_program("docs/serf.rst", "def say_goodbye")
+    with run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[agent]) as program:
+        program.wait_for_output("ready")
+        if state == "down":
+            agent.kill()
+        elif state == "frozen":
+            agent.pause()
+        assert program.terminate() == 0
+
+    if state == "up":
+        assert holds_in_time(lambda: "user-event: goodbye" in agent.log), agent.log
+    else:
+        assert "no goodbye: " in program.output
+
+
 def test_advertised_tags_are_removed_although_cleanup_blocks_the_reactor(
     two_agents: list[Agent], tmp_path: Path
 ) -> None:
@@ -281,5 +300,9 @@ def test_a_program_exits_quietly_although_its_agent_is_unreachable(
         os.waitid(os.P_PID, agent.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
         program.terminate()
-        assert (program.wait(), program.stderr.read()) == (0, "")
+        assert program.wait() == 0
+        warnings = program.stderr.read()
     agent.process.send_signal(signal.SIGCONT)
+
+    assert "txserf: the advertised tags may still be set" in warnings
+    assert all(line.startswith("txserf: ") for line in warnings.splitlines()), warnings
