@@ -14,11 +14,41 @@ from txserf._core.rpc import codec
 
 PAGE = (ROOT / "SECURITY.rst").read_text()
 
+UNITS = {"": 1, "bytes": 1, "seconds": 1, "KiB": 1 << 10, "MiB": 1 << 20}
+
+# The page does not name private constants, so their rows are found by their first words.
+FIXED_LIMITS = {
+    "A message from an agent": "txserf._core.rpc.codec.HANDSHAKE_SIZE_LIMIT",
+    "An event's name and payload": "txserf._core.rpc.decoders.EVENT_SIZE_LIMIT",
+    "One answer": "txserf._core.serf.query.ANSWER_SIZE_LIMIT",
+    "All answers": "txserf._core.serf.query.ANSWERS_SIZE_LIMIT",
+    "The output of a script": "txserf._support.processes.OUTPUT_LIMIT",
+    "Open connections": "txserf._app.web.server.CONNECTIONS_LIMIT",
+    "The time to read": "txserf._app.web.server.IDLE_TIMEOUT",
+    "The body": "txserf._app.web.messages.BODY_LIMIT",
+    "The parameters": "txserf._app.web.messages.PARAMETERS_LIMIT",
+    "Unread output": "txserf._app.web.server.OUTPUT_LIMIT",
+    "The JSON that ``/history``": "txserf._app.web.history.SIZE_LIMIT",
+    "Readers of": "txserf._app.web.sse.SUBSCRIBERS_LIMIT",
+    "The backlog": "txserf._app.web.sse.BACKLOG_LIMIT",
+    "Events of any type": "txserf._app.web.sse.REPLAY_LIMIT",
+}
+
 
 def documented_limits() -> dict[str, float]:
-    """Return the rows of the table: the full name of each limit, and its value."""
-    rows = re.findall(r"^``(txserf\.[\w.]+)``\s+([\d,]+) ", PAGE, re.MULTILINE)
-    return {name: float(value.replace(",", "")) for name, value in rows}
+    """Return the rows of the tables: the full name of each limit, and its value."""
+    limits = {}
+    for row in re.findall(r"^   \* - (.+(?:\n     .+)+)", PAGE, re.MULTILINE):
+        subject, value, _ = row.split("\n     - ")
+        if value in ("Default", "Limit"):  # a header
+            continue
+        if subject.startswith("``"):
+            name = f"txserf.constant.{subject.strip('`')}"
+        else:
+            (name,) = [name for words, name in FIXED_LIMITS.items() if subject.startswith(words)]
+        number, _, unit = value.partition(" ")
+        limits[name] = float(number.replace(",", "")) * UNITS[unit]
+    return limits
 
 
 class LimitTests(SynchronousTestCase):
@@ -26,6 +56,9 @@ class LimitTests(SynchronousTestCase):
         for name, value in documented_limits().items():
             module, _, attribute = name.rpartition(".")
             self.assertEqual(getattr(import_module(module), attribute), value, name)
+
+    def test_every_fixed_limit_has_a_row(self) -> None:
+        self.assertLessEqual(set(FIXED_LIMITS.values()), set(documented_limits()))
 
     def test_the_recommended_message_size_has_room_for_the_largest_member(self) -> None:
         member = {**MEMBER, "Addr": bytes(16), "Name": "n" * 128, "Tags": {"tag": "x" * 512}}
