@@ -536,7 +536,7 @@ def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> 
     lines = list(command_lines())
     assert len(lines) > 10
     table = re.findall(r"``txserf (\w+ .+?)``", (DOCS / "migration.rst").read_text())
-    lines += [("docs/migration.rst", shlex.split(command)) for command in table]
+    lines += [("docs/migration.rst", split_commands(command)[0]) for command in table]
     for command in PROGRAM.commands.values():
         monkeypatch.setattr(command, "invoke", lambda context: None)
     for location, argv in lines:
