@@ -1,4 +1,29 @@
-"""What a node has seen during a random run, and the promises that are checked against it."""
+"""
+What a node has seen during a random run, and the promises that are checked against it.
+
+The node's own agent is the reference. It runs the same handler as txserf, and its member list is
+sampled together with txserf's view and the file of txserf's template. The run fails in four cases:
+
+- txserf has handled a user event twice.
+- txserf has missed a user event: the agent's own handler has received it, but txserf's has not.
+- txserf has lagged for too long. A *lag* is the time for which txserf is wrong about a member whose
+  entry in the agent's list does not change. The limit is `MAX_VIEW_LAG` for the view, and `MAX_LAG`
+  for the file and for the member handler.
+- The file has changed while the node was isolated. It has to stay until `FILE_HOLD` seconds after
+  the agent has failed its last peer.
+
+txserf cannot or should not follow its agent at all times, so these cases are exempt:
+
+- Neither missed events nor lags count while the agent is down. This period begins a second before
+  the agent is stopped, and ends `RECONNECT_TIME` seconds after its restart.
+- For another `GRACE` seconds, there is no lag for a member that the restarted agent does not list
+  yet, because txserf keeps such members on purpose.
+- The file has no lag while txserf may be keeping it on purpose. That is the case if the agent lists
+  failed members, and has looked isolated within the last `FILE_HOLD` seconds. An agent looks
+  isolated if it lists no live peer, or if its health score is at least `UNHEALTHY`. That score
+  grows while the agent's probes get no answer.
+- The member handler has no lag for a member about which the agent's own handler is also wrong.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,17 @@
-"""Cause random faults while events are sent, record what every node sees, and check that."""
+"""
+Cause random faults while events are sent, record what every node sees, and check that.
+
+There are seven agents, with the lan profile and without snapshots. Four nodes run ``txserf run``
+with only their own agent, and ``history.py`` has the rules by which they are checked. A fifth node
+runs it with three hosts. That service must not handle an event twice, and must work at the end.
+
+The faults are the isolation of one node, partitions, 10 to 60 % packet loss, one-way loss, crashes,
+rolling restarts, and restarts during a partition. ``--seed`` repeats those of an earlier run. After
+``--minutes``, the current fault is still completed.
+
+Every agent has a slow script of its own. After every fault, ``txserf events`` is stopped while such
+a script runs, which must not make the agent panic.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ Faults that once broke a promise of txserf on a real network.
 
 These scenarios run side by side on busy machines, so they do not check how long anything takes.
 The tests with a Clock and the random run do that.
+
+To add a scenario, write a function that takes a `Lab`, and list it in `SCENARIOS`.
 """
 
 from __future__ import annotations
