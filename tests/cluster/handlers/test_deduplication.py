@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import shutil
+from pathlib import Path
 from unittest import mock
 
 from twisted.internet.defer import Deferred
@@ -17,8 +19,11 @@ from tests.helpers.log import Log
 from tests.helpers.router_case import RouterCase
 from txserf import Closed, Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf._cluster.handlers.deduplication import Deduplicator
+from txserf._cluster.handlers.handler import ScriptHandler
+from txserf._cluster.handlers.state_file import StateFile
 from txserf._core.rpc.model import Event
 from txserf._core.serf.watcher import Snapshot
+from txserf._support.processes import ScriptFailed
 from txserf.embedded import EmbeddedCluster
 from txserf.handlers import RouterService
 
@@ -28,6 +33,12 @@ class DuplicateTests(RouterCase):
         for event in events:
             service._event_received(event)
         self.advance(0.5)
+
+    def saved_ltimes(self, state: Path) -> list[int]:
+        unlocked_copy = StateFile(Path(shutil.copy(state, state.with_name("copy"))))
+        self.addCleanup(unlocked_copy.close)
+        saved, _ = unlocked_copy.read()
+        return [event.ltime for event in saved]
 
     def test_queries_are_not_deduplicated(self) -> None:
         self.router.query()(self.received.append)
@@ -104,22 +115,43 @@ class DuplicateTests(RouterCase):
             self.received.append(event)
 
         service = self.bind(state=state)
-        self.send("broken", "plain", "wrapped")
+        names = ["broken", "plain", "wrapped"]
+        self.send(*names)
         self.advance(1.0)
         self.serf.close()
         self.advance(3.0)
         self.successResultOf(service.stopService())
         self.assertEqual(len(self.flushLoggedErrors(OSError, Closed)), 3)
 
-        replay = (
-            UserEvent("broken", b"", 1),
-            UserEvent("plain", b"", 2),
-            UserEvent("wrapped", b"", 3),
-        )
+        replay = [UserEvent(name, b"", ltime) for ltime, name in enumerate(names, start=1)]
         self.feed(self.bind(state=state), *replay)
         self.advance(4.0)
         self.assertEqual(self.received_names(), ["plain", "wrapped"])
         self.assert_logged("'broken' (LTime 1) was already handled")
+
+    def test_an_event_whose_handler_needs_another_closed_serf_is_not_saved(self) -> None:
+        state = new_folder(self) / "state"
+        other = Serf(self.cluster.endpoints(), reactor=self.clock)
+        other.close()
+        self.router.user_event()(lambda event: other.ping())
+        self.bind(state=state)
+
+        self.send("a")
+        self.assertEqual(len(self.flushLoggedErrors(Closed)), 1)
+        self.assertEqual(self.saved_ltimes(state), [])
+
+    def test_an_event_whose_script_fails_beside_a_closed_serf_is_saved(self) -> None:
+        state = new_folder(self) / "state"
+        script: Deferred[bytes] = Deferred()
+        self.patch(ScriptHandler, "handle", lambda *_: script)
+        self.router.add_script("user=./deploy.sh")
+        self.bind(state=state)
+
+        self.send("a")
+        self.serf.close()
+        self.advance(1.0)
+        script.errback(ScriptFailed("exit code 1"))
+        self.assertEqual(self.saved_ltimes(state), [1])
 
     def test_a_state_file_is_locked_until_the_last_handler_has_ended(self) -> None:
         state = new_folder(self) / "state"
