@@ -51,9 +51,9 @@ _SERF_OPTIONS = {
     "tags -set": "txserf tags set role=web",
     "tags -delete": "txserf tags delete role",
     "keys -list": "txserf keys",
-    "keys -install": "txserf keys install KEY",
-    "keys -use": "txserf keys use KEY",
-    "keys -remove": "txserf keys remove KEY",
+    "keys -install": "txserf keys install - <gossip.key",
+    "keys -use": "txserf keys use - <gossip.key",
+    "keys -remove": "txserf keys remove - <gossip.key",
     "monitor -log-level": "txserf monitor debug",
 }
 
