@@ -112,6 +112,7 @@ class SpecTests(SynchronousTestCase):
     def test_a_script_that_runs_with_windows_line_endings_is_accepted(self) -> None:
         for line in (
             "#!/usr/bin/perl -w",
+            "#!/bin/zsh -f",
             "#!/usr/bin/env -S python3 -u",
             "#!/usr/bin/python3 -Wignore",
             "#!/bin/sh\n# only the second line",

@@ -33,7 +33,7 @@ _BROKEN_CRLF_SHEBANG = re.compile(
     rb"""\#!\s*
     ( \S+                            # the CR becomes part of the interpreter's name,
     | \S*/env \s+ [^-\s].*           # of the name that env looks for,
-    | \S*/(ba|da|k|z)?sh \s .*       # or of an option, which shells refuse,
+    | \S*/(ba|da)?sh \s .*           # or of an option, which these shells refuse,
     | \S*/python[\d.]* \s [^WX]*     # as Python does, except after -W and -X
     )\r\n""",
     re.VERBOSE,
