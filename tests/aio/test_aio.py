@@ -25,7 +25,7 @@ from twisted.internet.testing import MemoryReactor
 import txserf
 from tests.helpers.agents import HANG_TIMEOUT
 from tests.helpers.documented_errors import MESSAGES
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.paths import ROOT
 from txserf._cluster.handlers.state_file import StateFile
 from txserf._support.asyncio_reactor import LoopReactor

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.helpers.cluster_case import RawClient, RPCTestCase
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf.embedded import EmbeddedCluster
 
 

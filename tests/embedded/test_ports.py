@@ -10,7 +10,7 @@ from twisted.internet.defer import maybeDeferred
 import txserf
 from tests.helpers.cluster_case import sleep
 from tests.helpers.in_reactor import in_reactor, reactor
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf.embedded import EmbeddedCluster
 
 

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import errors
 from txserf._core.rpc.model import KeyReply, QueryResult
 from txserf._support.reasons import reason_text

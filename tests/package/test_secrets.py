@@ -18,7 +18,7 @@ from zope.interface import directlyProvides
 import txserf
 from tests.helpers.fakes import Endpoint, Reactor
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import parse_hosts
 from txserf._core.rpc.commands import BY_NAME

@@ -16,7 +16,7 @@ import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.folders import new_folder
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.paths import ROOT
 from txserf._support.atomic_file import AtomicWriter
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import globalLogPublisher
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.cli.main import main
 from txserf._app.cli.output import StderrLog
 from txserf._support import processes

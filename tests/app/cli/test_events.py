@@ -7,7 +7,7 @@ import json
 from twisted.internet.defer import CancelledError
 
 from tests.app.cli.cli_case import CliCase, Terminal
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 
 
 class SendEventTests(CliCase):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf.embedded import EmbeddedCluster
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from tests.app.cli.cli_case import CliCase
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 
 NAMES = [f"web-{number}" for number in range(10, 40)]
 

@@ -11,7 +11,7 @@ from twisted.logger import LogLevel
 
 from tests.app.cli.cli_case import CliCase, Terminal
 from tests.helpers.fakes import Endpoint
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.cli.output import StderrLog
 from txserf._app.formatting.console import display_width
 from txserf._core.rpc.model import Coordinate

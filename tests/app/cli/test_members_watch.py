@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
 from tests.app.cli.cli_case import CliCase, Terminal
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.cli.output import StderrLog
 
 

@@ -17,7 +17,7 @@ from twisted.internet import asyncioreactor
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.folders import new_folder
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.cli import runner
 from txserf._app.cli.main import PROGRAM, main
 from txserf._app.service import runner as service_runner

@@ -9,7 +9,7 @@ from unittest import mock
 from twisted.internet.defer import CancelledError
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import Serf
 from txserf._app.cli.main import main
 from txserf._core.rpc.model import Member, QueryEvent

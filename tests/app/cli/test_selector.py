@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.app.cli.cli_case import CliCase
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 
 
 class SelectorTests(CliCase):

@@ -6,7 +6,7 @@ from twisted.internet.defer import CancelledError
 
 from tests.app.cli.cli_case import CliCase
 from tests.helpers.folders import new_folder
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 
 
 class TemplateTests(CliCase):

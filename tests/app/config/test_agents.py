@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.folders import new_folder
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.options_case import OptionsCase
 from txserf._app.config import agents
 from txserf._app.config.agents import MAX_KEY_SIZE, read_agents, read_key

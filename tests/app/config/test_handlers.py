@@ -7,7 +7,7 @@ import sys
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.folders import new_folder
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import ConfigError
 from txserf._cluster.handlers.router import routes_of

@@ -11,7 +11,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.folders import new_folder
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.config import settings
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import SETTINGS, ConfigError

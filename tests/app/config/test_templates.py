@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.options_case import OptionsCase
 from txserf._app.config.templates import TemplateConfig
 

@@ -9,7 +9,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.app.cli.cli_case import Terminal
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.formatting.console import STYLES, Console
 from txserf._support.text import printable
 

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 
 
 def bracket_unsafe(value: dict[str, Any]) -> Any:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.app.cli.cli_case import Terminal
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.formatting.console import Console
 from txserf._app.formatting.records import ColumnFormatter, as_json, as_text, line_format
 from txserf._core.rpc.model import (

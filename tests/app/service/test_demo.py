@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.formatting.records import as_text
 from txserf._app.service.demo import Demo, make_cluster
 from txserf._app.service.event_printer import EventPrinter

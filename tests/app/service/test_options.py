@@ -13,7 +13,7 @@ from unittest import mock
 from twisted.python import usage
 
 import txserf
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.options_case import OptionsCase
 from txserf import constant
 from txserf._app.config.settings import SETTINGS, ConfigError

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 from zope.interface import implementer
 
 from tests.helpers.folders import new_folder
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
 from txserf import Serf, constant
 from txserf._app.service.context import ServiceContext

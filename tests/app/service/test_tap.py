@@ -12,7 +12,7 @@ from typing import Any
 from twisted.application.service import Application
 from twisted.logger import ILogObserver, Logger
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.options_case import OptionsCase
 from txserf._app.service import tap
 from txserf._app.service.event_printer import EventPrinter

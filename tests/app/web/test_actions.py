@@ -12,7 +12,7 @@ from twisted.logger import LogLevel, formatEvent
 
 from tests.app.web.web_case import TOKEN, ActionCase, WebCase
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import constant
 from txserf._app.web import messages
 from txserf._core.rpc.model import QueryEvent, UserEvent

@@ -9,7 +9,7 @@ from unittest import mock
 from twisted.internet.defer import succeed
 
 from tests.app.web.web_case import WebCase
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.web.app import WebApp
 from txserf._core.rpc.model import Coordinate
 from txserf.embedded._membership import MembershipState

@@ -9,7 +9,7 @@ from unittest import mock
 
 from tests.app.web.web_case import TOKEN, ActionCase, MemoryClient
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.web import server, sse
 from txserf._app.web.history import History
 from txserf._core.rpc.model import Answer, Member, UserEvent

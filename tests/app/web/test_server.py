@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.app.web.web_case import AbortableTransport, ActionCase, MemoryClient
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.web import api, server
 
 MEMBERS = "GET /members HTTP/1.1\r\n\r\n"

@@ -14,7 +14,7 @@ from zope.interface import implementer
 
 from tests.app.web.web_case import WebCase
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._app.config.settings import ConfigError
 from txserf._app.web import server
 from txserf._app.web.app import WebApp

@@ -11,7 +11,7 @@ import pytest
 
 import txserf
 from tests.app.web.web_case import WebCase
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 
 _STATIC = Path(txserf.__file__).parent / "_app" / "web" / "static"
 _MODULES = {path.name: path.read_text() for path in sorted(_STATIC.glob("*.js"))}

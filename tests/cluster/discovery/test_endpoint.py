@@ -13,7 +13,7 @@ from zope.interface.verify import verifyObject
 
 from tests.cluster.discovery.endpoint_case import FACTORY, EndpointCase
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.view_case import EVENT_DELAY
 from txserf import constant
 from txserf._cluster.discovery.endpoint import ServiceEndpoint

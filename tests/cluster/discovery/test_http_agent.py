@@ -18,7 +18,7 @@ from zope.interface import alsoProvides
 from zope.interface.verify import verifyObject
 
 from tests.cluster.discovery.endpoint_case import EndpointCase
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._cluster.discovery.http_agent import ServiceAgent
 from txserf.errors import InvalidRequest, NoMember
 

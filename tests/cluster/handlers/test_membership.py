@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.helpers.fakes import Endpoint
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
 from txserf import Host, InvalidRequest, MemberEvent, Serf
 from txserf._cluster.handlers.router import routes_of

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
 from txserf import (
     Disconnected,

@@ -21,7 +21,7 @@ from tests.helpers.agents import holds_in_time, is_alive
 from tests.helpers.fakes import Endpoint
 from tests.helpers.folders import new_folder
 from tests.helpers.in_reactor import fails, in_reactor, reactor
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import InvalidRequest, Member, MemberEvent, QueryEvent, Router, Serf, UserEvent
 from txserf._cluster.handlers.handler import Context, ScriptHandler
 from txserf._cluster.handlers.local_node import LocalNode

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from tests.helpers.fakes import user_event
 from tests.helpers.folders import new_folder
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
 from tests.helpers.serf_case import SerfCase
 from txserf import (

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from tests.helpers.fakes import StoppableClock
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
 from txserf import UserEvent
 

@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher, textFileLogObserver
 from twisted.python.failure import Failure
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
 from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
 from txserf._cluster.handlers.handler import FunctionHandler, ScriptHandler

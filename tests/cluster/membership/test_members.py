@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
 from txserf._cluster.membership.members import _CACHE_SIZE, Members

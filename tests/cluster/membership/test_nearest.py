@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.view_case import ViewCase
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Coordinate, Member

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from txserf import constant
 from txserf._cluster.membership.changes import Change, Changes

@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given
 from txserf._cluster.membership.ring import Ring
 from txserf._core.rpc.model import Member

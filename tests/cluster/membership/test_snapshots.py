@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from tests.helpers.fakes import MEMBER
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from tests.helpers.view_case import EVENT_DELAY, ChangeRecorder, ViewCase, names_of
 from txserf._cluster.membership.view import ClusterView

@@ -6,7 +6,7 @@ from twisted.application.service import MultiService
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.view_case import EVENT_DELAY, ViewCase, names_of
 from txserf import Router, ServiceEndpoint
 from txserf._cluster.membership.view import ClusterView

@@ -10,7 +10,7 @@ from unittest import SkipTest
 import pytest
 
 from tests.cluster.templates.template_case import TemplateCase
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.paths import ROOT
 from tests.helpers.view_case import EVENT_DELAY
 

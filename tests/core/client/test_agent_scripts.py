@@ -19,7 +19,7 @@ from twisted.internet.testing import MemoryReactorClock
 from tests.core.client.client_case import ClientCase
 from tests.helpers.fakes import StoppableClock, body_of, user_event
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import Closed, ConnectionLost, Response, Responses, StopReceiveData
 
 

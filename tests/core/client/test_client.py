@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from tests.core.client.client_case import ClientCase
 from tests.helpers.fakes import DONE, MEMBERS, Endpoint, answer, body_of, header, reply, user_event
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import constant
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response, Responses

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from tests.core.client.client_case import ClientCase
 from tests.helpers.fakes import MEMBERS, Endpoint, FakeAgent, body_of, header, reply, user_event
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.client.client import Client
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Host

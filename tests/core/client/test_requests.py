@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.client.requests import REQUESTS, RESPONSES, Response, Responses
 from txserf._core.rpc.commands import BY_NAME, TABLE
 

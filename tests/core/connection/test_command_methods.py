@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.core.connection.protocol_case import ProtocolCase
 from tests.helpers.command_arguments import REQUIRED
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import Client, InvalidRequest, RequestTimeout, SerfProtocol
 from txserf._core.rpc import commands
 

@@ -16,7 +16,7 @@ from twisted.logger import LogLevel, formatEvent
 from tests.core.connection.factory_case import FactoryCase
 from tests.helpers.fakes import ADDRESS, MEMBERS, Endpoint, FakeAgent, Reactor, Transport
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Host
 from txserf._core.session.session import Session

@@ -21,7 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from tests.helpers.fakes import ADDRESS, Endpoint, Reactor
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given
 from txserf import Client, ConnectError, InvalidRequest, Serf, SerfClientFactory, constant
 from txserf._core.connection.hosts import Host, Hosts, make_endpoint, parse_hosts

@@ -31,7 +31,7 @@ from tests.helpers.fakes import (
     user_event,
 )
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given
 from txserf import constant
 from txserf._core.connection.exchange import Reply

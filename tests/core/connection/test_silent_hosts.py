@@ -11,7 +11,7 @@ from twisted.python.components import proxyForInterface
 from tests.core.connection.factory_case import FactoryCase
 from tests.helpers.fakes import Endpoint, Reactor
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.serf.serf import Serf
 from txserf.errors import AuthenticationError, ConnectError, RequestTimeout

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import FakeAgent, Reactor
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
 from txserf._core.connection import connector as failover
 

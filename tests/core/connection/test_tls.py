@@ -10,7 +10,7 @@ from zope.interface import implementer
 
 from tests.helpers.fakes import Endpoint, FakeAgent, Reactor
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import AuthenticationError, Host, InvalidHostURL, SerfClientFactory
 from txserf._core.connection import hosts
 

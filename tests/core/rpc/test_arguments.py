@@ -8,7 +8,7 @@ from decimal import Decimal
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given, settings
 from txserf._core.rpc.arguments import anchor_pattern, timeout_to_nanoseconds
 from txserf._support.checks import check_positive_int, check_seconds

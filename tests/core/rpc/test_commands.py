@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.command_arguments import REQUIRED
 from tests.helpers.fakes import DONE, answer
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given, settings
 from txserf._core.rpc import arguments, codec, commands
 from txserf._core.rpc.arguments import Kind

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.rpc.filters import TYPES, EventFilter, parse_filter
 from txserf.errors import InvalidRequest
 

@@ -15,7 +15,7 @@ from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import MEMBER, MEMBERS, NO_MEMBERS, answer, user_event
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given, settings
 from txserf import constant
 from txserf._core.rpc import codec, decoders, model

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.serf.advertise import AdvertisementState
 from txserf.embedded import EmbeddedCluster
 from txserf.embedded import _member_commands as member_commands

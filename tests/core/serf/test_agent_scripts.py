@@ -7,7 +7,7 @@ from twisted.python.failure import Failure
 
 from tests.helpers.fakes import StoppableClock, user_event
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import Closed, EventStream
 

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from tests.helpers.fakes import KEYS, MEMBERS, Reactor, header
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.connection.hosts import Host

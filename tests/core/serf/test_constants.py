@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import Endpoint
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import Client, Host, RequestTimeout, Serf, SerfClientFactory, constant
 
 

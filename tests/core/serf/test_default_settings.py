@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import Endpoint
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf import (
     AuthenticationError,
     Client,

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.helpers.fakes import reply
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf._core.serf.logs import LogStream
 from txserf.errors import RpcError

@@ -7,7 +7,7 @@ import math
 from twisted.internet.defer import CancelledError
 
 from tests.helpers.fakes import KEYS, FakeAgent
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import Serf, blocking
 from txserf._core.rpc.tags import TAGS_TOO_LARGE

@@ -21,7 +21,7 @@ import txserf._core.serf.query
 import txserf.embedded
 from tests.helpers.fakes import DONE, MEMBER, ReceivedRequest, answer
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.rpc.model import Ack, Answer, QueryResult

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from zope.interface.verify import verifyObject
 
 from tests.helpers.fakes import MEMBER, MEMBERS, NO_MEMBERS, member_of
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf._core.rpc import commands
 from txserf._core.rpc.model import Coordinate

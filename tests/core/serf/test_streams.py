@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 
 from tests.helpers.fakes import DONE, MEMBER, ReceivedRequest, member_of, reply, user_event
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.rpc.model import Gap, MemberEvent, QueryEvent, UserEvent

@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.helpers.fakes import MEMBER, user_event
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf._cluster.handlers.router import Router
 from txserf._cluster.membership.view import ClusterView

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.helpers.fakes import MEMBER, MEMBERS
 from tests.helpers.large_agent_case import LargeAgentCase
 from tests.helpers.log import Log
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import ClusterView, Host, Router, Serf
 from txserf._core.rpc.decoders import is_oversized

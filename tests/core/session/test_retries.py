@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.command_arguments import ARGUMENTS, MORE_ARGUMENTS
 from tests.helpers.fakes import Endpoint, FakeAgent
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from txserf._core.rpc import commands
 from txserf._core.rpc.commands import Command
 from txserf._core.serf.call import Call

@@ -21,10 +21,10 @@ from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 import txserf
+from tests.docs.real.web_server_process import WebProcess
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
 from tests.helpers.in_reactor import Waitable, in_reactor, reactor
 from tests.helpers.paths import ROOT
-from tests.helpers.web_server_process import WebProcess
 
 EXAMPLES = sorted(path.name for path in (ROOT / "examples").glob("*.py"))
 

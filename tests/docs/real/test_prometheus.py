@@ -28,7 +28,7 @@ from twisted.web.server import Site
 from tests.docs.real.machines import Machine, documented_file, start_haproxy
 from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports
 from tests.helpers.in_reactor import in_reactor, reactor, wait_for
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.paths import ROOT
 from tests.helpers.service_process import ANY_PORT, ServiceLauncher, wait_for_base_url
 from txserf import Serf

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.integration.contract.harness import UNUSED_SEQ, Harness, RawClient, on_agents
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.integration.contract.harness import CLOSED, Harness, RawClient, on_agents
 from txserf._core.rpc import commands
 

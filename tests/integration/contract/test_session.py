@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.integration.contract.conftest import AUTH_KEY
 from tests.integration.contract.harness import CLOSED, UNUSED_SEQ, Harness, on_agents
 

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import txserf
 from tests.helpers.faults import Direction, Fault, FaultKind, Pipe
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.integration.faults.checker import SLACK, Checker
 from tests.integration.faults.invariants import delivery_violations
 from tests.integration.faults.recorders import TrafficLog, pack_all

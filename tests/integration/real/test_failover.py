@@ -16,7 +16,7 @@ import txserf
 from tests.helpers.agents import Agent
 from tests.helpers.code_blocks import documented_program, with_addresses
 from tests.helpers.in_reactor import fails, in_reactor, reactor
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.program import run_program
 from tests.helpers.real_fixtures import NewClient
 from tests.integration.real.responses import ResponseRecorder, round_trip

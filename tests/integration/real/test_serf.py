@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 import txserf
 from tests.helpers.agents import GROWING_TIMEOUTS, Agent, cluster
 from tests.helpers.in_reactor import fails, in_reactor, reactor
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.real_fixtures import Listen
 from txserf import Member, MemberEvent, UserEvent
 from txserf._core.connection.factory import SerfClientFactory

@@ -24,7 +24,7 @@ import txserf
 from tests.helpers.agent_proxy import Proxy
 from tests.helpers.agents import Agent
 from tests.helpers.in_reactor import fails, in_reactor, reactor
-from tests.helpers.loops import case
+from tests.helpers.loop_cases import case
 from tests.helpers.real_fixtures import Listen
 from tests.helpers.service_process import ServiceLauncher
 from tests.integration.real.certificates import listen_with_tls, new_certificate
