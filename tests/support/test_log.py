@@ -143,12 +143,13 @@ def test_a_program_with_a_log_sees_every_line_once_even_from_before_its_log_bega
         "log.warn('an early warning')\n"
         "globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)"
     )
-    assert lines[:5] == [
+    assert lines == [
         "log: an early warning",
         "log: an info",
         r"log: a warning about a\nb",
         "log: an error",
         "log: a crash",
+        "log: Main loop terminated.",
     ]
 
 

@@ -9,8 +9,8 @@ import shutil
 from pathlib import Path
 from unittest import mock
 
-from twisted.internet.defer import Deferred
-from twisted.internet.task import Clock, deferLater
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import Endpoint
@@ -98,36 +98,36 @@ class DuplicateTests(RouterCase):
         self.assertEqual(self.received_names(), ["a", "a"])
         self.flushLoggedErrors(asyncio.CancelledError)
 
-    def test_an_event_whose_handler_fails_on_a_closed_serf_is_not_saved(self) -> None:
+    def test_queued_events_that_meet_a_closed_serf_are_not_saved_whatever_their_error(self) -> None:
         state = new_folder(self) / "state"
+        download: Deferred[None] = Deferred()
+        self.router.user_event("first")(lambda event: download)
+        self.router.user_event("plain")(lambda event: self.serf.ping())
+        self.router.user_event("wrapped")(
+            lambda event: gatherResults([self.serf.ping()], consumeErrors=True)
+        )
+        self.bind(state=state)
 
-        @self.router.user_event()
-        async def deploy(event: UserEvent) -> None:
-            await deferLater(self.clock, 1.0)
-            if event.name == "broken":
-                raise OSError("the disk is full")
-            try:
-                await self.serf.set_tags({"version": event.name})
-            except Closed as error:
-                if event.name == "wrapped":
-                    raise OSError("the deploy failed") from error
-                raise
-            self.received.append(event)
-
-        service = self.bind(state=state)
-        names = ["broken", "plain", "wrapped"]
-        self.send(*names)
-        self.advance(1.0)
+        self.send("first", "plain", "wrapped")
         self.serf.close()
-        self.advance(3.0)
-        self.successResultOf(service.stopService())
-        self.assertEqual(len(self.flushLoggedErrors(OSError, Closed)), 3)
+        self.advance(1.0)
+        download.callback(None)
+        self.assertEqual(len(self.flushLoggedErrors(Closed, FirstError)), 2)
+        self.assertEqual(self.saved_ltimes(state), [1])
 
-        replay = [UserEvent(name, b"", ltime) for ltime, name in enumerate(names, start=1)]
-        self.feed(self.bind(state=state), *replay)
-        self.advance(4.0)
-        self.assertEqual(self.received_names(), ["plain", "wrapped"])
-        self.assert_logged("'broken' (LTime 1) was already handled")
+    def test_an_event_whose_handler_has_failed_before_the_serf_closed_is_saved(self) -> None:
+        state = new_folder(self) / "state"
+        download: Deferred[None] = Deferred()
+        self.router.user_event()(lambda event: 1 / 0)
+        self.router.user_event()(lambda event: download)
+        self.bind(state=state)
+
+        self.send("a")
+        self.serf.close()
+        self.advance(1.0)
+        download.callback(None)
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+        self.assertEqual(self.saved_ltimes(state), [1])
 
     def test_an_event_whose_handler_needs_another_closed_serf_is_not_saved(self) -> None:
         state = new_folder(self) / "state"

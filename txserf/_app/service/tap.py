@@ -100,7 +100,7 @@ def _make_children(
     handler_serf = _make_serf(config, cluster)
     children: list[Service] = [handler_serf]
 
-    # This Serf does everything else: templates, printed events, and all that HTTP reads or sends.
+    # Templates, printed events and all that HTTP reads or sends may get a Serf of their own.
     view_and_web_serf = handler_serf
     if len(config.hosts) > 1:
         # Views leave an isolated agent, but handlers stay for the events that it delivers later.

@@ -176,10 +176,10 @@ class Dispatcher:
                 sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
             await self._wait_unless_aborted(sent)
         elif isinstance(event, UserEvent):
+            # An interrupted event stays "started": this process skips it, unlike the next one.
             if result is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
             elif not any(task.was_interrupted for task in tasks):
-                # An interrupted event stays "started", so only the next process handles its replay.
                 self._deduplicator.mark_finished(event)
         _log.info(
             "{event} handled in {duration:.6f} s: {result}",

@@ -28,13 +28,13 @@ from txserf.errors import InvalidRequest
 _VARIABLE_CHARACTERS = frozenset(string.ascii_uppercase + string.digits)
 _SHELL_CHARACTERS = frozenset("'\"\\$`;&|<>(){}*?[~=")
 
-# The first lines that cannot work with CRLF. Others may, as ``#!/usr/bin/perl -w`` does.
+# Shebang lines that cannot work with CRLF. Others may work, as ``#!/usr/bin/perl -w`` does.
 _BROKEN_CRLF_SHEBANG = re.compile(
     rb"""\#!\s*
-    ( \S+                            # the CR becomes part of the interpreter's name,
-    | \S*/env \s+ [^-\s].*           # of the name that env looks for,
-    | \S*/(ba|da)?sh \s .*           # or of an option, which these shells refuse,
-    | \S*/python[\d.]* \s [^WX]*     # as Python does, except after -W and -X
+    ( \S+                         # The CR becomes part of the interpreter's name.
+    | \S*/env \s+ [^-\s].*        # It becomes part of the name that env looks for.
+    | \S*/(ba|da)?sh \s .*        # These shells refuse it in an option.
+    | \S*/python[\d.]* \s [^WX]*  # So does Python, except after -W and -X.
     )\r\n""",
     re.VERBOSE,
 )

@@ -63,7 +63,7 @@ class HandlerTask:
     A handler that runs for an event.
 
     :param respond: whether to send the answer to a query. If not, the caller sends the `status`.
-    :ivar was_interrupted: whether the handler has failed because the program is ending.
+    :ivar was_interrupted: whether Ctrl-C, asyncio or a closed `Serf` has made the handler fail.
     """
 
     def __init__(self, handler: Handler, event: Event, context: Context, *, respond: bool) -> None:
@@ -187,9 +187,9 @@ class HandlerTask:
         self._finished.callback(None)
 
     def _is_interruption(self, failure: Failure) -> bool:
-        if self._context.serf.state is SerfState.CLOSED:
-            # A function may have wrapped `Closed` in any other error. A script needs no `Serf`.
-            return not isinstance(self.handler, ScriptHandler)
+        may_use_serf = not isinstance(self.handler, ScriptHandler)
+        if may_use_serf and self._context.serf.state is SerfState.CLOSED:
+            return True  # the function may have wrapped `Closed` in any other error
         return isinstance(failure.value, KeyboardInterrupt | asyncio.CancelledError | Closed)
 
     async def _wait(self, timeout: float) -> None:
