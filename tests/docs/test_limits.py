@@ -27,11 +27,11 @@ FIXED_LIMITS = {
     "The time to read": "txserf._app.web.server.IDLE_TIMEOUT",
     "The body": "txserf._app.web.messages.BODY_LIMIT",
     "The parameters": "txserf._app.web.messages.PARAMETERS_LIMIT",
-    "Unread output": "txserf._app.web.server.OUTPUT_LIMIT",
+    "Responses that clients have not read": "txserf._app.web.server.OUTPUT_LIMIT",
     "The JSON that ``/history``": "txserf._app.web.history.SIZE_LIMIT",
     "Readers of": "txserf._app.web.sse.SUBSCRIBERS_LIMIT",
     "The backlog": "txserf._app.web.sse.BACKLOG_LIMIT",
-    "Events of any type": "txserf._app.web.sse.REPLAY_LIMIT",
+    "The missed events": "txserf._app.web.sse.REPLAY_LIMIT",
 }
 
 
