@@ -9,7 +9,7 @@ import shutil
 from pathlib import Path
 from unittest import mock
 
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred, FirstError, fail, gatherResults
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -118,7 +118,7 @@ class DuplicateTests(RouterCase):
     def test_an_event_whose_handler_has_failed_before_the_serf_closed_is_saved(self) -> None:
         state = new_folder(self) / "state"
         download: Deferred[None] = Deferred()
-        self.router.user_event()(lambda event: 1 / 0)
+        self.router.user_event()(lambda event: fail(OSError("the disk is full")))
         self.router.user_event()(lambda event: download)
         self.bind(state=state)
 
@@ -126,7 +126,7 @@ class DuplicateTests(RouterCase):
         self.serf.close()
         self.advance(1.0)
         download.callback(None)
-        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+        self.assertEqual(len(self.flushLoggedErrors(OSError)), 1)
         self.assertEqual(self.saved_ltimes(state), [1])
 
     def test_an_event_whose_handler_needs_another_closed_serf_is_not_saved(self) -> None:

@@ -35,7 +35,10 @@ async def test_a_missing_agent_gives_the_documented_error() -> None:
 async def test_the_gossip_port_gives_the_documented_error(agent: Agent) -> None:
     message = await connect_error(agent.bind)
     message = message.replace(agent.bind, "127.0.0.1:7946")
-    cause = "Port 7946 is for gossip. Docker also accepts connections for an agent that is down."
+    cause = (
+        "Either you have given the gossip port, 7946, "
+        "or Docker accepts the connection for an agent that is down."
+    )
     assert message == MESSAGES[cause]
 
 

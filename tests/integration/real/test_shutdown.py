@@ -299,10 +299,15 @@ def test_a_program_exits_quietly_although_its_agent_is_unreachable(
         # The agent may answer until it has really stopped.
         os.waitid(os.P_PID, agent.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
+        # Wait until the program has noticed a crash. It notices a freeze only when it exits.
+        warnings = program.stderr.readline() if number == signal.SIGKILL else ""
         program.terminate()
         assert program.wait() == 0
-        warnings = program.stderr.read()
+        warnings += program.stderr.read()
     agent.process.send_signal(signal.SIGCONT)
 
-    assert "txserf: the advertised tags may still be set" in warnings
+    if number == signal.SIGKILL:
+        assert f"txserf: cannot connect to {agent.rpc}" in warnings
+    else:
+        assert "txserf: the advertised tags may still be set" in warnings
     assert all(line.startswith("txserf: ") for line in warnings.splitlines()), warnings
