@@ -24,7 +24,7 @@ FIXED_LIMITS = {
     "All answers": "txserf._core.serf.query.ANSWERS_SIZE_LIMIT",
     "The output of a script": "txserf._support.processes.OUTPUT_LIMIT",
     "Open connections": "txserf._app.web.server.CONNECTIONS_LIMIT",
-    "The time to read": "txserf._app.web.server.IDLE_TIMEOUT",
+    "The time that a client has": "txserf._app.web.server.IDLE_TIMEOUT",
     "The body": "txserf._app.web.messages.BODY_LIMIT",
     "The parameters": "txserf._app.web.messages.PARAMETERS_LIMIT",
     "Responses that clients have not read": "txserf._app.web.server.OUTPUT_LIMIT",
