@@ -29,7 +29,7 @@ _OLD_VERSION = "2.4.0"
 _NEW_VERSION = "2.4.1"
 
 # These times are in seconds.
-_FAILURE_DETECTION = 0.1  # a real cluster needs about five seconds to notice that a node has failed
+_FAILURE_DETECTION = 0.1  # a real cluster needs several seconds to notice that a node has failed
 _STEP_DELAY = 3.0  # between two steps
 _ROLLBACK_DELAY = 20.0  # until the deploy is rolled back
 _REPEAT_DELAY = 60.0  # until the next deploy
