@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 import logging
 import sys
@@ -16,7 +15,7 @@ from zope.interface import provider
 
 from twisted import logger
 from txserf._support.reactors import is_asyncio_program
-from txserf._support.text import printable
+from txserf._support.text import print_error, printable
 
 LEVELS = {
     logger.LogLevel.debug: logging.DEBUG,
@@ -59,8 +58,7 @@ def _runs_without_log() -> bool:
 
 @provider(logger.ILogObserver)
 def _write_to_stderr(event: logger.LogEvent) -> None:
-    with contextlib.suppress(AttributeError, OSError, ValueError):  # it is None, broken or closed
-        sys.stderr.write(f"txserf: {logger.formatEvent(event)}\n")
+    print_error(logger.formatEvent(event))
 
 
 @provider(logger.ILogObserver)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 
 def printable(text: str) -> str:
@@ -10,6 +12,13 @@ def printable(text: str) -> str:
     if text.isprintable():
         return text
     return repr(text)[1:-1]
+
+
+def print_error(message: str) -> None:
+    """Write one line to standard error, unless that stream is missing, broken or closed."""
+    if sys.stderr is not None:
+        with suppress(OSError, ValueError):
+            sys.stderr.write(f"txserf: {printable(message)}\n")
 
 
 def encodable(text: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import re
@@ -29,7 +28,7 @@ from txserf._app.cli.commands.template import template
 from txserf._app.cli.completion import COMPLETION_VARIABLE, print_completion
 from txserf._app.cli.options import ALL_FORMATS, common_options
 from txserf._app.cli.stdout import OutputError, discard_output, make_reliable
-from txserf._support.text import did_you_mean, printable
+from txserf._support.text import did_you_mean, print_error
 from txserf._support.tracebacks import hides_arguments
 from txserf._version import __version__
 
@@ -132,18 +131,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     except click.exceptions.Exit as exit:  # after --help
         return exit.exit_code
     except click.UsageError as error:
-        _print_error(_format_usage_error(error, argv))
+        print_error(_format_usage_error(error, argv))
         return 2
     except OutputError as error:
         discard_output()
         if error.errno == errno.EPIPE:
             return 141  # 128 + SIGPIPE, which Windows does not define
-        _print_error(f"cannot write the output: {error.strerror}")
+        print_error(f"cannot write the output: {error.strerror}")
         return 1
     except (ImportError, OSError) as error:
         from txserf._support.reasons import reason_text
 
-        _print_error(reason_text(error))
+        print_error(reason_text(error))
         return 1
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
@@ -208,9 +207,3 @@ def _format_unknown_option(option: str, ctx: Context) -> str:
     names = chain.from_iterable(param.opts for param in ctx.command.get_params(ctx))
     suggestion = did_you_mean(option, [name for name in names if name.startswith("--")])
     return message + (suggestion or f"; run '{ctx.command_path} --help' for a list")
-
-
-def _print_error(message: str) -> None:
-    if sys.stderr is not None:
-        with contextlib.suppress(OSError, ValueError):
-            sys.stderr.write(f"txserf: {printable(message)}\n")
