@@ -14,13 +14,20 @@ from typing import Any
 from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.helpers.code_blocks import service_block
 from tests.helpers.folders import new_folder
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import DOCS
 from txserf import constant
 from txserf._app.service.context import ServiceContext
 
-PRODUCTION = (ROOT / "docs" / "production.rst").read_text()
+PRODUCTION = (DOCS / "production.rst").read_text()
+
+
+def service_configuration() -> str:
+    """Return the only block of TOML in ``docs/service.rst``."""
+    page = (DOCS / "service.rst").read_text()
+    directive = r"^\.\. code-block:: toml\n(?:    :caption: .*\n)?"
+    (text,) = re.findall(rf"{directive}\n((?:    .*\n|\n)+)", page, re.MULTILINE)
+    return textwrap.dedent(text)
 
 
 def production_file(path: str) -> str:
@@ -54,7 +61,7 @@ class DocumentationTests(SynchronousTestCase):
             self.write_file(name, "", 0o755)
 
         folders = "/(etc/txserf|etc/haproxy|usr/local/bin|var/lib/txserf)/"
-        text = re.sub(folders, f"{self.folder}/", service_block("toml"))
+        text = re.sub(folders, f"{self.folder}/", service_configuration())
         options = self.parse(["txserf", "--config", self.write_file("txserf.toml", text)])
         self.assertEqual(len(options.config.handler), 2)
         self.assertEqual(options.config.concurrency, 1, "a deploy could overtake another")

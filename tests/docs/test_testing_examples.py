@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import shutil
@@ -14,6 +13,7 @@ import pytest
 
 from tests.helpers.agents import HANG_TIMEOUT
 from tests.helpers.paths import ROOT
+from tests.helpers.program import environment
 
 pytestmark = pytest.mark.subprocess
 
@@ -35,12 +35,10 @@ def run_as_documented(sample: str, folder: Path) -> str:
     command = _COMMAND.search(copy.read_text())
     assert command is not None, f"{sample} does not say how to run it"
 
-    scripts = str(Path(sys.executable).parent)
-    search_path = os.pathsep.join([scripts, *os.get_exec_path()])
     result = subprocess.run(
         shlex.split(command[1]),
         cwd=folder,
-        env={**os.environ, "PATH": search_path},
+        env=environment(),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

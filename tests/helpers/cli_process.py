@@ -21,11 +21,6 @@ PROGRAM = [sys.executable, "-m", "txserf"]
 TXSERF = "from txserf.__main__ import main; raise SystemExit(main())"
 
 
-def environment(extra: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment of this process, plus *extra*."""
-    return {**os.environ, **extra}
-
-
 def txserf(
     *argv: str, exit_code: int | None = 0, environ: Mapping[str, str] = MappingProxyType({})
 ) -> subprocess.CompletedProcess[str]:
@@ -37,7 +32,7 @@ def txserf(
     """
     result = subprocess.run(
         [*PROGRAM, *argv],
-        env=environment(environ),
+        env=os.environ | environ,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -61,7 +56,7 @@ class TerminalProcess:
         # Ctrl-C only becomes a signal in the controlling terminal of a session.
         self.process = subprocess.Popen(
             [sys.executable, "-c", _ACQUIRE_TERMINAL, *PROGRAM[1:], *argv],
-            env=environment({"TERM": "xterm-256color", **environ}),
+            env=os.environ | {"TERM": "xterm-256color", **environ},
             stdin=slave,
             stdout=slave,
             stderr=slave,

@@ -87,12 +87,3 @@ def documented_program(page: str, containing: str) -> str:
 
 def readme_program(containing: str) -> str:
     return documented_program("README.rst", containing)
-
-
-def service_block(language: str, containing: str = "") -> str:
-    """Return the only block of a language in ``docs/service.rst`` that contains this text."""
-    page = (DOCS / "service.rst").read_text()
-    directive = rf"^\.\. code-block:: {language}\n(?:    :caption: .*\n)?"
-    texts = re.findall(rf"{directive}\n((?:    .*\n|\n)+)", page, re.MULTILINE)
-    (found,) = [text for text in texts if containing in text]
-    return textwrap.dedent(found)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import DOCS
 
-PAGE = ROOT / "docs" / "troubleshooting.rst"
+PAGE = DOCS / "troubleshooting.rst"
 CELL_START = re.compile(r"^   (?:\*|  ?) - |^     - ", re.MULTILINE)
 
 

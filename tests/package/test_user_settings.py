@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-
-from tests.helpers.cli_process import environment
 
 pytestmark = pytest.mark.subprocess
 
@@ -30,6 +29,6 @@ def test_a_test_does_not_see_the_settings_of_the_user(runner: str, tmp_path: Pat
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     long_folder = tmp_path / ("x" * 100)
     long_folder.mkdir()
-    environ = environment({"SERF_RPC_AUTH": "s3cret", "TMPDIR": str(long_folder)})
+    environ = os.environ | {"SERF_RPC_AUTH": "s3cret", "TMPDIR": str(long_folder)}
     script = f'umask 077; trap "" HUP; "$0" -m {runner}'
     subprocess.run(["sh", "-c", script, sys.executable], cwd=tmp_path, env=environ, check=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.app.service.runners import TWIST, TWISTD, run_python
-from tests.helpers.code_blocks import service_block
+from tests.helpers.code_blocks import documented_program
 
 pytestmark = pytest.mark.subprocess
 
@@ -154,10 +154,11 @@ def test_in_an_application_the_service_changes_nothing_global(tmp_path: Path) ->
     ids=["twistd", "twist"],
 )
 def test_another_plugin_keeps_its_process(runner: list[str], tmp_path: Path) -> None:
-    (tmp_path / "shop.py").write_text(service_block("python", "class Options") + PLUGIN_CHECK)
+    shop = documented_program("docs/service.rst", "class Options")
+    (tmp_path / "shop.py").write_text(shop + PLUGIN_CHECK)
     plugins = tmp_path / "twisted" / "plugins"
     plugins.mkdir(parents=True)
-    (plugins / "shop_plugin.py").write_text(service_block("python", "ServiceMaker"))
+    (plugins / "shop_plugin.py").write_text(documented_program("docs/service.rst", "ServiceMaker"))
 
     result = run_python(tmp_path, *runner, "shop", "--currency", "CHF", "--embedded", "1")
     assert result.returncode == 0, result.stderr

@@ -13,13 +13,13 @@ from hypothesis import Phase
 from hypothesis import strategies as st
 
 from tests.app.web.web_case import TOKEN, ActionCase
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import DOCS
 from tests.helpers.property_tests import given, settings
 from txserf import Router
 from txserf._app.web.app import WebApp
 from txserf._app.web.metrics import HandlerMetrics, Metrics
 
-SCHEMA_PATH = ROOT / "docs" / "openapi.json"
+SCHEMA_PATH = DOCS / "openapi.json"
 
 _settings = settings(
     max_examples=15,

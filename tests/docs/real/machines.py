@@ -5,16 +5,15 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 import textwrap
 from contextlib import ExitStack
 from pathlib import Path
 
 from tests.helpers.agents import Agent, free_ports, holds_in_time
-from tests.helpers.cli_process import environment
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import DOCS
+from tests.helpers.program import environment
 
-PAGES = "".join((ROOT / "docs" / page).read_text() for page in ("production.rst", "recipes.rst"))
+PAGES = "".join((DOCS / page).read_text() for page in ("production.rst", "recipes.rst"))
 RPC_KEY = "s3cret"
 
 # HAProxy ignores SIGUSR2 during a reload, so this script repeats it until a new reload has begun.
@@ -50,8 +49,8 @@ class Machine:
         self.log = folder / "log"
         self.cleanup = cleanup
         (self.port,) = free_ports(1)  # of the application
-        path = f"{folder}:{Path(sys.executable).parent}:{os.environ['PATH']}"
-        self._environment = environment({"SERF_RPC_ADDR": agent.rpc, "PATH": path})
+        path = f"{folder}:{environment()['PATH']}"
+        self._environment = os.environ | {"SERF_RPC_ADDR": agent.rpc, "PATH": path}
         self.write("rpc.key", RPC_KEY)
 
     def adapt(self, text: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -19,7 +20,7 @@ from tests.helpers.agents import (
     holds_in_time,
     new_encrypt_key,
 )
-from tests.helpers.cli_process import TXSERF, environment
+from tests.helpers.cli_process import TXSERF
 from tests.helpers.paths import APPLICATIONS
 from tests.helpers.program import requires
 
@@ -287,7 +288,7 @@ class Node:
             program = subprocess.Popen(
                 [sys.executable, "-u", *arguments],
                 cwd=self._folder,
-                env=environment({"SERF_RPC_ADDR": self.agent.rpc, "SERF_RPC_AUTH": "s3cret"}),
+                env=os.environ | {"SERF_RPC_ADDR": self.agent.rpc, "SERF_RPC_AUTH": "s3cret"},
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,
@@ -413,7 +414,7 @@ def test_a_thread_of_a_child_process_keeps_its_stream_after_the_target(node: Nod
 
 
 def test_a_closed_pipe_waits_for_the_script(node: Node) -> None:
-    environ = environment({"SERF_RPC_ADDR": node.agent.rpc, "SERF_RPC_AUTH": "s3cret"})
+    environ = os.environ | {"SERF_RPC_ADDR": node.agent.rpc, "SERF_RPC_AUTH": "s3cret"}
     pipe = subprocess.PIPE
     command = [sys.executable, "-c", PRELUDE + TXSERF, "events", "user"]
     with subprocess.Popen(command, env=environ, stdout=pipe, stderr=pipe) as program:

@@ -25,7 +25,8 @@ from tests.helpers.agents import (
     holds_in_time,
     new_encrypt_key,
 )
-from tests.helpers.cli_process import TXSERF, environment, has_output, in_terminal, piped, txserf
+from tests.helpers.cli_process import TXSERF, has_output, in_terminal, piped, txserf
+from tests.helpers.program import environment
 from tests.helpers.user_settings import python_path
 
 # -- the cluster
@@ -161,8 +162,7 @@ PLAYBOOK = """
 
 @pytest.mark.slow_or_extra
 def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Path) -> None:
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    program = shutil.which("ansible-playbook", path=path)
+    program = shutil.which("ansible-playbook", path=environment()["PATH"])
     if program is None:
         pytest.skip("ansible is missing; install the extra 'test-extra' with Python 3.13 or older")
 
@@ -178,7 +178,7 @@ def test_ansible_does_not_evaluate_tags_as_templates(agent: Agent, tmp_path: Pat
     txserf("tags", "set", *hostile, *special, "dc=east", "-a", agent.rpc)
     result = subprocess.run(
         [program, "-i", str(script), "play.yml"],
-        env=environment({"SERF_RPC_ADDR": agent.rpc, "ANSIBLE_HOME": str(tmp_path)}),
+        env=os.environ | {"SERF_RPC_ADDR": agent.rpc, "ANSIBLE_HOME": str(tmp_path)},
         stdin=subprocess.DEVNULL,
         cwd=tmp_path,
         capture_output=True,
@@ -259,7 +259,7 @@ def test_ctrl_c_ends_a_script_at_any_moment(shared_cluster: list[Agent], moment:
     ]
     result = subprocess.run(
         [sys.executable, "-c", "\n".join(program), "event", "interrupted", "-"],
-        env=environment({"SERF_RPC_ADDR": shared_cluster[0].rpc}),
+        env=os.environ | {"SERF_RPC_ADDR": shared_cluster[0].rpc},
         input=b"",
         capture_output=True,
         timeout=HANG_TIMEOUT,
@@ -360,7 +360,7 @@ def test_a_partial_write_gives_a_one_line_error(
     shared_cluster: list[Agent], tmp_path: Path, argv: list[str], unbuffered: str
 ) -> None:
     environ = {"SERF_RPC_ADDR": shared_cluster[0].rpc, "PYTHONUNBUFFERED": unbuffered}
-    environ = environment(environ)
+    environ = os.environ | environ
     environ.pop("COVERAGE_PROCESS_CONFIG", None)  # Its data would exceed the limit, too.
     with open(tmp_path / "out", "w") as file:
         result = subprocess.run(
@@ -407,7 +407,7 @@ def test_bash_completes_commands_names_of_members_and_statuses(
         press_tab members l
     """
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
-    environ = environment({"SERF_RPC_ADDR": shared_cluster[0].rpc, "PATH": path})
+    environ = os.environ | {"SERF_RPC_ADDR": shared_cluster[0].rpc, "PATH": path}
     result = subprocess.run(["bash", "-c", script], env=environ, capture_output=True, text=True)
     assert (result.stdout, result.stderr) == ("show\nn1 n2\nleaving left\n", "")
 

@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports
 from tests.helpers.in_reactor import Waitable, in_reactor, reactor, wait_for
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import DOCS
 from txserf import Serf
 from txserf._app.web.app import WebApp
 from txserf._app.web.service import WebService
@@ -180,7 +180,7 @@ async def test_the_documented_nginx_configuration_serves_only_the_operators(
     server = serve(agent.rpc)
     await server.ready()
 
-    guide = (ROOT / "docs" / "http.rst").read_text()
+    guide = (DOCS / "http.rst").read_text()
     (block,) = re.findall(r"code-block:: nginx\n\n((?:    .*\n)+)", guide)
     (port,) = free_ports(1)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")

@@ -17,7 +17,7 @@ from types import ModuleType
 import pytest
 
 import txserf
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import DOCS
 from txserf import aio, blocking, embedded
 from txserf._cluster.membership.changes import Changes
 from txserf.handlers import RouterService
@@ -68,7 +68,7 @@ CLASSES: list[tuple[type, ...]] = [
 ]
 COUNTERPARTS = [(original, other) for original, *others in CLASSES for other in others]
 CREATED_BY_USERS = {"Serf", "ClusterView", "Client", "EmbeddedCluster"}
-REFERENCE = ROOT / "docs" / "api"
+REFERENCE = DOCS / "api"
 STATEMENTS = {"__enter__": "with", "__aenter__": "with", "__iter__": "for", "__aiter__": "for"}
 
 
