@@ -218,6 +218,8 @@ class Endpoint:
     A host whose connection attempts wait until the test accepts or refuses them.
 
     :param fail_with: an exception with which every attempt fails immediately.
+    :param name: appears in errors and log lines. Hosts with the same name count as one agent, so
+        the default contains a number.
     :param clock: runs for one turn after a failure or a loss, so that the next attempt begins.
     :ivar attempts: the number of attempts so far.
     :ivar cancelled: the number of attempts that were cancelled.
@@ -225,13 +227,21 @@ class Endpoint:
     :ivar agents: the agents' ends of the connections that were accepted.
     """
 
-    def __init__(self, fail_with: Exception | None = None, *, clock: Clock | None = None) -> None:
+    _numbers = itertools.count(1)
+
+    def __init__(
+        self, fail_with: Exception | None = None, *, name: str = "", clock: Clock | None = None
+    ) -> None:
+        self._name = name or f"host-{next(self._numbers)}"
         self._clock = clock or Clock()
         self.fail_with = fail_with
         self.attempts = 0
         self.cancelled = 0
         self.agents: list[FakeAgent] = []
         self.pending: list[tuple[Deferred[IProtocol], IProtocolFactory]] = []
+
+    def __repr__(self) -> str:
+        return self._name
 
     @property
     def waiting(self) -> int:

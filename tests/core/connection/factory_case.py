@@ -18,9 +18,9 @@ class FactoryCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = Clock()
-        self.a = Endpoint(clock=self.clock)
-        self.b = Endpoint(clock=self.clock)
-        self.c = Endpoint(clock=self.clock)
+        self.a = Endpoint(name="a", clock=self.clock)
+        self.b = Endpoint(name="b", clock=self.clock)
+        self.c = Endpoint(name="c", clock=self.clock)
         self.hosts = [self.a, self.b, self.c]
 
     def make_factory(self, hosts: Any = None, **settings: Any) -> SerfClientFactory:

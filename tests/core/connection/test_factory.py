@@ -137,6 +137,26 @@ class BackoffTests(FactoryCase):
                 self.assertFalse(factory._keeps_trying)
                 self.assertEqual(self.clock.getDelayedCalls(), [])
 
+    def test_without_retries_the_factory_is_trying_until_it_is_connected(self) -> None:
+        factory = self.make_factory([self.a])
+        factory.maxRetries = 0
+        factory.start()
+        self.assertEqual(repr(factory), "<SerfClientFactory: a, trying>")
+
+        self.a.accept_and_handshake()
+        self.successResultOf(factory.when_connected()).close()
+        self.assertEqual(repr(factory), "<SerfClientFactory: a, not trying>")
+
+    def test_without_retries_start_connects_again_after_a_close(self) -> None:
+        factory = self.make_factory([self.a])
+        factory.maxRetries = 0
+        factory.start()
+        agent = self.a.accept_and_handshake()
+        self.successResultOf(factory.when_connected()).close()
+        factory.start()
+        agent.finish_closing()
+        self.assertEqual(self.a.waiting, 1)
+
     def test_max_retries_does_not_count_across_outages(self) -> None:
         factory = self.make_factory([self.a])
         factory.maxRetries = 1
