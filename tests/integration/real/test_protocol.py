@@ -97,6 +97,49 @@ async def test_a_protocol_replaces_the_gossip_key(protocol: SerfProtocol) -> Non
     assert (await protocol.list_keys()).body["Keys"] == {new_key: 1}
 
 
+_SETUP_ON_ASYNCIO = """
+import asyncio
+from twisted.internet import asyncioreactor
+
+asyncioreactor.install(asyncio.new_event_loop())
+
+from twisted.internet.task import react
+import txserf
+
+class Sleeper(txserf.SerfProtocol):
+    async def connectionReady(self):
+        name = (await self.stats()).body["agent"]["name"]
+        try:
+            print("setting up", name)
+            await asyncio.sleep(600 if name == "n1" else 0)
+        finally:
+            print("ended", name)
+
+async def main(reactor):
+    factory = txserf.SerfClientFactory()
+    factory.protocol = Sleeper
+    factory.start()
+    await factory.when_connected()
+    await factory.disconnect()
+
+react(main)
+"""
+
+
+def test_on_asyncio_a_loss_cancels_the_setup_without_a_traceback(
+    two_agents: list[Agent], tmp_path: Path
+) -> None:
+    argv = [sys.executable, "-uc", _SETUP_ON_ASYNCIO]
+    with run_program(*argv, folder=tmp_path, agents=two_agents) as program:
+        program.wait_for_output("setting up n1")
+        two_agents[0].kill()
+        assert program.process.wait(HANG_TIMEOUT) == 0, program.output
+
+    _, warning, *rest = program.output.splitlines()
+    assert "Sleeper.connectionReady() was interrupted" in warning
+    assert rest == ["ended n1", "setting up n2", "ended n2"]
+
+
 def test_the_documented_protocol_follows_members_and_keeps_its_tag(
     two_agents: list[Agent], tmp_path: Path
 ) -> None:

@@ -14,18 +14,20 @@ class Attempt:
 
     protocol: SerfProtocol | None = None  # None until the socket is connected
     has_socket: bool = False
-    opened_at: float | None = None  # when the handshake succeeded
+    opened_at: float | None = None  # when the handshake succeeded; None until it is ready
     error: BaseException | None = None  # why the attempt has failed, or its connection has ended
     ended_idle: bool = False  # whether it was lost while no call was pending
+    ended_in_setup: bool = False  # whether it has ended during ``connectionReady``
     ended_at_exit: bool = False  # whether it has ended because the reactor has stopped
     restart: bool = False  # whether ``start`` was called while the connection was still closing
-    is_overdue: bool = False  # whether a call has timed out before the end of the handshake
+    is_overdue: bool = False  # whether a call has timed out before the connection was ready
 
     def end(self, loss: Loss) -> None:
         """Record the end of the socket."""
         self.has_socket = False
         self.error = loss.reason
         self.ended_idle = loss.was_idle
+        self.ended_in_setup = loss.in_setup
         self.ended_at_exit = loss.at_exit
 
     @property

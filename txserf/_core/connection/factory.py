@@ -3,7 +3,8 @@ The ``ReconnectingClientFactory``. Its methods are in the order in which they ar
 
 1. `start` tells the `FailoverConnector` to connect. It takes the next host, and calls `doStart`.
 2. When the socket is connected, the new protocol calls `_txserf_connected` for its settings.
-3. After the handshake, it calls `_txserf_opened`, which fires the Deferreds of `when_connected`.
+3. After the handshake and ``connectionReady``, the connection is *ready*. The protocol calls
+   `_txserf_opened`, which fires the Deferreds of `when_connected`.
 4. When the socket is closed, for any reason, it calls `_txserf_closed`.
 5. `clientConnectionLost` or `clientConnectionFailed` calls `retry`, which asks the
    `FailoverPolicy` for a delay and starts a timer. Then the connector calls `doStop`.
@@ -72,7 +73,7 @@ class _State(enum.Enum):
     """The state of a factory's connector. Without a connector, it is `IDLE`."""
 
     IDLE = enum.auto()  # if the factory has given up, `_final_error` says why
-    CONNECTING = enum.auto()  # until the handshake has succeeded
+    CONNECTING = enum.auto()  # until the connection is ready
     CONNECTED = enum.auto()  # until the socket is closed
     WAITING = enum.auto()  # until `_retry_timer` begins the next attempt
 
@@ -88,7 +89,8 @@ class SerfClientFactory(ReconnectingClientFactory):
     When all hosts have failed, the factory waits before the next round. The delay grows from
     ``initialDelay`` (0.1 seconds) to ``maxDelay`` (1 second), with Twisted's ``factor`` and
     ``jitter``. ``maxDelay`` also limits ``initialDelay``. ``maxRetries`` is the number of rounds
-    after a failed first round or a loss; None means no limit.
+    after a failed first round or a loss; None means no limit. After a round in which
+    `SerfProtocol.connectionReady` has failed, the delay is at least ten seconds.
 
     The :ref:`first round <silent-hosts>` gives each host except the last a quarter of
     `connect_timeout`. If one of these times out and no host answers, the round is repeated with the
@@ -151,7 +153,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._factory_listener = FactoryListener()  # a session replaces this
         self._policy = FailoverPolicy(self, self._hosts_in_use)
         self._attempt = Attempt()
-        self._connection: OpenConnection | None = None  # from its handshake until it is closed
+        self._connection: OpenConnection | None = None  # from when it is ready until it is closed
         self._connection_count = 0
         self._failover_count = 0
         self._last_host = self.hosts[0]  # later, the host of the latest connection
@@ -188,10 +190,10 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def when_connected(self) -> Deferred[SerfProtocol]:
         """
-        Wait for an open connection. This does not start the factory.
+        Wait for a connection whose `SerfProtocol.connectionReady` has finished.
 
-        A missing RPC key shows only at the first command, because agents accept the handshake
-        without a key.
+        This does not start the factory. A missing RPC key shows only at the first command, because
+        agents accept the handshake without a key.
 
         :returns: a Deferred of the `SerfProtocol`, which you can cancel. It fails with
             `ConnectError`, `AuthenticationError` or `Disconnected` if the factory gives up or has
@@ -245,7 +247,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         if factory_of(protocol.transport) is self:
             self.connector = protocol.transport.connector
 
-        # Take the host now, because the route may have changed by the end of the handshake.
+        # Take the host now, because the route may have changed when the connection is ready.
         route = self._find_route()
         if route.has_connector:
             host = route.current_host
@@ -275,7 +277,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             target=host,
         )
 
-    # 3. The handshake succeeds
+    # 3. The connection is ready
 
     def _txserf_opened(self, connection: OpenConnection) -> None:
         if connection.protocol is self._attempt.protocol:
@@ -308,7 +310,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             self._connection = None
             _log.info("{reason}", reason=reason_text(loss.reason))
             self._factory_listener.connection_lost(loss.reason, loss.unanswered)
-        elif not self._find_route().has_connector:
+        elif not self._find_route().has_connector and not loss.in_setup:
             # The handshake has failed. With a connector, `retry` logs that.
             _log.warn("{reason}", reason=reason_text(loss.reason))
 
@@ -372,7 +374,8 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _report_to_policy(self, attempt: Attempt) -> None:
         error: Any = attempt.error or ConnectError("the connection failed")
         if attempt.opened_at is None or attempt.key_was_refused:
-            self._policy.attempt_failed(self._find_route().current_host, error)
+            host = self._find_route().current_host
+            self._policy.attempt_failed(host, error, in_setup=attempt.ended_in_setup)
         else:
             uptime = clock_of(self).seconds() - attempt.opened_at
             self._policy.connection_lost(error, uptime)
@@ -475,7 +478,7 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     @property
     def open_connection(self) -> SerfProtocol | None:
-        """The `SerfProtocol` if its handshake has succeeded and it is not closing, else None."""
+        """The `SerfProtocol` from the end of its ``connectionReady`` until it closes, else None."""
         if self._connection is not None and self._connection.is_open:
             return self._connection.protocol
         return None

@@ -7,6 +7,7 @@ import random
 import typing
 from collections.abc import Callable, Sequence
 
+from txserf._core.connection.connection_setup import SetupFailed
 from txserf._core.connection.hosts import Host, unreachable_text
 from txserf._core.connection.timeouts import is_timeout
 from txserf.errors import AuthenticationError, ConnectError, SerfError
@@ -20,6 +21,9 @@ _MIN_UPTIME = 1.0
 
 # All clients of a single host lose it together. They reconnect within this many seconds.
 _RECONNECT_SPREAD = 1.0
+
+# Seconds after a round in which a setup has failed, because every attempt repeats its commands.
+_DELAY_AFTER_SETUP = 10.0
 
 
 class Settings(typing.Protocol):
@@ -56,6 +60,7 @@ class FailoverPolicy:
         self._round: list[tuple[str, BaseException]] = []  # the failures of the current round
         self._loss: SerfError | None = None  # what began this outage
         self._attempt_count = 0  # in this outage
+        self._interrupted_setups = 0  # in this outage
         self._flap_count = 0  # consecutive connections that were lost almost immediately
 
     def reset(self) -> None:
@@ -88,8 +93,11 @@ class FailoverPolicy:
         """The part of ``connect_timeout`` that the latest attempt gets."""
         return _QUICK_SHARE if 0 < self._attempt_count < len(self._get_hosts()) else 1
 
-    def attempt_failed(self, host: Host, reason: BaseException) -> None:
-        """Record that a host was unreachable, or refused the handshake or the RPC key."""
+    def attempt_failed(self, host: Host, reason: BaseException, *, in_setup: bool) -> None:
+        """Record that a host was unreachable, or that the handshake or the setup has failed."""
+        if in_setup and not isinstance(reason, SetupFailed):
+            self._interrupted_setups += 1
+
         self._round.append((host.label, reason))
         if len(self._round) < len(self._get_hosts()):
             return
@@ -127,7 +135,7 @@ class FailoverPolicy:
         if self._round:
             return 0  # the round continues
         if self.last_round and not self.failed_rounds:
-            return 0  # the only round so far was inconclusive
+            return self._min_delay()  # the only round so far was inconclusive
         if self._loss is not None and not self.last_round:
             return self._delay_after_loss(self._loss)
 
@@ -142,7 +150,15 @@ class FailoverPolicy:
     def delay_after_round(self) -> float:
         """Return the seconds until another round, or raise `ConnectError` after ``maxRetries``."""
         self._count_retry(self._connect_error())
-        return self._back_off()
+        return max(self._back_off(), self._min_delay())
+
+    def _min_delay(self) -> float:
+        """Return the seconds that have to pass before ``connectionReady`` may run again."""
+        has_failed = any(isinstance(reason, SetupFailed) for _, reason in self.last_round)
+        # An agent may go down during a setup. If that repeats, the setup is the probable cause: an
+        # agent closes the connection if it receives an invalid pattern.
+        ends_connections = self._interrupted_setups > 1
+        return _DELAY_AFTER_SETUP if has_failed or ends_connections else 0
 
     def _delay_after_loss(self, reason: SerfError) -> float:
         settings = self._settings
@@ -176,6 +192,7 @@ class FailoverPolicy:
     def _begin_outage(self, loss: SerfError | None) -> None:
         self._loss = loss
         self._attempt_count = 0
+        self._interrupted_setups = 0
         self._round = []
         self.last_round = ()
         self.failed_rounds = 0

@@ -1,9 +1,10 @@
 """
 A connection to an agent. Its methods are in the order in which they are called.
 
-`makeConnection` starts `_serve`, which shakes hands and then lets the `Heartbeat` check the agent.
-`call` and `dataReceived` leave the requests and their answers to the `Multiplexer`. However the
-connection ends, `connectionLost` fails the pending calls, or returns them to their session.
+`makeConnection` starts `_serve`, which shakes hands, lets the `ConnectionSetup` run
+`connectionReady`, and lets the `Heartbeat` check the agent. `call` and `dataReceived` leave the
+requests and their answers to the `Multiplexer`. However the connection ends, `connectionLost` fails
+the pending calls, or returns them to their session.
 
 Methods such as ``members`` and ``stream`` only wrap `call`, and are in ``command_methods.py``.
 `ProtocolOwner`, at the end of this module, is all that the protocol knows about its factory.
@@ -40,6 +41,7 @@ from zope.interface import implementer
 from txserf import constant
 from txserf._core.connection.certificates import require_alt_name
 from txserf._core.connection.command_methods import CommandMethods, OnRecord, make_call
+from txserf._core.connection.connection_setup import ConnectionSetup
 from txserf._core.connection.exchange import Exchange, RawCall, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.hosts import Host
@@ -89,12 +91,13 @@ class _Phase(enum.Enum):
 
     NEW = enum.auto()
     HANDSHAKE = enum.auto()
-    OPEN = enum.auto()
+    SETUP = enum.auto()
+    READY = enum.auto()
     CLOSED = enum.auto()
 
     @property
     def has_socket(self) -> bool:
-        return self in (_Phase.HANDSHAKE, _Phase.OPEN)
+        return self in (_Phase.HANDSHAKE, _Phase.SETUP, _Phase.READY)
 
 
 @implementer(IHandshakeListener)
@@ -102,11 +105,10 @@ class SerfProtocol(CommandMethods, Protocol):
     """
     A connection to an agent, as returned by ``SerfClientFactory.when_connected()``.
 
-    Serf's commands are methods, such as `members` and `stream`. You can call them as soon as the
-    protocol is connected, also in ``connectionMade``. Each returns a Deferred of the `Reply`, whose
-    ``body`` is a dict, or None if the agent sends no data. Only `query` gives you a list of records
-    instead. *timeout* is in seconds, and None means no limit. See `call` for *on_record* and for
-    the errors.
+    Serf's commands are methods, such as `members` and `stream`. Send the first ones in
+    `connectionReady`. Each returns a Deferred of the `Reply`, whose ``body`` is a dict, or None if
+    the agent sends no data. Only `query` gives you a list of records instead. *timeout* is in
+    seconds, and None means no limit. See `call` for *on_record* and for the errors.
 
     The factory supplies the settings that you do not pass. See :doc:`/protocol` for subclasses.
 
@@ -158,7 +160,7 @@ class SerfProtocol(CommandMethods, Protocol):
     @property
     def is_open(self) -> bool:
         """Whether the handshake has succeeded, and the connection is not closing or closed."""
-        return self._socket_phase is _Phase.OPEN and self.close_reason is None
+        return self._socket_phase in (_Phase.SETUP, _Phase.READY) and self.close_reason is None
 
     # Connecting
 
@@ -228,6 +230,9 @@ class SerfProtocol(CommandMethods, Protocol):
             get_interval=self._get_heartbeat_interval,
             timeout=self._connect_timeout,
         )
+        self._connection_setup = ConnectionSetup(
+            self._multiplexer, type(self).__name__, abort=self._abort_with, clock=self._time_source
+        )
         self._reactor_was_running = getattr(self._time_source, "running", False)
 
     def _get_connect_timeout(self) -> float:
@@ -238,10 +243,10 @@ class SerfProtocol(CommandMethods, Protocol):
         return heartbeat_or_default(self._heartbeat_interval, can_fail_over=can_fail_over)
 
     async def _serve(self) -> None:
-        """Shake hands, then check regularly that the agent still answers."""
+        """Shake hands, begin the setup, and check regularly that the agent still answers."""
         try:
             handshake_calls = await self._handshake()
-            self._socket_phase = _Phase.OPEN
+            self._socket_phase = _Phase.SETUP
             self._multiplexer.open()
             early_calls, self._early_calls = self._early_calls, []
             self._multiplexer.send(early_calls)
@@ -255,7 +260,8 @@ class SerfProtocol(CommandMethods, Protocol):
                 opened_at=self._time_source.seconds(),
                 handshake_calls=handshake_calls,
             )
-            self._report_open(connection)
+            # Do not wait for the setup, because the agent may also freeze during it.
+            Deferred.fromCoroutine(self._become_ready(connection))
             await self._agent_heartbeat.check_periodically()
         except SerfError as reason:
             self._abort_with(reason)
@@ -287,6 +293,25 @@ class SerfProtocol(CommandMethods, Protocol):
                 call.result.addErrback(lambda _: None)
         self._socket_timer.cancel()
         return calls
+
+    async def _become_ready(self, connection: OpenConnection) -> None:
+        await self._connection_setup.run(self.connectionReady)
+        if self.is_open:
+            self._socket_phase = _Phase.READY
+            self._report_open(connection)
+
+    def connectionReady(self) -> Any:
+        """
+        Override this to set up a connection, for example to subscribe. It runs after the handshake.
+
+        It may be a coroutine function, or return a Deferred. The factory's ``when_connected()`` and
+        ``open_connection`` wait for it, and the end of the connection cancels it.
+
+        If it fails, or takes longer than `constant.HANDLER_TIMEOUT`, the protocol logs the error
+        and drops the connection. The factory then tries the other hosts, and waits ten seconds
+        before its next round.
+        """
+        return succeed(None)
 
     def _report_open(self, connection: OpenConnection) -> None:
         """Tell the owner. ``DedicatedProtocol`` overrides this and `_report_closed`."""
@@ -463,6 +488,7 @@ class SerfProtocol(CommandMethods, Protocol):
             return  # `_abort_transport` has already called this, or `close` came before the socket
 
         was_idle = self.close_reason is None and not self._multiplexer.calls
+        in_setup = self._socket_phase is _Phase.SETUP
         if self.close_reason is None:
             self.close_reason = self._explain_loss(reason)
         self._multiplexer.close()
@@ -475,17 +501,20 @@ class SerfProtocol(CommandMethods, Protocol):
             self._report_closed(Loss(self.close_reason, at_exit=True))
             return
 
+        if in_setup:
+            self._connection_setup.log_interruption(self.close_reason)
         # The requests of `call` fail. Those of a `Serf` or `Client` are returned for a retry.
         unanswered = self._multiplexer.end_pending_calls(self.close_reason)
         while self._early_calls:
             self._early_calls.pop(0).lost(copy.copy(self.close_reason))
         self._end_socket_phase()
-        self._report_closed(Loss(self.close_reason, unanswered, was_idle))
+        self._report_closed(Loss(self.close_reason, unanswered, was_idle, in_setup))
         # A traceback may keep this frame, and Twisted logs a failed call only when it is freed.
         del unanswered
         self._close_waiters.fire(self.close_reason)
 
     def _end_socket_phase(self) -> None:
+        self._connection_setup.cancel()
         self._socket_phase = _Phase.CLOSED
         self.connected = False
 
@@ -529,10 +558,10 @@ class ProtocolOwner(typing.Protocol):
         """Return the settings for a protocol, just before its ``connectionMade``."""
 
     def _txserf_opened(self, connection: OpenConnection) -> None:
-        """Handle the success of the handshake."""
+        """Handle a connection that is ready: its handshake and its setup have succeeded."""
 
     def _txserf_closed(self, protocol: SerfProtocol, loss: Loss) -> None:
-        """Handle the end of the socket, also after a failed handshake."""
+        """Handle the end of the socket, also after a failed handshake or setup."""
 
 
 @attrs.frozen
@@ -604,10 +633,12 @@ class Loss:
 
     :ivar unanswered: the pending requests of a session, which may send them again.
     :ivar was_idle: whether the connection was lost while no call was pending.
+    :ivar in_setup: whether it has ended after its handshake, but before it was ready.
     :ivar at_exit: whether the reactor has stopped. Nothing fails or reconnects then.
     """
 
     reason: SerfError
     unanswered: Sequence[Exchange] = ()
     was_idle: bool = False
+    in_setup: bool = False
     at_exit: bool = False

@@ -1,0 +1,93 @@
+"""Runs ``connectionReady``, and drops a connection whose setup fails."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred, FirstError, maybeDeferred, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from txserf import constant
+from txserf._core.connection.multiplexer import Multiplexer
+from txserf._core.connection.timeouts import HostTimer
+from txserf._support.callbacks import as_deferred
+from txserf._support.log import Logger
+from txserf.errors import Closed, ConnectionLost, SerfError
+
+_log = Logger(namespace="txserf.connection")
+
+
+class SetupFailed(ConnectionLost):
+    """A protocol has dropped its connection, because its ``connectionReady`` has failed."""
+
+
+class ConnectionSetup:
+    """
+    The setup of one connection, between its handshake and ``when_connected()``.
+
+    :param protocol_name: the name of the protocol's class, for errors and log lines.
+    :param abort: closes the connection with a reason.
+    """
+
+    def __init__(
+        self,
+        connection: Multiplexer,
+        protocol_name: str,
+        abort: Callable[[SerfError], None],
+        clock: IReactorTime,
+    ) -> None:
+        self._connection = connection
+        self._hook_name = f"{protocol_name}.connectionReady()"
+        self._abort_connection = abort
+        self._clock = clock
+        self._timer = HostTimer()
+        self._result: Deferred[Any] = succeed(None)
+
+    async def run(self, hook: Callable[[], object]) -> None:
+        """Call *hook*, and wait for it. If the connection is still open afterwards, it is ready."""
+        limit = constant.HANDLER_TIMEOUT
+        if limit < math.inf:
+            self._timer.start(self._clock, limit, partial(self._timed_out, limit))
+
+        self._result = maybeDeferred(lambda: as_deferred(hook()))
+        await self._result.addErrback(self._failed)
+        self._timer.cancel()
+
+    def _timed_out(self, limit: float) -> None:
+        problem = f"{self._hook_name} did not return within {limit} s"
+        message = "{problem} for {host}; does it wait for when_connected() or when_closed()?"
+        _log.error(message, problem=problem, host=self._connection.host)
+        self._abort(problem)
+
+    def _failed(self, failure: Failure) -> None:
+        if not self._connection.is_open and _may_come_from_a_loss(failure):
+            return  # see `log_interruption`
+
+        host = self._connection.host
+        _log.failure("{hook} failed for {host}", failure, hook=self._hook_name, host=host)
+        self._abort(f"{self._hook_name} raised {type(failure.value).__name__}")
+
+    def _abort(self, problem: str) -> None:
+        self._abort_connection(SetupFailed(problem, host=self._connection.host))
+
+    def log_interruption(self, reason: SerfError) -> None:
+        """Log that the connection has ended during the setup, unless the program knows that."""
+        if not isinstance(reason, (Closed, SetupFailed)):
+            _log.warn("{hook} was interrupted: {reason}", hook=self._hook_name, reason=str(reason))
+
+    def cancel(self) -> None:
+        """Cancel the hook, if it is still running. It may wait for something other than a call."""
+        self._timer.cancel()
+        self._result.cancel()
+
+
+def _may_come_from_a_loss(failure: Failure) -> bool:
+    """Return whether this is how a call fails, or a hook is cancelled, when the connection ends."""
+    if isinstance(failure.value, FirstError):  # from ``gatherResults()``
+        return _may_come_from_a_loss(failure.value.subFailure)
+    return isinstance(failure.value, (SerfError, CancelledError, asyncio.CancelledError))
