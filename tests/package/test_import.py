@@ -55,6 +55,10 @@ class ImportTests(SynchronousTestCase):
         loaded = modules_after("from txserf._app.cli.main import main; main(['--help'])")
         self.assertNotIn("twisted", loaded)
 
+    def test_creating_the_service_of_a_factory_installs_no_reactor(self) -> None:
+        loaded = modules_after("import txserf; txserf.FactoryService(txserf.SerfClientFactory())")
+        self.assertNotIn("twisted.internet.reactor", loaded)
+
     def test_creating_a_serf_does_not_import_endpoints_or_tls(self) -> None:
         loaded = modules_after("import txserf; txserf.Serf()")
         deferred_modules = {"twisted.internet.endpoints", "twisted.internet.reactor", "OpenSSL"}

@@ -1,0 +1,57 @@
+"""`FactoryService`: a factory as a part of a Twisted application."""
+
+from __future__ import annotations
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from txserf._core.connection.factory import SerfClientFactory, clock_of
+from txserf.errors import InvalidRequest
+
+# Seconds between two checks whether the factory has given up.
+_RESTART_INTERVAL = 10.0
+
+
+class FactoryService(Service):
+    """
+    A service that keeps a `SerfClientFactory` connected, as under twistd.
+
+    A factory gives up if all agents refuse the RPC key. The service then starts it again within ten
+    seconds, unless you have set its ``maxRetries``, or have stopped it with ``disconnect()`` or
+    ``stopTrying()``.
+
+    :param factory: the factory, which the service starts for you.
+    :raises InvalidRequest: if *factory* is something else, such as the factory's class.
+    """
+
+    _restart_timer: IDelayedCall | None = None
+
+    def __init__(self, factory: SerfClientFactory) -> None:
+        if not isinstance(factory, SerfClientFactory):
+            raise InvalidRequest("FactoryService needs an instance of SerfClientFactory")
+        #: The factory.
+        self.factory = factory
+
+    def startService(self) -> None:
+        """Begin to connect."""
+        super().startService()
+        if self._restart_timer is None:
+            self._schedule_restart()
+        self.factory.start()
+
+    def _schedule_restart(self) -> None:
+        self._restart_timer = clock_of(self.factory).callLater(_RESTART_INTERVAL, self._restart)
+
+    def _restart(self) -> None:
+        self._schedule_restart()
+        if self.factory.continueTrying and self.factory.maxRetries is None:
+            self.factory.start()  # this does nothing while the factory is connected or trying
+
+    def stopService(self) -> Deferred[None]:
+        """Close the connection or stop connecting. The Deferred fires when it is closed."""
+        super().stopService()
+        if self._restart_timer is not None:
+            self._restart_timer.cancel()
+            self._restart_timer = None
+        return self.factory.disconnect()
