@@ -19,11 +19,10 @@ import txserf
 
 
 class EventPrinter(txserf.SerfProtocol):
-    def connectionMade(self) -> None:
+    async def connectionReady(self) -> None:
         # Every connection has a new protocol, so this subscribes again after a failover.
-        subscribed = self.stream("user", on_record=self.event_received)
-        subscribed.addCallback(lambda reply: show(f"subscribed to {self.host}"))
-        subscribed.addErrback(lambda failure: show(failure.getErrorMessage()))
+        await self.stream("user", on_record=self.event_received)
+        show(f"subscribed to {self.host}")
 
     def event_received(self, record: dict[str, Any]) -> None:
         show(f"event {record['Name']!r}: {record['Payload']!r}")

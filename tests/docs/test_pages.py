@@ -13,6 +13,7 @@ import sys
 import textwrap
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack
+from functools import partial
 from pathlib import Path
 
 import click
@@ -424,12 +425,13 @@ def test_the_documented_shutdown_of_asyncio_finishes_a_handler_and_withdraws_the
 
 
 def run_factory_service(
-    folder: Path, agent: Agent, extra_code: str = ""
+    folder: Path, agent: Agent, service_class: str = "txserf.FactoryService"
 ) -> AbstractContextManager[Program]:
     """Run the recipe for a factory under twistd."""
-    classes, _, _ = documented_program("docs/protocol.rst", "class EventPrinter").partition("async")
-    code = PRELUDE + classes + documented_program("docs/protocol.rst", "FactoryService")
-    code += extra_code
+    guide = partial(documented_program, "docs/protocol.rst")
+    classes, _, _ = guide("class EventPrinter").partition("async def main")
+    code = PRELUDE + classes + guide("def announce") + guide("class PoliteService")
+    code += guide("Application(").replace("txserf.FactoryService", service_class)
     (folder / "printer.tac").write_text(code.replace("127.0.0.1:7373,127.0.0.1:7374", agent.rpc))
     return run_program("twistd", "-ny", "printer.tac", folder=folder, agents=[])
 
@@ -466,23 +468,11 @@ def test_the_documented_service_of_a_factory_recovers_after_its_agent_had_anothe
         service.terminate()
 
 
-_SAY_GOODBYE = """
-def stopService(self):
-    self.starter.stop()
-    return {goodbye}.addCallback(lambda _: print("stopped cleanly"))
-
-FactoryService.stopService = stopService
-"""
-
-
 @pytest.mark.parametrize("state", ["up", "down", "frozen"])
 def test_the_documented_goodbye_lets_a_service_stop(
     state: str, tmp_path: Path, agent: Agent
 ) -> None:
-    (goodbye,) = re.findall(r"``(announce\(.+)``", (DOCS / "protocol.rst").read_text())
-    code = documented_program("docs/protocol.rst", "def announce")
-    code += _SAY_GOODBYE.format(goodbye=goodbye)
-    with run_factory_service(tmp_path, agent, code) as service:
+    with run_factory_service(tmp_path, agent, "PoliteService") as service:
         service.wait_for_output("subscribed")
         if state == "down":
             agent.kill()
@@ -491,10 +481,38 @@ def test_the_documented_goodbye_lets_a_service_stop(
             agent.pause()
         service.terminate()
 
-    assert "stopped cleanly" in service.output
-    assert "Traceback" not in service.output
+    assert ("cannot say goodbye" in service.output) == (state == "frozen")
     if state == "up":
+        assert "this program closed the connection" in service.output
         assert holds_in_time(lambda: "goodbye" in agent.log), agent.log
+
+
+@pytest.fixture
+def plugin_folder(tmp_path: Path) -> Path:
+    """A folder with the files of the plugin in the Protocol's guide."""
+    (tmp_path / "twisted" / "plugins").mkdir(parents=True)
+    for path, containing in (
+        ("pong.py", "def makeService"),
+        ("twisted/plugins/pong_plugin.py", "ServiceMaker"),
+        ("test_pong.py", "class PongTests"),
+    ):
+        (tmp_path / path).write_text(documented_program("docs/protocol.rst", containing))
+    return tmp_path
+
+
+def test_the_documented_plugin_answers_a_query(plugin_folder: Path, agent: Agent) -> None:
+    command = ["twistd", "-n", "pong", "--agent", agent.rpc]
+    with run_program(*command, folder=plugin_folder, agents=[]) as service:
+        service.wait_for_output("connected to")
+        assert holds_in_time(lambda: "pong" in agent.serf("query", "-timeout=1s", "ping"))
+        service.terminate()
+
+
+@pytest.mark.subprocess
+def test_the_documented_test_of_the_plugin_passes_with_trial(plugin_folder: Path) -> None:
+    command = ["python3", "-m", "twisted.trial", "test_pong"]
+    environ = environment() | {"SERF_RPC_AUTH": "s3cret"}  # as the README advises
+    assert "PASSED (successes=1)" in run_command(command, plugin_folder, environ)
 
 
 @pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))
