@@ -36,6 +36,17 @@ async def subscribe(protocol: SerfProtocol) -> None:
     await protocol.stream("user", on_record=print)
 
 
+async def return_subscription(protocol: SerfProtocol) -> object:
+    return protocol.stream("user", on_record=print)
+
+
+SUBSCRIPTIONS: dict[str, Hook] = {
+    "a coroutine": subscribe,
+    "a Deferred": lambda protocol: protocol.stream("user", on_record=print),
+    "a coroutine that returns a Deferred": return_subscription,
+}
+
+
 def raise_key_error(protocol: SerfProtocol) -> None:
     raise KeyError("s3cret")
 
@@ -69,11 +80,7 @@ class ReadyTests(SetupCase):
         self.assertEqual(hosts, ["b"])
 
     def test_the_factory_offers_the_protocol_only_when_the_hook_has_finished(self) -> None:
-        hooks: dict[str, Hook] = {
-            "coroutine": subscribe,
-            "Deferred": lambda protocol: protocol.stream("user", on_record=print),
-        }
-        for kind, hook in hooks.items():
+        for kind, hook in SUBSCRIPTIONS.items():
             with case(kind):
                 factory = self.start_with(hook, [self.a])
                 connected = factory.when_connected()
@@ -124,12 +131,14 @@ class FailureTests(SetupCase):
         self.assertEqual(self.attempts, [1, 1, 0])
 
     def test_a_refused_subscription_drops_the_connection(self) -> None:
-        self.start_with(subscribe)
-        agent = self.a.accept_and_handshake()
-        agent.reply(agent.expect_request("stream").seq, error="Invalid event filter")
-        self.assertTrue(agent.closed_by_client)
-        (failure,) = self.flushLoggedErrors()
-        self.assertIn("Invalid event filter", failure.getErrorMessage())
+        for kind, hook in SUBSCRIPTIONS.items():
+            with case(kind):
+                self.start_with(hook, [self.a])
+                agent = self.a.accept_and_handshake()
+                agent.reply(agent.expect_request("stream").seq, error="Invalid event filter")
+                self.assertTrue(agent.closed_by_client)
+                (failure,) = self.flushLoggedErrors()
+                self.assertIn("Invalid event filter", failure.getErrorMessage())
 
     def test_only_a_round_with_a_failed_setup_is_followed_by_ten_seconds(self) -> None:
         self.start_with(raise_key_error)

@@ -55,6 +55,7 @@ class ConnectionSetup:
             self._timer.start(self._clock, limit, partial(self._timed_out, limit))
 
         self._result = maybeDeferred(lambda: as_deferred(hook()))
+        self._result.addCallback(as_deferred)  # an ``async def`` may return a Deferred in turn
         await self._result.addErrback(self._failed)
         self._timer.cancel()
 
