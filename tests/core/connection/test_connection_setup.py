@@ -195,6 +195,7 @@ class InterruptionTests(SetupCase):
         hooks: dict[str, Hook] = {
             "a call": subscribe,
             "a timer": lambda protocol: deferLater(self.clock, 30),
+            "its own cleanup": lambda protocol: Deferred().addErrback(lambda _: Deferred()),
             "several calls": lambda protocol: gatherResults([protocol.stats()], consumeErrors=True),
         }
         for waits_for, hook in hooks.items():
@@ -207,6 +208,11 @@ class InterruptionTests(SetupCase):
                 (text,) = self.log.texts
                 self.assertIn("Printer.connectionReady() was interrupted: lost the", text)
                 self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_a_loss_after_the_setup_is_not_an_interruption(self) -> None:
+        self.start_with(lambda protocol: None)
+        self.a.accept_and_handshake().lose()
+        self.assertNotIn("connectionReady", self.log.everything)
 
     def test_disconnect_cancels_the_hook_in_silence(self) -> None:
         factory = self.start_with(lambda protocol: deferLater(self.clock, 30))
