@@ -14,7 +14,7 @@ class Attempt:
 
     protocol: SerfProtocol | None = None  # None until the socket is connected
     has_socket: bool = False
-    opened_at: float | None = None  # when the handshake succeeded; None until it is ready
+    opened_at: float | None = None  # the time of its handshake, known only once it is ready
     error: BaseException | None = None  # why the attempt has failed, or its connection has ended
     ended_idle: bool = False  # whether it was lost while no call was pending
     ended_in_setup: bool = False  # whether it has ended during ``connectionReady``

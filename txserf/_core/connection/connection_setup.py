@@ -1,4 +1,9 @@
-"""Runs ``connectionReady``, and drops a connection whose setup fails."""
+"""
+Runs ``connectionReady``, the hook in which a program sets up its connection.
+
+The setup *fails* if the hook raises or takes too long, and we then drop the connection. It is
+*interrupted* if the connection ends for another reason before the hook has finished.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +51,7 @@ class ConnectionSetup:
         self._abort_connection = abort
         self._clock = clock
         self._timer = HostTimer()
-        self._result: Deferred[Any] = succeed(None)
+        self._running_hook: Deferred[Any] = succeed(None)
 
     async def run(self, hook: Callable[[], object]) -> None:
         """Call *hook*, and wait for it. If the connection is still open afterwards, it is ready."""
@@ -54,26 +59,26 @@ class ConnectionSetup:
         if limit < math.inf:
             self._timer.start(self._clock, limit, partial(self._timed_out, limit))
 
-        self._result = maybeDeferred(lambda: as_deferred(hook()))
-        self._result.addCallback(as_deferred)  # an ``async def`` may return a Deferred in turn
-        await self._result.addErrback(self._failed)
+        self._running_hook = maybeDeferred(lambda: as_deferred(hook()))
+        self._running_hook.addCallback(as_deferred)  # an ``async def`` may return a Deferred, too
+        await self._running_hook.addErrback(self._hook_raised)
         self._timer.cancel()
 
     def _timed_out(self, limit: float) -> None:
         problem = f"{self._hook_name} did not return within {limit} s"
         message = "{problem} for {host}; does it wait for when_connected() or when_closed()?"
         _log.error(message, problem=problem, host=self._connection.host)
-        self._abort(problem)
+        self._fail_with(problem)
 
-    def _failed(self, failure: Failure) -> None:
+    def _hook_raised(self, failure: Failure) -> None:
         if not self._connection.is_open and _may_come_from_a_loss(failure):
-            return  # see `log_interruption`
+            return  # the protocol reports an interruption, which needs no traceback
 
         host = self._connection.host
         _log.failure("{hook} failed for {host}", failure, hook=self._hook_name, host=host)
-        self._abort(f"{self._hook_name} raised {type(failure.value).__name__}")
+        self._fail_with(f"{self._hook_name} raised {type(failure.value).__name__}")
 
-    def _abort(self, problem: str) -> None:
+    def _fail_with(self, problem: str) -> None:
         self._abort_connection(SetupFailed(problem, host=self._connection.host))
 
     def log_interruption(self, reason: SerfError) -> None:
@@ -84,7 +89,7 @@ class ConnectionSetup:
     def cancel(self) -> None:
         """Cancel the hook, if it is still running. It may wait for something other than a call."""
         self._timer.cancel()
-        self._result.cancel()
+        self._running_hook.cancel()
 
 
 def _may_come_from_a_loss(failure: Failure) -> bool:

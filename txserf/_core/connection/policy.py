@@ -23,7 +23,7 @@ _MIN_UPTIME = 1.0
 _RECONNECT_SPREAD = 1.0
 
 # Seconds after a round in which a setup has failed, because every attempt repeats its commands.
-_DELAY_AFTER_SETUP = 10.0
+_DELAY_AFTER_FAILED_SETUP = 10.0
 
 
 class Settings(typing.Protocol):
@@ -154,11 +154,13 @@ class FailoverPolicy:
 
     def _min_delay(self) -> float:
         """Return the seconds that have to pass before ``connectionReady`` may run again."""
-        has_failed = any(isinstance(reason, SetupFailed) for _, reason in self.last_round)
-        # An agent may go down during a setup. If that repeats, the setup is the probable cause: an
-        # agent closes the connection if it receives an invalid pattern.
-        ends_connections = self._interrupted_setups > 1
-        return _DELAY_AFTER_SETUP if has_failed or ends_connections else 0
+        if any(isinstance(reason, SetupFailed) for _, reason in self.last_round):
+            return _DELAY_AFTER_FAILED_SETUP
+        # One interruption may be a crash of the agent, but several suggest a mistake in the setup.
+        # For example, an agent closes the connection if ``members`` has an invalid pattern.
+        if self._interrupted_setups > 1:
+            return _DELAY_AFTER_FAILED_SETUP
+        return 0
 
     def _delay_after_loss(self, reason: SerfError) -> float:
         settings = self._settings

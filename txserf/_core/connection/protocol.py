@@ -508,7 +508,7 @@ class SerfProtocol(CommandMethods, Protocol):
         while self._early_calls:
             self._early_calls.pop(0).lost(copy.copy(self.close_reason))
         self._end_socket_phase()
-        self._report_closed(Loss(self.close_reason, unanswered, was_idle, in_setup))
+        self._report_closed(Loss(self.close_reason, unanswered, was_idle, in_setup=in_setup))
         # A traceback may keep this frame, and Twisted logs a failed call only when it is freed.
         del unanswered
         self._close_waiters.fire(self.close_reason)

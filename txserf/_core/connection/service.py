@@ -10,7 +10,7 @@ from txserf._core.connection.factory import SerfClientFactory, clock_of
 from txserf.errors import InvalidRequest
 
 # Seconds between two checks whether the factory has given up.
-_RESTART_INTERVAL = 10.0
+_CHECK_INTERVAL = 10.0
 
 
 class FactoryService(Service):
@@ -25,7 +25,7 @@ class FactoryService(Service):
     :raises InvalidRequest: if *factory* is something else, such as the factory's class.
     """
 
-    _restart_timer: IDelayedCall | None = None
+    _next_check: IDelayedCall | None = None
 
     def __init__(self, factory: SerfClientFactory) -> None:
         if not isinstance(factory, SerfClientFactory):
@@ -36,22 +36,23 @@ class FactoryService(Service):
     def startService(self) -> None:
         """Begin to connect."""
         super().startService()
-        if self._restart_timer is None:
-            self._schedule_restart()
+        if self._next_check is None:
+            self._schedule_check()
         self.factory.start()
 
-    def _schedule_restart(self) -> None:
-        self._restart_timer = clock_of(self.factory).callLater(_RESTART_INTERVAL, self._restart)
+    def _schedule_check(self) -> None:
+        self._next_check = clock_of(self.factory).callLater(_CHECK_INTERVAL, self._check)
 
-    def _restart(self) -> None:
-        self._schedule_restart()
-        if self.factory.continueTrying and self.factory.maxRetries is None:
+    def _check(self) -> None:
+        self._schedule_check()
+        stopped_by_program = not self.factory.continueTrying  # giving up does not clear this
+        if not stopped_by_program and self.factory.maxRetries is None:
             self.factory.start()  # this does nothing while the factory is connected or trying
 
     def stopService(self) -> Deferred[None]:
         """Close the connection or stop connecting. The Deferred fires when it is closed."""
         super().stopService()
-        if self._restart_timer is not None:
-            self._restart_timer.cancel()
-            self._restart_timer = None
+        if self._next_check is not None:
+            self._next_check.cancel()
+            self._next_check = None
         return self.factory.disconnect()
