@@ -430,7 +430,7 @@ def run_factory_service(
     """Run the recipe for a factory under twistd."""
     guide = partial(documented_program, "docs/protocol.rst")
     classes, _, _ = guide("class EventPrinter").partition("async def main")
-    code = PRELUDE + classes + guide("def announce") + guide("class PoliteService")
+    code = PRELUDE + classes + guide("class PoliteService")
     code += guide("Application(").replace("txserf.FactoryService", service_class)
     (folder / "printer.tac").write_text(code.replace("127.0.0.1:7373,127.0.0.1:7374", agent.rpc))
     return run_program("twistd", "-ny", "printer.tac", folder=folder, agents=[])

@@ -105,6 +105,13 @@ class ReadyTests(SetupCase):
         agent.reply(seq, user_event())
         self.assertIsNotNone(factory.open_connection)
 
+    def test_the_hook_can_tell_the_first_connection_by_the_count_of_the_factory(self) -> None:
+        counts = []
+        self.start_with(lambda protocol: counts.append(protocol.factory.connections))
+        self.a.accept_and_handshake().lose()
+        self.b.accept_and_handshake()
+        self.assertEqual(counts, [0, 1])
+
     def test_the_hook_of_the_base_class_can_be_awaited(self) -> None:
         async def await_base(protocol: SerfProtocol) -> None:
             await SerfProtocol.connectionReady(protocol)
