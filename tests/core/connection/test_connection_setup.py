@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 from twisted.application.internet import ClientService
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.endpoints import connectProtocol
-from twisted.internet.task import deferLater
+from twisted.internet.task import Clock, deferLater
+from twisted.web.client import Agent
 
 from tests.core.connection.factory_case import FactoryCase
 from tests.helpers.fakes import Endpoint, FakeAgent, Reactor, user_event
@@ -45,6 +47,14 @@ SUBSCRIPTIONS: dict[str, Hook] = {
     "a Deferred": lambda protocol: protocol.stream("user", on_record=print),
     "a coroutine that returns a Deferred": return_subscription,
 }
+
+
+def request_a_page(protocol: SerfProtocol) -> object:
+    server = Endpoint()
+    client = Agent.usingEndpointFactory(Clock(), mock.Mock(endpointForURI=lambda uri: server))
+    response = client.request(b"GET", b"http://config/")
+    server.accept()
+    return response
 
 
 def raise_key_error(protocol: SerfProtocol) -> None:
@@ -164,6 +174,12 @@ class FailureTests(SetupCase):
         self.fail_setup(self.b)
         self.assertEqual(self.next_delay(), 10)
 
+    def test_a_connection_lost_without_super_does_not_shorten_the_ten_seconds(self) -> None:
+        factory = self.start_with(raise_key_error, [self.a])
+        self.patch(factory.protocol, "connectionLost", lambda protocol, reason: None)
+        self.fail_setup(self.a)
+        self.assertEqual(self.next_delay(), 10)
+
     def test_max_retries_ends_the_attempts_with_an_error_that_names_the_hook(self) -> None:
         factory = self.start_with(raise_key_error, [self.a])
         factory.maxRetries = 1
@@ -202,6 +218,7 @@ class InterruptionTests(SetupCase):
         hooks: dict[str, Hook] = {
             "a call": subscribe,
             "a timer": lambda protocol: deferLater(self.clock, 30),
+            "an HTTP request": request_a_page,
             "its own cleanup": lambda protocol: Deferred().addErrback(lambda _: Deferred()),
             "several calls": lambda protocol: gatherResults([protocol.stats()], consumeErrors=True),
         }
@@ -278,6 +295,10 @@ class InterruptionTests(SetupCase):
                 self.clock.advance(1)
                 self.a.accept_and_handshake().lose()
                 self.assertEqual(self.next_delay(), 10)
+
+                self.clock.advance(10)
+                self.a.refuse()
+                self.assertLessEqual(self.next_delay(), 1)
                 factory.disconnect()
 
 

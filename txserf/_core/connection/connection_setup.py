@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred, FirstError, maybeDeferred, succeed
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -94,6 +94,7 @@ class ConnectionSetup:
 
 def _may_come_from_a_loss(failure: Failure) -> bool:
     """Return whether this is how a call fails, or a hook is cancelled, when the connection ends."""
-    if isinstance(failure.value, FirstError):  # from ``gatherResults()``
-        return _may_come_from_a_loss(failure.value.subFailure)
-    return isinstance(failure.value, (SerfError, CancelledError, asyncio.CancelledError))
+    error = failure.value
+    # Twisted has many errors for a cancellation, such as those of HTTP and ``gatherResults()``.
+    is_from_twisted = type(error).__module__.startswith("twisted.")
+    return is_from_twisted or isinstance(error, (SerfError, asyncio.CancelledError))

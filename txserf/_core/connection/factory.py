@@ -36,6 +36,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from txserf._core.connection.attempt import Attempt
+from txserf._core.connection.connection_setup import SetupFailed
 from txserf._core.connection.connector import FailoverConnector
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.hosts import Host, Hosts, dialled_host, parse_hosts, peer_label
@@ -373,6 +374,8 @@ class SerfClientFactory(ReconnectingClientFactory):
 
     def _report_to_policy(self, attempt: Attempt) -> None:
         error: Any = attempt.error or ConnectError("the connection failed")
+        if isinstance(attempt.close_reason, SetupFailed):
+            error = attempt.close_reason  # a subclass's ``connectionLost`` may not have reported it
         if attempt.opened_at is None or attempt.key_was_refused:
             host = self._find_route().current_host
             self._policy.attempt_failed(host, error, in_setup=attempt.ended_in_setup)

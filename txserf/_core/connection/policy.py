@@ -60,7 +60,8 @@ class FailoverPolicy:
         self._round: list[tuple[str, BaseException]] = []  # the failures of the current round
         self._loss: SerfError | None = None  # what began this outage
         self._attempt_count = 0  # in this outage
-        self._interrupted_setups = 0  # in this outage
+        self._setup_was_interrupted = False  # in this outage
+        self._min_delay = 0.0  # after the latest round
         self._flap_count = 0  # consecutive connections that were lost almost immediately
 
     def reset(self) -> None:
@@ -95,8 +96,14 @@ class FailoverPolicy:
 
     def attempt_failed(self, host: Host, reason: BaseException, *, in_setup: bool) -> None:
         """Record that a host was unreachable, or that the handshake or the setup has failed."""
-        if in_setup and not isinstance(reason, SetupFailed):
-            self._interrupted_setups += 1
+        if not self._round:
+            self._min_delay = 0
+        # One interruption may be a crash of the agent, but another suggests a mistake in the setup.
+        # For example, an agent closes the connection if ``members`` has an invalid pattern.
+        if isinstance(reason, SetupFailed) or (in_setup and self._setup_was_interrupted):
+            self._min_delay = _DELAY_AFTER_FAILED_SETUP
+        elif in_setup:
+            self._setup_was_interrupted = True
 
         self._round.append((host.label, reason))
         if len(self._round) < len(self._get_hosts()):
@@ -135,7 +142,7 @@ class FailoverPolicy:
         if self._round:
             return 0  # the round continues
         if self.last_round and not self.failed_rounds:
-            return self._min_delay()  # the only round so far was inconclusive
+            return self._min_delay  # the only round so far was inconclusive
         if self._loss is not None and not self.last_round:
             return self._delay_after_loss(self._loss)
 
@@ -150,17 +157,7 @@ class FailoverPolicy:
     def delay_after_round(self) -> float:
         """Return the seconds until another round, or raise `ConnectError` after ``maxRetries``."""
         self._count_retry(self._connect_error())
-        return max(self._back_off(), self._min_delay())
-
-    def _min_delay(self) -> float:
-        """Return the seconds that have to pass before ``connectionReady`` may run again."""
-        if any(isinstance(reason, SetupFailed) for _, reason in self.last_round):
-            return _DELAY_AFTER_FAILED_SETUP
-        # One interruption may be a crash of the agent, but several suggest a mistake in the setup.
-        # For example, an agent closes the connection if ``members`` has an invalid pattern.
-        if self._interrupted_setups > 1:
-            return _DELAY_AFTER_FAILED_SETUP
-        return 0
+        return max(self._back_off(), self._min_delay)
 
     def _delay_after_loss(self, reason: SerfError) -> float:
         settings = self._settings
@@ -194,7 +191,8 @@ class FailoverPolicy:
     def _begin_outage(self, loss: SerfError | None) -> None:
         self._loss = loss
         self._attempt_count = 0
-        self._interrupted_setups = 0
+        self._setup_was_interrupted = False
+        self._min_delay = 0
         self._round = []
         self.last_round = ()
         self.failed_rounds = 0
