@@ -150,6 +150,7 @@ class RequestValidationTests(WebCase):
         cases = {
             "/members?statos=alive": "'statos' (did you mean status?)",
             "/members?status=alve": "unknown status; use",
+            "/members?status=left&status=faild": "'faild' is not a status; use",
             "/members?x=": "; use status, name, tag.NAME",
             "/health?x=1": "this path has none",
             "/members?status=alive&tag.role": "NAME=VALUE",

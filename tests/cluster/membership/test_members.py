@@ -39,9 +39,7 @@ CRITERIA: st.SearchStrategy[TagMatch] = st.one_of(
 )
 MATCHERS = st.builds(
     lambda status, tags: MemberMatcher("select", status, tags),
-    st.sampled_from(
-        [None, "alive", "failed", "quarantined", "nothing", "alive|failed", "(?!alive).*"]
-    ),
+    st.sampled_from([None, "alive", "failed", "quarant.*", "none", "alive|failed", "(?!alive).*"]),
     st.dictionaries(st.sampled_from(["role", "dc", "other"]), CRITERIA),
 )
 

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from itertools import product
+
 from twisted.application.service import MultiService
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
@@ -168,6 +172,28 @@ class SnapshotTests(ViewCase):
         for index, call in enumerate(calls):
             with case(index):
                 self.assertIn("members[NAME]", str(self.assertRaises(InvalidRequest, call)))
+
+    def test_a_misspelled_status_is_refused_instead_of_selecting_nobody(self) -> None:
+        view = self.ready_view()
+        functions: tuple[Callable[..., object], ...] = (
+            self.serf.members,
+            partial(ClusterView, self.serf),
+            view.select,
+            view.ring,
+            view.nearest,
+            partial(view.wait_for, 1),
+        )
+        messages = {
+            "Alive": "'Alive' is not a status; use alive, leaving, left or failed",
+            "left|faild": "'faild' is not a status",
+            "left,failed": "'left,failed' is not a status",
+            "alive ": "'alive ' is not a status",
+            "": "status is empty; pass None",
+        }
+        for function, status in product(functions, messages):
+            with case(function, status):
+                error = self.assertRaises(InvalidRequest, function, status=status)
+                self.assertIn(messages[status], str(error))
 
     def test_invalid_arguments_are_rejected(self) -> None:
         async def never(members: list[Member]) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from inspect import iscoroutinefunction
 
 from txserf._core.rpc.arguments import plain_str
-from txserf._core.rpc.model import Member, get_tag
+from txserf._core.rpc.model import Member, check_status, get_tag
 from txserf.errors import InvalidRequest
 
 #: A pattern that must match the whole value of a tag, or a predicate. A predicate receives the
@@ -23,7 +23,8 @@ class MemberMatcher:
     :param status: a pattern for the status, such as ``alive``. None: any.
     :param tags: for each tag, a pattern or a predicate.
     :param more_tags: more tags, from the keyword arguments of the caller.
-    :raises InvalidRequest: for an argument of another type, and for an invalid pattern.
+    :raises InvalidRequest: for an argument of another type, an invalid pattern or an unknown
+        status.
     :ivar patterns: the pattern for each tag that has one. The key None contains the status.
     :ivar predicates: the predicate for each of the other tags.
     """
@@ -46,6 +47,7 @@ class MemberMatcher:
         self.patterns: dict[str | None, re.Pattern[str]] = {}
         self.predicates: dict[str, Callable[[str | None], object]] = {}
         if status is not None:
+            check_status(status, caller)
             self.patterns[None] = _compile(f"{caller}: status", plain_str(status))
         for tag, criterion in {**(tags or {}), **(more_tags or {})}.items():
             self._add_tag(caller, tag, criterion)

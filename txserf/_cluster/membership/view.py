@@ -206,7 +206,7 @@ class ClusterView(Service):
         program.
 
         :param status: a regular expression that must match the whole status, such as
-            ``alive|failed``. None: any.
+            ``alive|failed``. None: any. An unknown word such as ``Alive`` is refused.
         :param tags: for each tag, a regular expression that must match the whole value, or a
             predicate. A predicate receives the value, or None if the member does not have the tag.
             *more_tags* works in the same way, but refuses ``name=``. To find a member by its name,

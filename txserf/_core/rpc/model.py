@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from txserf._core.rpc import codec
+from txserf.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -57,6 +58,25 @@ class MemberStatus(str, enum.Enum):
 
     def __str__(self) -> str:
         return self.value
+
+
+_KNOWN_STATUSES = frozenset(status.value for status in MemberStatus)
+_REGEX_SYNTAX = re.compile(r"[.*+?^$\\()[\]{}]")  # except for "|"
+
+
+def check_status(pattern: str, caller: str) -> None:
+    """
+    Raise `InvalidRequest` for a misspelled status, as in ``Alive`` or ``left|faild``.
+
+    A pattern with other syntax than ``|`` is accepted, so that it can select a newer Serf's status.
+    """
+    if not pattern:
+        raise InvalidRequest(f"{caller}: status is empty; pass None to select all")
+    for word in pattern.split("|"):
+        if word not in _KNOWN_STATUSES and not _REGEX_SYNTAX.search(pattern):
+            raise InvalidRequest(
+                f"{caller}: {word!r} is not a status; use alive, leaving, left or failed"
+            )
 
 
 class Tags(dict[str, str]):

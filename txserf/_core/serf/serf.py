@@ -31,7 +31,7 @@ from txserf._core.rpc.model import (
     Gap,
     KeyReply,
     Member,
-    MemberStatus,
+    check_status,
     unsorted_tags,
 )
 from txserf._core.serf.advertise import Advertisement, Advertiser
@@ -331,7 +331,11 @@ class Serf(Service):
         if name is None and status is None and tags is None:
             return self._call(commands.MEMBERS, timeout).result
 
-        _check_member_filters(name, status)
+        if name == "":
+            raise InvalidRequest("members: name is empty; leave it out to select all")
+        if isinstance(status, str):  # the command refuses other types
+            check_status(status, "members")
+
         arguments = {"name": name, "status": status, "tags": tags}
         filters = {key: value for key, value in arguments.items() if value is not None}
         call = self._call(commands.MEMBERS_FILTERED, timeout, **filters)
@@ -797,19 +801,6 @@ class Serf(Service):
 def parts_of(serf: Serf) -> SerfParts:
     """Return the parts of a `Serf`, which programs do not see."""
     return serf._parts
-
-
-def _check_member_filters(name: object, status: object) -> None:
-    if name == "":
-        raise InvalidRequest("members: name is empty; leave it out to select all")
-    if status == "":
-        raise InvalidRequest("members: status is empty; leave it out to select all")
-
-    is_plain_word = isinstance(status, str) and status.isalpha()
-    if is_plain_word and status not in list(MemberStatus):
-        raise InvalidRequest(
-            f"members: {str(status)!r} is not a status; use alive, leaving, left or failed"
-        )
 
 
 def _check_expect(value: object) -> int | None:
