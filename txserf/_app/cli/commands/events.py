@@ -38,7 +38,9 @@ async def event(context: CommandContext, name: str, payload: str | None, coalesc
     if is_interactive and payload and await _is_existing_tag(context.serf, payload):
         alternative = f"txserf query {printable(name)} {printable(payload)}"
         raise click.UsageError(
-            f"an event reaches all members; to reach only those with this tag, run '{alternative}'"
+            "an event reaches all members; "
+            f"to reach only those with this tag, run '{alternative}'; "
+            "to send this payload to all, write - in its place and pass it on standard input"
         )
 
     await context.serf.event(name, data, coalesce=coalesce)
