@@ -7,6 +7,7 @@ import sys
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.folders import new_folder
+from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from txserf._app.config.loader import ConfigLoader
 from txserf._app.config.settings import ConfigError
@@ -75,6 +76,17 @@ class ApplicationTests(AppCase):
     def test_the_router_may_be_a_nested_attribute(self) -> None:
         self.write_module("txserf_test_app", APP.format(name="first"))
         self.assertEqual(self.labels(app="txserf_test_app:inner.routes"), ["txserf_test_app.first"])
+
+    def test_a_router_without_handlers_is_reported_even_beside_a_script(self) -> None:
+        log = Log(self)
+        self.write_module("txserf_test_app", APP.format(name="first"))
+        self.labels(app="txserf_test_app:router")
+        self.assertEqual(log.texts, [])
+
+        self.write_module("txserf_empty_app", "import txserf\nrouter = txserf.Router()")
+        self.labels("user=then", app="txserf_empty_app:router")
+        (warning,) = log.texts
+        self.assertIn("--app txserf_empty_app:router: the router has no handlers; import", warning)
 
     def test_a_broken_application_reports_the_reason_and_location(self) -> None:
         cases = {

@@ -11,7 +11,10 @@ from types import ModuleType
 from txserf._app.config.settings import ConfigError
 from txserf._cluster.handlers.router import Router, routes_of
 from txserf._cluster.handlers.scripts import check_executable
+from txserf._support.log import Logger
 from txserf.errors import InvalidRequest
+
+_log = Logger(namespace="txserf.service")
 
 _MODULE_ADVICE = "write ops:router for ops.py in the current directory or on $PYTHONPATH"
 
@@ -78,6 +81,12 @@ def import_router(app: str, directory: str) -> Router:
     if not isinstance(target, Router):
         raise ConfigError(
             f"--app {app}: {attribute} is not a txserf.Router, but a {type(target).__name__}"
+        )
+    if not list(routes_of(target)):
+        _log.warn(
+            "--app {app}: the router has no handlers; "
+            "import the modules that define them, before any include()",
+            app=app,
         )
     return target
 
