@@ -211,12 +211,24 @@ class UsageErrorTests(CommandLineCase):
                     "--agent: give it only once; separate the agents by commas, as in HOST1,HOST2",
                 )
 
-    def test_a_second_app_option_is_refused(self) -> None:
+    def test_an_option_that_people_repeat_to_add_a_value_is_refused_with_a_remedy(self) -> None:
         self.capture_service_options()
-        self.assertEqual(
-            self.usage_error("run", "--app", "one:router", "--app=two:router"),
-            "--app: give it only once; combine the routers with router.include(other)",
-        )
+        self.patch(runner, "run_in_reactor", lambda command, options: 0)
+        for line, option, remedy in (
+            ("run", "--app", "router.include(other)"),
+            ("run", "--config", "one file"),
+            ("demo", "--http", "reverse proxy"),
+            ("advertise role=web", "--check", "&&"),
+            ("template hosts.j2 hosts", "--check", "&&"),
+            ("template hosts.j2 hosts", "--reload", "&&"),
+            ("query deploy", "--payload", "one payload"),
+            ("members -o prometheus", "--port", "another port"),
+            ("members -o prometheus", "--port-tag", "another tag"),
+        ):
+            with case(line, option):
+                error = self.usage_error(*line.split(), option, "1", f"{option}=2")
+                self.assertIn(f"{option}: give it only once; ", error)
+                self.assertIn(remedy, error)
 
     def test_a_missing_key_file_is_reported(self) -> None:
         self.assertIn(

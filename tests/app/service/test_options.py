@@ -115,11 +115,13 @@ class OptionsTests(OptionsCase):
             rpc_auth_flags("--config", self.write_file("script-rpc-auth = true")), [True]
         )
 
-    def test_a_second_agent_or_app_is_refused(self) -> None:
+    def test_an_option_that_people_repeat_to_add_a_value_is_refused(self) -> None:
         for line, expected in (
             ("--agent h --agent=i", "--agent: give it only once; separate the agents by commas"),
             ("-a h -ai", "--agent: give it only once; separate the agents by commas"),
             ("--app one:router --app two:router", "--app: give it only once; combine the routers"),
+            ("-c a.toml --config b.toml", "--config: give it only once; put all options into one"),
+            ("--http 9100 --http unix:http.sock", "--http: give it only once; to serve another"),
         ):
             with case(line):
                 self.assertIn(expected, self.error_message(*line.split()))

@@ -65,7 +65,7 @@ def select_argument(function: Callable[..., Any]) -> Callable[..., Any]:
     return add_argument(function)
 
 
-def only_value(ctx: Context, option: Parameter, values: Sequence[str]) -> str | None:
+def only_value(ctx: Context, option: Parameter, values: Sequence[object]) -> object:
     """Refuse a repeated option. It needs ``multiple=True``, or click keeps only the last value."""
     if len(values) > 1:
         from txserf._app.config.settings import ONLY_ONCE

@@ -134,6 +134,14 @@ class Setting:
 ONLY_ONCE = {
     "agent": "give it only once; separate the agents by commas, as in HOST1,HOST2",
     "app": "give it only once; combine the routers with router.include(other)",
+    "config": "give it only once; put all options into one file",
+    "http": "give it only once; to serve another address, use a reverse proxy",
+    # These belong to other commands than ``txserf run``.
+    "check": "give it only once; join the commands with &&",
+    "reload": "give it only once; join the commands with &&",
+    "payload": "give it only once; put all values into one payload",
+    "port": "give it only once; run the command again for another port",
+    "port_tag": "give it only once; run the command again for another tag",
 }
 
 SETTINGS = (

@@ -61,12 +61,18 @@ class Options(usage.Options):
         self._given.add(name)
         self[name] = value
 
-    # These five have no docstring, because it would replace their help.
+    # These seven have no docstring, because it would replace their help.
     def opt_agent(self, hosts: str) -> None:
         self._set_once("agent", hosts)
 
     def opt_app(self, router: str) -> None:
         self._set_once("app", router)
+
+    def opt_config(self, path: str) -> None:
+        self._set_once("config", path)
+
+    def opt_http(self, endpoint: str) -> None:
+        self._set_once("http", endpoint)
 
     def opt_handler(self, script: str) -> None:
         self["handler"].append(script)

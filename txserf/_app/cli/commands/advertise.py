@@ -8,7 +8,7 @@ import click
 
 from txserf._app.cli.commands.agent import check_one_agent, parse_tags
 from txserf._app.cli.commands.decorator import command
-from txserf._app.cli.options import INTERVAL
+from txserf._app.cli.options import INTERVAL, only_value
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 @click.option(
     "--check",
     metavar="COMMAND",
+    multiple=True,
+    callback=only_value,
     help="Set the tags when this command succeeds in /bin/sh, "
     "and withdraw them when it fails twice in a row.",
 )

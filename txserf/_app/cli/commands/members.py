@@ -16,6 +16,7 @@ from txserf._app.cli.options import (
     PORT,
     POSITIVE_INT,
     SECONDS,
+    only_value,
     select_argument,
 )
 from txserf._support.text import printable, short_list
@@ -33,10 +34,16 @@ if TYPE_CHECKING:
     "--port",
     metavar="PORT",
     type=PORT,
+    multiple=True,
+    callback=only_value,
     help="With -o prometheus, use this port, not the gossip port.",
 )
 @click.option(
-    "--port-tag", metavar="TAG", help="With -o prometheus, use the port that this tag contains."
+    "--port-tag",
+    metavar="TAG",
+    multiple=True,
+    callback=only_value,
+    help="With -o prometheus, use the port that this tag contains.",
 )
 @click.option(
     "--list",

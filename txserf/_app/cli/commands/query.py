@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf._app.cli.commands.decorator import IncompleteResult, command
-from txserf._app.cli.options import BASIC_FORMATS, POSITIVE_INT, read_payload, select_argument
+from txserf._app.cli.options import (
+    BASIC_FORMATS,
+    POSITIVE_INT,
+    only_value,
+    read_payload,
+    select_argument,
+)
 from txserf._support.text import printable, short_list
 
 if TYPE_CHECKING:
@@ -34,6 +40,8 @@ _RELAY_FACTOR = 2
 @click.option(
     "--payload",
     metavar="PAYLOAD",
+    multiple=True,
+    callback=only_value,
     help="Send this text. If it is -, it is read from standard input.",
 )
 @click.option(

@@ -17,8 +17,9 @@ if TYPE_CHECKING:
 _RUN_EXAMPLES = ["run --app mypackage.ops:router", "run --handler 'user:deploy=./deploy.sh'"]
 _DEMO_EXAMPLES = ["demo", "demo --http 9100"]
 
-# The demo starts 30 agents, and serves the page on a free port.
-_DEMO_DEFAULTS = {"embedded": "30", "http": "tcp:0:interface=127.0.0.1"}
+# The demo starts 30 agents, and serves the page on a free port. For click, --http has
+# ``multiple=True``, so its default is a list.
+_DEMO_DEFAULTS = {"embedded": "30", "http": ["tcp:0:interface=127.0.0.1"]}
 
 
 class _ServiceCommand(click.Command):

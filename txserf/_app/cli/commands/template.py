@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from txserf._app.cli.commands.decorator import command
+from txserf._app.cli.options import only_value
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -21,10 +22,18 @@ if TYPE_CHECKING:
 @click.option(
     "--check",
     metavar="COMMAND",
+    multiple=True,
+    callback=only_value,
     help="Test the new file with this /bin/sh command before using it. "
     "It needs %s for the file's name.",
 )
-@click.option("--reload", metavar="COMMAND", help="Run this command after the file has changed.")
+@click.option(
+    "--reload",
+    metavar="COMMAND",
+    multiple=True,
+    callback=only_value,
+    help="Run this command after the file has changed.",
+)
 @click.option("--mode", metavar="MODE", help="Set the permissions of the file, such as 0640.")
 @click.option(
     "--watch", is_flag=True, help="Keep running, and update the file whenever a member changes."
