@@ -11,6 +11,7 @@ from tests.helpers.paths import DOCS, ROOT
 #: Names on the page that the code of txserf does not contain.
 OTHER_NAMES = {
     *("REQUIRED", "TableTests", "install_requires"),  # in the tests and in setup.cfg
+    *("_RECORDS", "_REPLIES", "_REQUESTS"),  # in the fuzzers
     *("_verifyCB", "isInIOThread", "twist"),  # in Twisted
     "do_",  # a prefix
 }

@@ -11,6 +11,7 @@ from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
 from txserf import constant
 from txserf._core.connection.hosts import Host
+from txserf._core.rpc import commands
 from txserf._core.rpc.model import KeyReply
 from txserf._core.serf.serf import Serf
 from txserf.errors import (
@@ -165,6 +166,14 @@ class DedicatedConnectionTests(SerfCase):
                 agent.reply(agent.expect_request(command).seq, body)
                 self.successResultOf(call)
                 self.assertTrue(agent.closed_by_client)
+
+    def test_only_a_command_with_filters_blames_them_for_a_closed_connection(self) -> None:
+        self.patch(commands.STATS, "may_close", lambda values: True)
+        call = self.serf.stats()
+        self.endpoint.accept_and_handshake().lose()
+        self.agent.reply(self.expect_request("stop").seq)  # shows that the agent is alive
+        error = self.failureResultOf(call, RpcError).value
+        self.assertEqual(error.message, "the agent closed the connection")
 
     def test_the_connection_is_closed_after_a_timeout(self) -> None:
         call = self.serf.force_leave("n4")

@@ -92,6 +92,7 @@ class Command:
         None if it always did.
     :ivar may_close: returns whether these arguments can make the agent close the connection instead
         of answering.
+    :ivar close_message: the message of the error if the agent then closes the connection.
     :ivar prefix: the header of a request up to its Seq.
     :ivar streams: whether records follow the reply.
     :ivar subscribes: whether records follow until the stream is stopped.
@@ -115,6 +116,7 @@ class Command:
     sender_field: str = ""
     succeeded: Callable[[Mapping[str, Any]], bool] | None = None
     may_close: Callable[[Mapping[str, Any]], bool] | None = None
+    close_message: str = "the agent closed the connection"
 
     def __attrs_post_init__(self) -> None:
         self.prefix = codec.request_prefix(self.name)
@@ -361,6 +363,9 @@ MEMBERS_FILTERED = Command(
     shape=_MEMBERS_SHAPE,
     decode=decoders.read_members,
     may_close=_may_not_compile,
+    close_message=(
+        "the agent closed the connection; a filter is not a valid regular expression (Go's RE2)"
+    ),
 )
 TAGS = Command(
     "tags",

@@ -44,10 +44,6 @@ from txserf.errors import (
     SerfError,
 )
 
-_BAD_FILTER = (
-    "the agent closed the connection; a filter is not a valid regular expression (Go's RE2)"
-)
-
 _T = TypeVar("_T")
 
 
@@ -266,7 +262,7 @@ class Session(FactoryListener):
             closed_by_agent = exchange.connection is not None and isinstance(reason, ConnectionLost)
             if exchange.command.may_close and closed_by_agent:
                 self.mark_done(exchange)
-                exchange.refused(exchange.command.make_error(_BAD_FILTER))
+                exchange.refused(exchange.command.make_error(exchange.command.close_message))
         self.fail(exchanges, reason)  # this skips those that are done
 
     def _reuse_handshake(self, connection: OpenConnection, exchange: Exchange) -> bool:
