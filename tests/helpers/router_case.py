@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.log import Log
-from txserf import Query, QueryResult, Router, Serf
+from txserf import Query, QueryResult, Router, Serf, UserEvent
 from txserf.embedded import EmbeddedCluster
 from txserf.handlers import RouterService
 
@@ -56,6 +56,18 @@ class RouterCase(SynchronousTestCase):
         self.advance(0.5)
         self.assertIs(service.why_not_ready, None)
         return service
+
+    def add_slow_handler(self) -> list[Deferred[None]]:
+        """Add a handler, and return the list of its Deferreds, which the test has to fire."""
+        pending: list[Deferred[None]] = []
+
+        @self.router.user_event()
+        def handle(event: UserEvent) -> Deferred[None]:
+            self.received.append(event)
+            pending.append(Deferred())
+            return pending[-1]
+
+        return pending
 
     def send(self, *names: str, payload: bytes = b"") -> None:
         for name in names:

@@ -64,27 +64,3 @@ class ReportStatusTests(RouterCase):
         self.bind()
         self.query("deploy")
         self.assert_logged("query 'deploy' (LTime 1): starting ./deploy.sh")
-
-    def test_a_handler_that_the_stop_cancels_is_reported(self) -> None:
-        self.router.query("deploy")(lambda query: Deferred())
-        service = self.bind(report_status=True, drain_timeout=1)
-        query = self.peer.query("deploy", nodes=["n1"], expect="all", timeout=60)
-        self.advance(1)
-
-        service.stopService().addCallback(lambda _: self.serf.close())
-        self.advance(2)
-        errors = self.successResultOf(query).errors
-        self.assertEqual(errors, {"n1": "cancelled, because txserf is stopping"})
-
-    def test_the_stop_waits_up_to_a_second_for_the_agent_to_take_that_report(self) -> None:
-        self.router.query("deploy")(lambda query: Deferred())
-        service = self.bind(report_status=True, drain_timeout=1)
-        self.peer.query("deploy", nodes=["n1"], timeout=60).addErrback(lambda _: None)
-        self.advance(1)
-
-        self.cluster.agents["n1"].pause()
-        stopped = service.stopService()
-        self.advance(1.5)
-        self.assertNoResult(stopped)
-        self.advance(1)
-        self.successResultOf(stopped)

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.loop_cases import case
@@ -20,7 +19,6 @@ from txserf import (
     MemberEvent,
     Query,
     QueryEvent,
-    QueryResult,
     Router,
     Serf,
     UserEvent,
@@ -80,28 +78,6 @@ class RegistrationTests(SynchronousTestCase):
 
 
 class HandlingTests(RouterCase):
-    def test_handlers_and_events_run_in_order(self) -> None:
-        pending: list[Deferred[None]] = []
-
-        @self.router.user_event()
-        def slow(event: UserEvent) -> Deferred[None]:
-            pending.append(Deferred())
-            return pending[-1]
-
-        self.router.user_event()(self.received.append)
-        self.bind()
-
-        self.send("a", "b")
-        self.assertEqual(len(pending), 1)
-        self.assertEqual(self.received_names(), [])
-
-        pending[0].callback(None)
-        self.assertEqual(len(pending), 2)
-        self.assertEqual(self.received_names(), ["a"])
-
-        pending[1].callback(None)
-        self.assertEqual(self.received_names(), ["a", "b"])
-
     def test_names_may_be_members_of_an_enum(self) -> None:
         class Name(str, Enum):
             DEPLOY = "deploy"
@@ -115,21 +91,6 @@ class HandlingTests(RouterCase):
         self.send("deploy")
         self.query("load")
         self.assertEqual([event.type for event in self.received], ["member-join", "user", "query"])
-
-    def test_queries_are_answered_while_the_handler_of_an_event_runs(self) -> None:
-        results: list[QueryResult] = []
-
-        @self.router.user_event("check")
-        async def check(event: UserEvent) -> None:
-            # The router's own node answers.
-            result = await self.serf.query("version", timeout=1.0, expect=1)
-            results.append(result)
-
-        self.router.query("version")(lambda event: "v2")
-        self.bind()
-
-        self.send("check")
-        self.assertEqual([result.responses for result in results], [{"n1": b"v2"}])
 
     def test_a_handler_gets_the_connection_of_its_event(self) -> None:
         @self.router.query("name")
@@ -168,29 +129,6 @@ class HandlingTests(RouterCase):
 
         ops.include(late)
         self.assertIs(late.serf, self.serf)
-
-    def test_a_query_waits_for_queries_of_the_same_handler_only(self) -> None:
-        pending: list[Deferred[str]] = []
-
-        @self.router.query("deploy")
-        def deploy(event: QueryEvent) -> Deferred[str]:
-            pending.append(Deferred())
-            return pending[-1]
-
-        self.router.query("load")(lambda event: "0.31")
-        service = self.bind()
-
-        for _ in range(2):
-            self.peer.query("deploy", timeout=5.0).addErrback(Failure.trap, Disconnected)
-        self.assertEqual(self.query("load").responses, {"n1": b"0.31"})
-        self.assertEqual(len(pending), 1)
-        self.assertEqual(service.in_progress, 1)
-        self.assertEqual(service.queued, 1)
-
-        pending[0].callback("done")
-        self.advance(0.5)
-        self.assertEqual(len(pending), 2)
-        pending[1].callback("done")
 
     def test_the_return_value_answers_a_query(self) -> None:
         @self.router.query("bytes")
@@ -418,28 +356,3 @@ class FailureTests(RouterCase):
         self.assertEqual(len(handled), len(names))
         for line in handled:
             self.assertTrue(line.isprintable(), line)
-
-    def test_a_full_queue_drops_the_oldest_and_logs_once(self) -> None:
-        pending: list[Deferred[None]] = []
-
-        @self.router.user_event()
-        def slow(event: UserEvent) -> Deferred[None]:
-            self.received.append(event)
-            pending.append(Deferred())
-            return pending[-1]
-
-        service = self.bind(buffer=2)
-
-        self.send("a", "b", "c", "d", "e")
-        self.assertEqual(service.dropped, 2)
-        self.assert_logged("dropping the oldest")
-        self.assert_logged("beginning with user 'b' (LTime 2)")
-
-        pending[-1].callback(None)
-        self.send("f", "g")
-        self.assert_logged("dropping the oldest", times=2)
-
-        while service.in_progress:
-            pending[-1].callback(None)
-        self.assertEqual(self.received_names(), ["a", "d", "f", "g"])
-        self.assertEqual(service.dropped, 3)

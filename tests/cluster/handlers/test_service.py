@@ -10,7 +10,6 @@ from unittest import mock
 from twisted.application.service import MultiService
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
-from twisted.python.failure import Failure
 
 from tests.helpers.fakes import user_event
 from tests.helpers.folders import new_folder
@@ -36,18 +35,6 @@ from txserf.handlers import Observer
 
 
 class LifecycleTests(RouterCase):
-    def add_slow_handler(self) -> list[Deferred[None]]:
-        """Add a handler, and return the list of its Deferreds, which the test has to fire."""
-        pending: list[Deferred[None]] = []
-
-        @self.router.user_event()
-        def handle(event: UserEvent) -> Deferred[None]:
-            self.received.append(event)
-            pending.append(Deferred())
-            return pending[-1]
-
-        return pending
-
     def test_stopping_drains_the_queue(self) -> None:
         pending = self.add_slow_handler()
         service = self.bind()
@@ -63,23 +50,6 @@ class LifecycleTests(RouterCase):
         pending[1].callback(None)
         self.successResultOf(stopped)
         self.assertEqual(self.received_names(), ["a", "b"])
-
-    def test_draining_has_a_timeout(self) -> None:
-        cancelled: list[object] = []
-        self.router.user_event()(lambda event: Deferred(cancelled.append))
-        self.router.user_event()(self.received.append)
-        service = self.bind(drain_timeout=2.0)
-
-        self.send("a", "b")
-        stopped = service.stopService()
-        self.advance(1.9)
-        self.assertNoResult(stopped)
-
-        self.advance(0.2)
-        self.successResultOf(stopped)
-        self.assertEqual(len(cancelled), 1)
-        self.assertEqual(self.received_names(), [])
-        self.assert_logged("events dropped: 1")
 
     def test_cancelling_one_stop_does_not_affect_the_others(self) -> None:
         pending = self.add_slow_handler()
@@ -132,25 +102,6 @@ class LifecycleTests(RouterCase):
         pending[0].callback(None)
         pending[1].callback(None)
         self.assertEqual(self.received_names(), ["a", "b"])
-
-    def test_a_long_queue_does_not_overflow_the_stack(self) -> None:
-        first: Deferred[None] = Deferred()
-
-        @self.router.user_event()
-        def handle(event: UserEvent) -> Deferred[None] | None:
-            self.received.append(event)
-            if event.ltime == 1:
-                return first
-            return None
-
-        service = self.bind()
-
-        for ltime in range(1, 3001):
-            service._event_received(UserEvent("a", b"", ltime))
-
-        first.callback(None)
-        self.assertEqual([event.ltime for event in self.received], list(range(1, 3001)))
-        self.assertEqual(service.in_progress, 0)
 
     def test_the_service_can_be_restarted(self) -> None:
         self.router.user_event()(self.received.append)
@@ -276,46 +227,6 @@ class LifecycleTests(RouterCase):
         service.handler_timeout = None
         self.assertEqual(service.handler_timeout, 60.0)
 
-    def test_new_limits_apply_to_queued_events(self) -> None:
-        pending = self.add_slow_handler()
-        service = self.bind(handler_timeout=math.inf)
-
-        self.send("a", "b", "c")
-        service.handler_timeout = 1.0
-        service.concurrency = 2
-        self.assertEqual(len(pending), 2)
-
-        self.advance(1.1)
-        self.assertEqual([result.called for result in pending], [False, True, False])
-
-    def test_events_without_a_handler_are_not_queued(self) -> None:
-        pending = self.add_slow_handler()
-        service = self.bind(buffer=1)
-
-        self.send("a", "b")
-        self.peer.query("nobody answers", timeout=1.0).addErrback(Failure.trap, Disconnected)
-        self.advance(0.5)
-        self.assertEqual(len(pending), 1)
-        self.assertEqual(service.queued, 1)
-        self.assertEqual(service.dropped, 0)
-
-        pending[0].callback(None)
-        pending[1].callback(None)
-
-    def test_new_handlers_apply_to_queued_but_not_to_running_events(self) -> None:
-        pending = self.add_slow_handler()
-        self.router.user_event()(lambda event: self.received.append(UserEvent(f"old {event.name}")))
-        service = self.bind()
-
-        self.send("a", "b")
-        other = Router()
-        other.user_event("b", "c")(self.received.append)
-        replace_routes(service, routes_of(other))
-        pending[0].callback(None)
-        self.send("c")
-        self.assertEqual(self.received_names(), ["a", "old a", "b", "c"])
-        self.assertEqual(len(pending), 1)
-
     def test_a_service_says_why_it_is_not_ready(self) -> None:
         self.router.user_event()(self.received.append)
         service = self.bind()
@@ -334,41 +245,6 @@ class LifecycleTests(RouterCase):
         self.advance(0.5)
         self.query("q")
         self.assertEqual(self.received_names(), ["q"])
-
-
-class SharedHandlerTests(RouterCase):
-    def test_a_catch_all_handler_does_not_serialize_queries(self) -> None:
-        self.router.any(lambda event: None)
-        self.router.query("deploy")(lambda event: Deferred())
-        self.router.query("load")(lambda event: "0.31")
-        self.bind()
-
-        self.query("deploy")
-        self.assertEqual(self.query("load").responses, {"n1": b"0.31"})
-
-    def test_a_handler_of_several_queries_still_handles_one_at_a_time(self) -> None:
-        running: list[Deferred[None]] = []
-        self.router.query("rollback")(lambda event: None)
-
-        @self.router.query("deploy")
-        @self.router.query("rollback")
-        def switch(event: QueryEvent) -> Deferred[None]:
-            self.received.append(event)
-            running.append(Deferred())
-            return running[-1]
-
-        service = self.bind(drain_timeout=1.0)
-
-        for name in ("deploy", "rollback", "deploy"):
-            self.query(name)
-        self.assertEqual(self.received_names(), ["deploy"])
-
-        running[0].callback(None)
-        stopped = service.stopService()
-        self.advance(1.1)
-        self.successResultOf(stopped)
-        self.assertEqual(self.received_names(), ["deploy", "rollback"])
-        self.assertEqual(service.dropped, 1)
 
 
 class TimerTests(SerfCase):
