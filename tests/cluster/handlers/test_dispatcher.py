@@ -56,14 +56,7 @@ class QueueTests(RouterCase):
         self.assertEqual(service.in_progress, 0)
 
     def test_a_full_queue_drops_the_oldest_and_logs_once(self) -> None:
-        pending: list[Deferred[None]] = []
-
-        @self.router.user_event()
-        def slow(event: UserEvent) -> Deferred[None]:
-            self.received.append(event)
-            pending.append(Deferred())
-            return pending[-1]
-
+        pending = self.add_slow_handler()
         service = self.bind(buffer=2)
 
         self.send("a", "b", "c", "d", "e")
