@@ -6,7 +6,7 @@ import os
 import re
 import traceback
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from txserf._cluster.membership.view import ClusterView, wait_while_joining
 from txserf._core.rpc import codec
@@ -63,7 +63,7 @@ class TemplateRenderer:
         def select(**criteria: Any) -> list[Member]:
             return [member for member in self._view.select(**criteria) if member.name in members]
 
-        variables: dict[str, object] = {"members": members, "select": select, "env": _environment()}
+        variables = {"members": members, "select": select, "env": _environment(), "fail": _fail}
         if _is_safe(agent):
             variables["agent"] = agent
 
@@ -104,6 +104,11 @@ class TemplateRenderer:
                 "and use a relative path without '..'"
             )
         return reason_text(error)
+
+
+def _fail(reason: str) -> NoReturn:
+    """Let a template refuse its members, so that the old file stays. Helm has the same function."""
+    raise SerfError(reason)
 
 
 def _environment() -> dict[str, str]:
