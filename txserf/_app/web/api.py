@@ -264,7 +264,7 @@ class APIResource(Resource):
             "unreadable": 0,
             "now": self._timestamp(),
             "stale": monitor.view.stale,
-            "isolated": monitor.view.isolated or monitor.has_forgotten_peers,
+            "isolated": monitor.view.isolated,
             "isolations": monitor.isolations(),
             "members": monitor.count_by_status(),
             "events": monitor.event_counts,

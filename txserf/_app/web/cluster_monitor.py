@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from typing import Literal
 
 from twisted.application.service import Service
@@ -10,10 +10,10 @@ from twisted.internet.defer import Deferred
 
 from txserf._app.web.history import History
 from txserf._cluster.membership.coordinates import CoordinateCache
-from txserf._cluster.membership.isolation import IsolationPeriod, enable_isolation_failover
+from txserf._cluster.membership.isolation import enable_isolation_failover
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._cluster.membership.view import ClusterView
-from txserf._core.rpc.model import EVENT_TYPES, Event, Gap, MemberStatus
+from txserf._core.rpc.model import EVENT_TYPES, Event, Gap
 from txserf._core.serf.durable_stream import DurableStream
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.watcher import Snapshot, Subscriber
@@ -53,7 +53,6 @@ class ClusterMonitor(Service):
         self.gaps = 0
         self._watcher = parts_of(serf).watcher
         self._isolation = enable_isolation_failover(serf)
-        self._periods_without_peers: deque[IsolationPeriod] = deque(maxlen=20)
         self._tracker = MemberTracker()
         self._subscriber = Subscriber(self._snapshot_received, resync=lambda: resync)
 
@@ -108,15 +107,10 @@ class ClusterMonitor(Service):
             return None
         return host.label
 
-    @property
-    def has_forgotten_peers(self) -> bool:
-        """Whether the agent has forgotten the other members, as after a restart without a join."""
-        return bool(self._periods_without_peers) and self._periods_without_peers[-1].end is None
-
     def isolations(self) -> list[tuple[int, int | None]]:
         """Return the start and the end of the latest isolations, in milliseconds since 1970."""
         periods = []
-        for period in (*self._isolation.periods, *self._periods_without_peers):
+        for period in self._isolation.periods:
             # The start is rounded down, so that it is before the sample of the first failure.
             start = int(time_of_day(self.serf.clock, period.start)) * 1000
             end = None
@@ -134,7 +128,6 @@ class ClusterMonitor(Service):
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         self.node = snapshot.stats.get("agent", {}).get("name")
         changes = self._tracker.update(snapshot)
-        self._update_periods_without_peers(snapshot)
         self.version += len(changes)
         for change in changes:
             self.history.record_change(change.old, change.new)
@@ -146,19 +139,6 @@ class ClusterMonitor(Service):
             self.has_members = True
             self._since = self.serf.clock.seconds()
             self.history.start()
-
-    def _update_periods_without_peers(self, snapshot: Snapshot) -> None:
-        # After a reconnect, the tracker keeps members that the agent does not list.
-        has_forgotten_peers = len(snapshot.members) == 1 and any(
-            member.status in (MemberStatus.ALIVE, MemberStatus.FAILED)
-            for member in self._tracker.members.values()
-            if member not in snapshot.members
-        )
-        now = self.serf.clock.seconds()
-        if has_forgotten_peers and not self.has_forgotten_peers:
-            self._periods_without_peers.append(IsolationPeriod(now))
-        elif self.has_forgotten_peers and not has_forgotten_peers:
-            self._periods_without_peers[-1].end = now
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):

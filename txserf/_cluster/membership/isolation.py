@@ -72,16 +72,21 @@ class IsolationDetector:
     """
     Decides whether the failures that an agent reports are real.
 
-    :ivar isolated: whether the agent reaches none of its peers.
+    :ivar isolated: whether the agent reaches none of the peers that it lists.
+    :ivar has_forgotten_peers: whether the agent lists only itself, although it had peers before the
+        latest connection, as after a restart without a join.
     :ivar periods: the latest isolations. Each lasts as long as it has unconfirmed failures.
     """
 
     def __init__(self, serf: Serf) -> None:
         self.isolated = False
+        self.has_forgotten_peers = False
         self.periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._serf = serf
         self._parts = parts_of(serf)
         self._alive_count = 0  # includes the agent's own node
+        self._joined_connection: OpenConnection | None = None  # the last one that listed a peer
+        self._had_peers = False  # whether that one ended with a peer that may be alive
         self._failed: set[str] = set()
         self._predecessors: set[str] = set()  # had failed before the current peers were seen
         self._unconfirmed: set[str] = set()  # reported as failed during an isolation
@@ -140,6 +145,7 @@ class IsolationDetector:
         else:
             isolated = False
 
+        self._notice_forgotten_peers(snapshot, isolated)
         if isolated and not self.isolated:
             _log.warn("the agent reaches no other member; the failures it reports may not be real")
         elif self.isolated and not isolated:
@@ -157,6 +163,20 @@ class IsolationDetector:
         await self._fail_over(connection)
         if not connection.is_open:
             raise ConnectionLost(f"left {connection.host}", host=connection.host)
+
+    def _notice_forgotten_peers(self, snapshot: Snapshot, isolated: bool) -> None:
+        if len(snapshot.members) > 1:
+            self._joined_connection = snapshot.connection
+        has_joined = snapshot.connection is self._joined_connection
+        if has_joined:
+            own_name = snapshot.stats.get("agent", {}).get("name")
+            alive = _names_with(MemberStatus.ALIVE, snapshot.members)
+            self._had_peers = isolated or any(name != own_name for name in alive)
+
+        has_forgotten_peers = self._had_peers and not has_joined
+        if has_forgotten_peers and not self.has_forgotten_peers:
+            _log.warn("the agent has not rejoined its cluster yet, and lists only itself")
+        self.has_forgotten_peers = has_forgotten_peers
 
     def _peer_joined(self, failed: set[str]) -> None:
         """
@@ -221,9 +241,10 @@ class IsolationDetector:
     def _update_periods(self) -> None:
         now = self._serf.clock.seconds()
         ongoing = bool(self.periods) and self.periods[-1].end is None
-        if self.isolated and not ongoing:
+        is_alone = self.isolated or self.has_forgotten_peers
+        if is_alone and not ongoing:
             self.periods.append(IsolationPeriod(now))
-        elif ongoing and not self.isolated and not self.has_unconfirmed_failures:
+        elif ongoing and not is_alone and not self.has_unconfirmed_failures:
             self.periods[-1].end = now
 
     async def _fail_over(self, connection: OpenConnection) -> None:

@@ -249,9 +249,12 @@ class ClusterView(Service):
 
         Such an agent reports that the others fail, one by one, and the view shows them as failed.
         This is true from the first of these changes. With only one other member, a failure is more
-        probable, and this is false. See :ref:`isolation`.
+        probable, and this is false.
+
+        It is also true after a restart of the agent, until the agent has rejoined its cluster. See
+        :ref:`isolation`.
         """
-        return self._isolation.isolated
+        return self._isolation.isolated or self._isolation.has_forgotten_peers
 
     # Changes
 
