@@ -113,6 +113,8 @@ class AgentProcess(Node, MembershipListener):
         for name in members.keys() - reachable.keys():
             if self.network.failure_detector.failed_before(name, self.started_at):
                 del members[name]
+        for name in self.network.topology.hidden_from(self.name):
+            self.own_membership.forget(name)
 
         self._member_coalescer = MemberCoalescer(self.scheduler, self._publish, members.values())
         self._user_coalescer = UserCoalescer(self.scheduler, self._publish)

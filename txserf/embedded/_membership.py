@@ -89,6 +89,11 @@ class MembershipState:
         for event in tuple(other.recent_events):
             self.handle_user_event(event, report=replay)
 
+    def forget(self, name: str) -> None:
+        """Remove all knowledge of a node, without any event."""
+        for known in (self.members, self.records, self.reachable):
+            known.pop(name, None)
+
     def has_alive_peers(self) -> bool:
         return any(
             member.status == MemberStatus.ALIVE and member.name != self._local_name

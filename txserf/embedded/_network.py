@@ -43,6 +43,7 @@ class Network:
 
     def node_started(self, node: Node) -> None:
         node.host.node = node
+        self.topology.started_since_partition.add(node.name)
         node.host.incarnation += 1
 
     def node_activated(self, node: Node) -> None:

@@ -21,6 +21,7 @@ class Topology:
         self.hosts: dict[str, SimulatedHost] = {}
         self.active_nodes: dict[str, Node] = {}
         self.partitioned_at = 0.0
+        self.started_since_partition: set[str] = set()
         self._side_of: dict[str, tuple[str, ...]] = {}
 
     def running_nodes(self) -> list[Node]:
@@ -44,6 +45,7 @@ class Topology:
     def partition(self, sides: Iterable[tuple[str, ...]], now: float) -> None:
         """Separate the nodes of different sides. All others form one more side."""
         self.partitioned_at = now
+        self.started_since_partition.clear()
         self._side_of.clear()
         for side in sides:
             for name in side:
@@ -51,6 +53,12 @@ class Topology:
 
     def heal(self) -> None:
         self._side_of.clear()
+
+    def hidden_from(self, name: str) -> list[str]:
+        """Return the nodes that a partition has hidden from this one ever since its start."""
+        if not self.partitioned or name not in self.started_since_partition:
+            return []
+        return [other for other in self.hosts if not self.connected(name, other)]
 
     def connected(self, name: str, other_name: str) -> bool:
         """Return whether two nodes are on the same side."""
