@@ -11,11 +11,15 @@ from twisted.python.failure import Failure
 
 from txserf._app.config.templates import TemplateConfig
 from txserf._cluster.membership.view import ClusterView
-from txserf._cluster.templates.template import Template, inherit_error
+from txserf._cluster.templates.template import Template, inherit_error, refusal_of
 from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
+from txserf._support.text import printable
 
 _log = Logger(namespace="txserf.service")
+
+# The characters of a reason that the status shows. systemd ignores a notification above 4 KB.
+_REASON_LIMIT = 200
 
 
 class TemplateService(Service):
@@ -46,6 +50,9 @@ class TemplateService(Service):
     def why_not_ready(self) -> str | None:
         """The reason why a file is not kept up to date, or None."""
         for destination, template in self._active.items():
+            if refusal := refusal_of(template):
+                reason = printable(refusal[:_REASON_LIMIT])
+                return f"the template for {destination} has failed: {reason}"
             if template.error is not None:
                 # Without the error, because everybody can read /health and systemd's status.
                 return f"the template for {destination} has failed; see the log"

@@ -30,6 +30,12 @@ _CONTROL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 class RenderError(SerfError):
     """The template has raised an exception. A retry cannot help until the members change."""
 
+    refusal: str | None = None  # the reason that the template has passed to ``fail()``
+
+
+class _Refusal(Exception):
+    """The template has called ``fail()``."""
+
 
 class TemplateRenderer:
     """
@@ -70,8 +76,11 @@ class TemplateRenderer:
         try:
             return codec.as_bytes(self._template.render(variables))
         except Exception as error:  # A template can raise anything.
-            location = self._location_of(error)
-            raise RenderError(f"cannot render {location}: {self._reason_for(error)}") from None
+            reason = self._reason_for(error)
+            render_error = RenderError(f"cannot render {self._location_of(error)}: {reason}")
+            if isinstance(error, _Refusal):
+                render_error.refusal = reason
+            raise render_error from None
 
     def _safe_members(self) -> dict[str, Member]:
         """Return the safe members by name. Log the others, but only once."""
@@ -106,9 +115,9 @@ class TemplateRenderer:
         return reason_text(error)
 
 
-def _fail(reason: str) -> NoReturn:
+def _fail(reason: object) -> NoReturn:
     """Let a template refuse its members, so that the old file stays. Helm has the same function."""
-    raise SerfError(reason)
+    raise _Refusal(str(reason) or "the template has called fail()")
 
 
 def _environment() -> dict[str, str]:

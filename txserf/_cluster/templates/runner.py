@@ -60,6 +60,7 @@ class TemplateRunner:
     Keeps one file up to date. See `Template` for the options and `error`.
 
     :ivar reloading: whether this runner is in charge of its group's current reload.
+    :ivar refusal: the reason, if `error` comes from a call of ``fail()`` in the template.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class TemplateRunner:
         self.running = False
         self.reloading = False
         self.error: str | None = None
+        self.refusal: str | None = None
         self._unsubscribe: Callable[[], None] | None = None
         self._view_ready: Deferred[Any] = succeed(None)
         self._first_change_at: float | None = None  # the first change since the last update
@@ -222,6 +224,7 @@ class TemplateRunner:
 
     def _update_succeeded(self, result: None) -> None:
         self.error = None
+        self.refusal = None
 
     def _update_failed(self, failure: Failure) -> None:
         if failure.check(CancelledError):  # by `stop`
@@ -231,6 +234,7 @@ class TemplateRunner:
             return
 
         self.error = reason_text(failure)
+        self.refusal = failure.value.refusal if isinstance(failure.value, RenderError) else None
         if failure.check(SerfError):
             _log.error("{file}: {reason}", file=str(self.output.path), reason=self.error)
         else:

@@ -47,9 +47,10 @@ class Template(Service):
     :param view: the view that contains the members.
     :param source: the file name of a Jinja2 template in UTF-8. The template can use ``members``
         (all members by name), ``select`` (see `ClusterView.select`), ``agent`` (the `Member` of the
-        agent's own node) and ``env`` (the environment variables, without the RPC key). It can
-        include templates from the same folder. It runs in Jinja2's sandbox, and blocks the reactor
-        until it is rendered.
+        agent's own node) and ``env`` (the environment variables, without the RPC key). If it calls
+        ``fail("reason")``, the old file stays, and `error` contains the reason. It can include
+        templates from the same folder. It runs in Jinja2's sandbox, and blocks the reactor until it
+        is rendered.
     :param destination: the name of the file to write. If this is a link, the link stays, and its
         target is replaced. The link must already exist, and belong to root or to the user of the
         process. The name must not end in ``.j2``, ``.jinja`` or ``.jinja2``.
@@ -153,6 +154,12 @@ class Template(Service):
 def inherit_error(template: Template, previous: Template) -> None:
     """Let a template report the error of the one that it replaces, until its own first update."""
     template._runner.error = previous.error
+    template._runner.refusal = refusal_of(previous)
+
+
+def refusal_of(template: Template) -> str | None:
+    """Return the reason that the template has passed to ``fail()`` in its last update, or None."""
+    return template._runner.refusal
 
 
 def _absolute_path(value: object, argument: str) -> Path:
