@@ -293,7 +293,7 @@ class StateTests(WebCase):
         self.nodes.agents["n1"]._start(MembershipState(), self.clock.seconds())
         self.run_for(5.0)
 
-    def test_an_agent_that_has_forgotten_its_peers_is_isolated_until_they_are_dropped(self) -> None:
+    def test_an_agent_that_has_forgotten_its_peers_is_isolated_until_it_rejoins(self) -> None:
         for name in ("n2", "n3"):
             self.nodes.fail(name)
         self.run_for(120.0)
@@ -303,6 +303,14 @@ class StateTests(WebCase):
         self.assertIsNone(state["isolations"][-1][1])
 
         self.run_for(60.0)
+        state = self.get("/state").json
+        self.assertEqual(state["members"], {"alive": 1})
+        self.assertTrue(state["isolated"])
+        self.assertIsNone(state["isolations"][-1][1])
+
+        self.nodes.recover("n2")
+        self.serf.join([self.nodes.agents["n2"].bind])
+        self.run_for(5.0)
         state = self.get("/state").json
         self.assertFalse(state["isolated"])
         self.assertIsNotNone(state["isolations"][-1][1])

@@ -184,6 +184,43 @@ class DetectionTests(ViewCase):
         self.assertNotIn("reaches no other member", "".join(log.texts))
 
 
+class RestartTests(ViewCase):
+    def restart_alone(self) -> None:
+        self.nodes.partition(["n1"])
+        self.nodes.restart("n1")
+        self.run_for(5.0)
+
+    def test_a_restarted_agent_is_isolated_until_it_lists_a_peer_again(self) -> None:
+        log = Log(self)
+        self.serf = self.new_serf("n1")
+        view = self.ready_view()
+        self.restart_alone()
+        self.assertTrue(view.isolated)
+
+        self.run_for(120.0)
+        self.restart_alone()
+        self.assertEqual(list(view.members), ["n1"])
+        self.assertTrue(view.isolated)
+
+        self.nodes.heal()
+        self.run_for(5.0)
+        self.assertFalse(view.isolated)
+        self.assertEqual(
+            [text for text in log.texts if "rejoined" in text],
+            [
+                "the agent has not rejoined its cluster yet, and lists only itself",
+                "the agent has rejoined its cluster",
+            ],
+        )
+
+    def test_an_agent_that_never_had_a_peer_is_not_isolated(self) -> None:
+        self.nodes = self.cluster(1)
+        self.serf = self.new_serf("n1")
+        view = self.ready_view()
+        self.restart_alone()
+        self.assertFalse(view.isolated)
+
+
 class FailoverTests(ViewCase):
     def test_the_gap_after_a_failover_includes_the_isolation(self) -> None:
         self.nodes.failure_detection = 5.0

@@ -72,18 +72,15 @@ class IsolationDetector:
     """
     Decides whether the failures that an agent reports are real.
 
-    :ivar isolated: whether the agent reaches none of the peers that it lists.
-    :ivar has_forgotten_peers: whether the agent lists only itself, although it had peers before the
-        latest connection, as after a restart without a join.
     :ivar periods: the latest isolations. Each lasts as long as it has unconfirmed failures.
     """
 
     def __init__(self, serf: Serf) -> None:
-        self.isolated = False
-        self.has_forgotten_peers = False
         self.periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._serf = serf
         self._parts = parts_of(serf)
+        self._cut_off = False  # whether the agent reaches none of the peers that it lists
+        self._has_forgotten_peers = False  # whether it lists none, as after a restart
         self._alive_count = 0  # includes the agent's own node
         self._joined_connection: OpenConnection | None = None  # the last one that listed a peer
         self._had_peers = False  # whether that one ended with a peer that may be alive
@@ -98,9 +95,14 @@ class IsolationDetector:
         self._healthy_at = 0.0  # when the agent was last known to reach its cluster
 
     @property
+    def isolated(self) -> bool:
+        """Whether the agent reaches none of its peers, or has restarted and not rejoined them."""
+        return self._cut_off or self._has_forgotten_peers
+
+    @property
     def has_unconfirmed_failures(self) -> bool:
         """Whether members are probably listed as failed only because of an isolation."""
-        if self.isolated and self._alive_count > 1:
+        if self._cut_off and self._alive_count > 1:
             return True  # the agent has not failed its last peer yet
         return bool(self._unconfirmed) and self._serf.clock.seconds() < self._unconfirmed_until
 
@@ -111,7 +113,7 @@ class IsolationDetector:
 
     def _reset(self, connection: OpenConnection) -> None:
         """Forget the previous agent, because there is a new connection."""
-        self.isolated = False
+        self._cut_off = False
         self._connection = connection
         self._failed = set()
         self._acknowledged_at = -math.inf
@@ -137,46 +139,53 @@ class IsolationDetector:
         newly_failed = failed - self._failed
         if alive_count <= 1:
             # One of two nodes cannot tell a cut from a death, and a death is more probable.
-            isolated = len(failed) > 1
-        elif self.isolated and self._alive_count <= 1:  # in the previous snapshot
-            isolated = False  # a peer has returned, but the score needs some time to fall
-        elif (newly_failed or self.isolated) and score >= _unhealthy_score(alive_count):
-            isolated = await self._peers_are_silent(stats["agent"]["name"])
+            cut_off = len(failed) > 1
+        elif self._cut_off and self._alive_count <= 1:  # in the previous snapshot
+            cut_off = False  # a peer has returned, but the score needs some time to fall
+        elif (newly_failed or self._cut_off) and score >= _unhealthy_score(alive_count):
+            cut_off = await self._peers_are_silent(stats["agent"]["name"])
         else:
-            isolated = False
+            cut_off = False
 
-        self._notice_forgotten_peers(snapshot, isolated)
-        if isolated and not self.isolated:
+        if cut_off and not self._cut_off:
             _log.warn("the agent reaches no other member; the failures it reports may not be real")
-        elif self.isolated and not isolated:
+        elif self._cut_off and not cut_off:
             _log.info("the agent is no longer isolated")
 
         if self._alive_count <= 1 and alive_count > 1:
             self._peer_joined(failed)
 
-        self.isolated = isolated
+        self._cut_off = cut_off
         self._alive_count = alive_count
         self._failed = failed
         self._predecessors &= failed
+        self._update_forgotten_peers(snapshot)
         self._update_unconfirmed(newly_failed)
         self._update_periods()
         await self._fail_over(connection)
         if not connection.is_open:
             raise ConnectionLost(f"left {connection.host}", host=connection.host)
 
-    def _notice_forgotten_peers(self, snapshot: Snapshot, isolated: bool) -> None:
+    def _update_forgotten_peers(self, snapshot: Snapshot) -> None:
+        """
+        Notice an agent that had peers, but has listed only itself since we reconnected.
+
+        The members alone cannot show this, because a cluster of one node looks the same.
+        """
         if len(snapshot.members) > 1:
             self._joined_connection = snapshot.connection
         has_joined = snapshot.connection is self._joined_connection
         if has_joined:
             own_name = snapshot.stats.get("agent", {}).get("name")
             alive = _names_with(MemberStatus.ALIVE, snapshot.members)
-            self._had_peers = isolated or any(name != own_name for name in alive)
+            self._had_peers = self._cut_off or any(name != own_name for name in alive)
 
         has_forgotten_peers = self._had_peers and not has_joined
-        if has_forgotten_peers and not self.has_forgotten_peers:
+        if has_forgotten_peers and not self._has_forgotten_peers:
             _log.warn("the agent has not rejoined its cluster yet, and lists only itself")
-        self.has_forgotten_peers = has_forgotten_peers
+        elif self._has_forgotten_peers and not has_forgotten_peers:
+            _log.info("the agent has rejoined its cluster")
+        self._has_forgotten_peers = has_forgotten_peers
 
     def _peer_joined(self, failed: set[str]) -> None:
         """
@@ -197,10 +206,10 @@ class IsolationDetector:
         if not self._standalone:
             still_failed = self._failed - newly_failed
             self._unconfirmed &= still_failed
-        if not self.isolated and not self.has_unconfirmed_failures:
+        if not self._cut_off and not self.has_unconfirmed_failures:
             self._unconfirmed.clear()  # they are believed by now
 
-        if self.isolated and newly_failed:
+        if self._cut_off and newly_failed:
             self._unconfirmed |= newly_failed
             self._unconfirmed_until = self._serf.clock.seconds() + _CONFIRMATION_DELAY
 
@@ -209,7 +218,7 @@ class IsolationDetector:
         now = self._serf.clock.seconds()
         if now < self._acknowledged_at + _PING_INTERVAL:
             return False
-        if self.isolated and now < self._pinged_at + _PING_INTERVAL:
+        if self._cut_off and now < self._pinged_at + _PING_INTERVAL:
             return True
 
         self._pinged_at = now
@@ -222,7 +231,7 @@ class IsolationDetector:
         """Return whether any peer acknowledges the query that ``serf reachability`` sends."""
         timeout = sum(_PING_PAUSES)
         pauses = list(_PING_PAUSES)
-        if self.isolated:
+        if self._cut_off:
             pauses = [timeout]  # this only confirms what is known
 
         nodes: set[str] = set()
@@ -241,22 +250,21 @@ class IsolationDetector:
     def _update_periods(self) -> None:
         now = self._serf.clock.seconds()
         ongoing = bool(self.periods) and self.periods[-1].end is None
-        is_alone = self.isolated or self.has_forgotten_peers
-        if is_alone and not ongoing:
+        if self.isolated and not ongoing:
             self.periods.append(IsolationPeriod(now))
-        elif ongoing and not is_alone and not self.has_unconfirmed_failures:
+        elif ongoing and not self.isolated and not self.has_unconfirmed_failures:
             self.periods[-1].end = now
 
     async def _fail_over(self, connection: OpenConnection) -> None:
         """Leave an isolated or standalone agent if another one reaches its cluster."""
-        if not self.isolated and not self._standalone:
+        if not self._cut_off and not self._standalone:
             connection.multiplexer.isolated_since = None
             return
         if len(self._serf.hosts) == 1:
             return
 
         connection.multiplexer.isolated_since = self._healthy_at
-        if self.isolated and self._parts.pinned_by:
+        if self._cut_off and self._parts.pinned_by:
             return  # A stream would lose the events that this agent catches up on later.
         if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
             return

@@ -228,7 +228,8 @@ class ClusterView(Service):
         Return a `Ring` of the members that match. It decides which one owns a key.
 
         The ring does not change with the view. For a few seconds after a member has joined or
-        failed, two nodes may both believe that they own a key.
+        failed, two nodes may both believe that they own a key. A node that is `isolated`, or knows
+        only itself, :ref:`can own every key <ring>`.
 
         :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :raises InvalidRequest: for an invalid argument.
@@ -251,10 +252,10 @@ class ClusterView(Service):
         This is true from the first of these changes. With only one other member, a failure is more
         probable, and this is false.
 
-        It is also true after a restart of the agent, until the agent has rejoined its cluster. See
-        :ref:`isolation`.
+        It is also true after a restart of the agent, until the agent lists a peer again. But it is
+        false if the agent has known only itself since your program started. See :ref:`isolation`.
         """
-        return self._isolation.isolated or self._isolation.has_forgotten_peers
+        return self._isolation.isolated
 
     # Changes
 

@@ -78,6 +78,12 @@ test("the only peer of an isolated agent is not counted", () => {
   assert.equal(summary.detail, "Either n1 is cut off, or the other member has failed.");
 });
 
+test("an isolated agent without peers has not rejoined", () => {
+  const state = { ...HEALTHY, node: "n1", isolated: true };
+  const summary = summaryOf([makeMember("n1")], { state });
+  assert.equal(summary.detail, "It has not rejoined its cluster, and knows only itself.");
+});
+
 test("a failure is fresh for an hour", () => {
   function isFresh(ago) {
     return summaryOf([makeMember("a", { status: "failed", ago }), makeMember("b")]).isFresh;

@@ -64,15 +64,17 @@ function describeLostAgent(members, state, now) {
 }
 
 function describeIsolation(members, { node }) {
-  let others = `all ${format.number(members.length - 1)} others have`;
-  if (members.length === 2) {
-    others = "the other member has";
-  }
   return {
     health: "agent-lost",
     headline: `${node ?? "The agent"} reaches no other member`,
-    detail: `Either ${node ?? "the agent"} is cut off, or ${others} failed.`,
+    detail: formatIsolation(node ?? "the agent", members.length - 1),
   };
+}
+
+function formatIsolation(node, peerCount) {
+  if (peerCount === 0) return "It has not rejoined its cluster, and knows only itself.";
+  if (peerCount === 1) return `Either ${node} is cut off, or the other member has failed.`;
+  return `Either ${node} is cut off, or all ${format.number(peerCount)} others have failed.`;
 }
 
 function describeFailures(members, now) {
