@@ -150,3 +150,18 @@ class PartitionTests(RPCTestCase):
         client = self.connect(cluster, "n3")
         self.run_for(1.1)
         self.assertStatuses(client, n1="failed", n2="failed", n3="alive")
+
+    def test_an_agent_that_starts_during_a_partition_knows_only_its_own_side(self) -> None:
+        cluster = self.cluster(4)
+        cluster.partition(["n3", "n4"])
+        cluster.restart("n3")
+        cluster.add("n5")
+        restarted, added = self.connect(cluster, "n3"), self.connect(cluster, "n5")
+        cluster.settle(self.clock)
+        self.assertStatuses(restarted, n3="alive", n4="alive")
+        self.assertStatuses(added, n1="alive", n2="alive", n5="alive")
+
+        cluster.heal()
+        cluster.settle(self.clock)
+        for client in (restarted, added):
+            self.assertEqual(self.statuses(client), dict.fromkeys(cluster.agents, "alive"))

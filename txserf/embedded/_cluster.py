@@ -253,6 +253,7 @@ class EmbeddedCluster:
 
         A side with at least half of the nodes fails all others after `failure_detection` seconds.
         A smaller side notices later, and fails them one by one. This replaces an earlier partition.
+        An agent that starts or restarts during the partition knows only its own side.
 
         :param sides: lists of names, such as ``["n1", "n2"], ["n3"]``. All other nodes form one
             more side.
