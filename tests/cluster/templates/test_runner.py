@@ -293,6 +293,15 @@ class CommandTests(TemplateCase):
         self.run_for(200.0)
         self.assertEqual(self.pop_commands(), ["reload"])
 
+    def test_a_reload_is_logged_once_it_has_succeeded(self) -> None:
+        self.on_command = self.fail_command
+        self.start_template()
+        self.assertEqual(self.count_logged("succeeded"), 0)
+
+        self.on_command = self.pass_command
+        self.run_for(60.0)
+        self.assertEqual(self.count_logged("out: the reload succeeded"), 1)
+
     def test_a_stop_kills_a_check_and_waits_for_a_reload(self) -> None:
         template = self.start_template(check="check %s")  # Its first update is complete.
         self.on_command = self.hold_command

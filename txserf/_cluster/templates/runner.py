@@ -281,6 +281,7 @@ class TemplateRunner:
         finally:
             self.reloading = False
 
+        _log.info("{file}: the reload succeeded", file=str(self.output.path))
         for runner in self._reload_group():
             runner.output.mark_reloaded()
 
