@@ -106,6 +106,26 @@ class TemplateServiceTests(ViewCase):
         self.assertIsNone(templates.why_not_ready)
         self.stop()
 
+    def test_the_reason_of_fail_is_shown_until_the_file_is_written(self) -> None:
+        (self.folder / "t.j2").write_text("{{ fail('n4 is missing') if 'n4' not in members }}")
+        templates = self.start_templates(self.make_config("a"))
+        reason = f"the template for {self.folder}/a has failed: n4 is missing"
+        self.assertEqual(templates.why_not_ready, reason)
+
+        templates.replace([self.make_config("a")])
+        self.assertEqual(templates.why_not_ready, reason)
+
+        self.nodes.add("n4")
+        self.run_for(3.0)
+        self.assertIsNone(templates.why_not_ready)
+        self.stop()
+
+    def test_the_reason_of_fail_is_escaped_and_shortened(self) -> None:
+        (self.folder / "t.j2").write_text(r"{{ fail('a\nb\x1b' ~ 'c' * 5000) }}")
+        templates = self.start_templates(self.make_config("a"))
+        self.assertRegex(str(templates.why_not_ready), r"has failed: a b\\x1bc{196}$")
+        self.stop()
+
     def test_a_reload_hides_no_failure_before_the_file_is_written(self) -> None:
         templates = self.start_templates(self.make_config("missing/a"))
         reason = templates.why_not_ready

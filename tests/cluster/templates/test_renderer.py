@@ -13,6 +13,7 @@ from tests.cluster.templates.template_case import TemplateCase
 from tests.helpers.loop_cases import case
 from tests.helpers.paths import ROOT
 from tests.helpers.view_case import EVENT_DELAY
+from txserf import Template
 
 EXAMPLES = ROOT / "examples"
 
@@ -119,6 +120,52 @@ class RenderTests(TemplateCase):
         self.run_for(EVENT_DELAY + 1.0)
         self.assertEqual(self.file.read_text(), "one\n")
         self.assertEqual(self.pop_commands(), ["reload"])
+
+
+class FailTests(TemplateCase):
+    def start_example(self, name: str) -> Template:
+        """Run an example on n1, beside two web servers that are the only other members."""
+        self.nodes = self.cluster(1)
+        for server in ("w1", "w2"):
+            self.nodes.add(server, {"role": "web", "http": "80"})
+        self.serf = self.new_serf("n1")
+        self.source.write_text((EXAMPLES / name).read_text())
+        template = self.start_template()
+        self.assertIn("w2", self.file.read_text())
+        return template
+
+    def test_the_examples_keep_their_files_while_the_agent_is_cut_off(self) -> None:
+        for name in ("haproxy.cfg.j2", "hosts.j2"):
+            with case(name):
+                self.log.events.clear()
+                template = self.start_example(name)
+                before = self.file.read_text()
+
+                self.nodes.partition(["n1"])
+                self.run_for(180.0)
+                self.assertEqual(self.file.read_text(), before)
+                self.assertEqual(self.count_logged("or our agent is cut off"), 1)
+
+                self.nodes.heal()
+                self.run_for(5.0)
+                self.assertIsNone(template.error)
+                template.stopService()
+                self.serf.close()
+
+    def test_haproxy_keeps_its_servers_if_the_agent_restarts_and_cannot_rejoin(self) -> None:
+        template = self.start_example("haproxy.cfg.j2")
+        self.nodes.partition(["n1"])
+        self.nodes.restart("n1")
+        self.run_for(180.0)
+        self.assertIn("server w2", self.file.read_text())
+        self.assertIn("or our agent is cut off", str(template.error))
+
+    def test_haproxy_loses_its_last_server_if_the_machines_are_drained_or_sick(self) -> None:
+        self.start_example("haproxy.cfg.j2")
+        self.set_tags("w1", drain="yes")
+        self.nodes.restart("w2", {"role": "web"})
+        self.run_for(EVENT_DELAY)
+        self.assertNotIn("    server ", self.file.read_text())
 
 
 class UnsafeMemberTests(TemplateCase):
