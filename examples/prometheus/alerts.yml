@@ -2,12 +2,27 @@
 groups:
   - name: serf
     rules:
+      # An isolated agent reports healthy members as failed, so its reports do not count.
+      # The members need some time to return afterward, so this looks back a minute.
       - alert: SerfMemberFailed
-        expr: up{job="failed-members"}
+        expr: >
+          up{job="failed-members"} unless on (reporter) label_replace(
+            max_over_time(serf_agent_isolated{job="txserf"}[1m]) == 1,
+            "reporter", "$1", "instance", "(.*)"
+          )
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} has failed"
           description: Start its agent. If it is gone for good, use txserf force-leave.
+
+      - alert: SerfAgentIsolated
+        expr: serf_agent_isolated{job="txserf"} == 1
+        for: 1m
+        annotations:
+          summary: "the agent of {{ $labels.instance }} reaches no other member"
+          description: >
+            This agent is cut off or has not rejoined, or all other members really are down.
+            Run txserf members on another machine to find out.
 
       # Replace 3 with the number of your machines.
       - alert: SerfMembersMissing

@@ -45,3 +45,7 @@ scrape_configs:
     relabel_configs:
       - target_label: instance
         source_labels: [__meta_serf_name]
+      # The txserf that reports the failure. Write its address as in the job txserf.
+      - target_label: reporter
+        source_labels: [__meta_url]
+        regex: https?://([^/]+)/.*

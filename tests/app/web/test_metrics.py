@@ -262,6 +262,19 @@ class ClusterTests(MetricsCase):
         self.advance(0.2)
         self.assertEqual(self.value("serf_agent_up"), 0)
 
+    def test_a_gauge_shows_that_the_agent_is_isolated(self) -> None:
+        self.cluster.add("third")
+        self.start_monitor()
+        self.assertNotIn("serf_agent_isolated", self.scrape())  # it is not known yet
+
+        self.advance(0.5)
+        self.assertEqual(self.value("serf_agent_isolated"), 0)
+
+        for name in self.cluster.agents.keys() - {"n1"}:
+            self.cluster.fail(name)
+        self.advance(10.0)
+        self.assertEqual(self.value("serf_agent_isolated"), 1)
+
 
 class ExpositionTests(MetricsCase):
     def test_exactly_the_documented_metrics_are_exposed(self) -> None:

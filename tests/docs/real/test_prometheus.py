@@ -26,7 +26,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from tests.docs.real.machines import Machine, documented_file, start_haproxy
-from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports
+from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, free_ports
 from tests.helpers.in_reactor import in_reactor, reactor, wait_for
 from tests.helpers.loop_cases import case
 from tests.helpers.paths import ROOT
@@ -212,6 +212,23 @@ async def test_alerts_name_a_failed_member_and_an_unreachable_agent(
 
 
 @in_reactor
+async def test_an_isolated_agent_is_named_instead_of_the_members_that_it_reports_as_failed(
+    start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
+) -> None:
+    with cluster(3) as (n1, n2, n3):
+        site = await wait_for_base_url(start_service("--agent", n1.rpc, "--http", ANY_PORT))
+        server = prometheus(site, machines=3)
+        n2.kill()
+        n3.kill()
+        await server.poll_until("query", has_result, query='count(up{job="failed-members"}) == 2')
+        instance = urlsplit(site).netloc
+        await server.wait_for_alerts(f"the agent of {instance} reaches no other member")
+
+        n2.start(join=[n1])
+        await server.wait_for_alerts("n3 has failed")
+
+
+@in_reactor
 async def test_an_alert_fires_for_a_machine_that_stays_down_after_a_power_loss(
     two_agents: list[Agent], start_service: ServiceLauncher, prometheus: Callable[..., Prometheus]
 ) -> None:
@@ -338,8 +355,8 @@ async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
         alerts = 'count_over_time(ALERTS{job="haproxy"}[1h])'
         assert not has_result(await server.poll_until("query", bool, query=alerts))
 
-        balancer.run("sed s/role=/rloe=/ haproxy.cfg.j2 >typo.j2")
-        balancer.run(f"txserf template typo.j2 haproxy.cfg; sh reload.sh {haproxy.pid}")
+        balancer.run("txserf tags set drain=yes")
+        balancer.run(f"txserf template haproxy.cfg.j2 haproxy.cfg; sh reload.sh {haproxy.pid}")
         await server.wait_for_alerts(site_down, "HAProxy has too few servers")
 
         haproxy.terminate()
@@ -394,6 +411,30 @@ def test_an_alert_tells_a_lasting_or_recent_fault_from_a_past_one(
     alert: str, scrapes: dict[str, str], fires: bool, tmp_path: Path
 ) -> None:
     assert_alert(f"Txserf{alert}", scrapes, fires, tmp_path)
+
+
+def test_a_restarted_agent_that_rejoins_at_its_second_attempt_fires_no_alert(
+    tmp_path: Path,
+) -> None:
+    scrapes = {'serf_agent_isolated{job="txserf"}': "0x77 1x2"}  # -retry-join waits 30 seconds
+    assert_alert("SerfAgentIsolated", scrapes, False, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("instance", "isolated", "fires"),
+    [
+        pytest.param("10.0.0.1:9100", "1x80", True, id="another agent is isolated"),
+        pytest.param("localhost:9100", "1x74 0x5", False, id="the isolation has just ended"),
+    ],
+)
+def test_only_an_isolation_of_the_reporting_agent_silences_a_failure(
+    instance: str, isolated: str, fires: bool, tmp_path: Path
+) -> None:
+    scrapes = {
+        'up{job="failed-members",instance="n3",reporter="localhost:9100"}': "0x80",
+        f'serf_agent_isolated{{job="txserf",instance="{instance}"}}': isolated,
+    }
+    assert_alert("SerfMemberFailed", scrapes, fires, tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -91,6 +91,11 @@ RESULTS = MetricSpec(
     ("handler", "result"),
 )
 AGENT_UP = MetricSpec("serf_agent_up", "gauge", "Whether the agent is connected and sends events.")
+AGENT_ISOLATED = MetricSpec(
+    "serf_agent_isolated",
+    "gauge",
+    "Whether the agent reaches none of its peers, or has restarted and not rejoined them.",
+)
 MEMBERS = MetricSpec(
     "serf_members",
     "gauge",
@@ -106,6 +111,7 @@ SERF_EVENTS = MetricSpec(
 
 METRICS = (
     AGENT_UP,
+    AGENT_ISOLATED,
     MEMBERS,
     SERF_EVENTS,
     HEALTHY,
@@ -224,6 +230,7 @@ class Metrics(Collector):
         """Return the metrics of the cluster, the connection and the service."""
         yield _gauge_family(AGENT_UP, self._monitor.why_not_ready is None)
         if self._monitor.has_members:
+            yield _gauge_family(AGENT_ISOLATED, self._monitor.view.isolated)
             yield self._members_by_status()
         yield self._events_by_type()
 
