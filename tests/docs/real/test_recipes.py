@@ -127,6 +127,23 @@ def test_the_agent_of_a_removed_machine_cannot_rejoin(tmp_path: Path) -> None:
 
 
 @pytest.mark.subprocess
+@pytest.mark.slow_or_extra
+def test_a_server_is_not_advertised_while_its_maintenance_file_exists(
+    agent: Agent, tmp_path: Path
+) -> None:
+    check = documented_file("/etc/systemd/system/advertise-http.service, in place of --check")
+    check = check.replace("\\\n", "").strip()
+    with ExitStack() as cleanup:
+        machine = Machine(agent, tmp_path / "n1", cleanup)
+        machine.write("curl", "true")
+        machine.start(machine.adapt(f"txserf advertise http=80 {check} --interval 0.1"))
+        assert holds_in_time(lambda: "http=80" in agent.serf("members"))
+
+        machine.write("maintenance", "")
+        assert holds_in_time(lambda: "http=80" not in agent.serf("members"))
+
+
+@pytest.mark.subprocess
 def test_the_alert_pages_once_unless_its_agent_knows_only_itself(fleet: list[Machine]) -> None:
     watcher, other, database = fleet
     program = documented_file("/etc/txserf/alert.py")
