@@ -220,7 +220,8 @@ async def test_an_isolated_agent_is_named_instead_of_the_members_that_it_reports
         server = prometheus(site, machines=3)
         n2.kill()
         n3.kill()
-        await server.poll_until("query", has_result, query='count(up{job="failed-members"}) == 2')
+        scraped = 'count_over_time(up{job="failed-members"}[1h]) >= 3'  # so the rules have seen it
+        await server.poll_until("query", has_result, query=f"count({scraped}) == 2")
         instance = urlsplit(site).netloc
         await server.wait_for_alerts(f"the agent of {instance} reaches no other member")
 
