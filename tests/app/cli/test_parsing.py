@@ -217,6 +217,7 @@ class UsageErrorTests(CommandLineCase):
         for line, option, remedy in (
             ("run", "--app", "router.include(other)"),
             ("run", "--config", "one file"),
+            ("event deploy", "--cluster", "another cluster"),
             ("demo", "--http", "reverse proxy"),
             ("advertise role=web", "--check", "&&"),
             ("template hosts.j2 hosts", "--check", "&&"),

@@ -78,8 +78,8 @@ class SectionedGroup(click.Group):
     def invoke(self, ctx: Context) -> Any:
         """Use the options before the command as defaults for those after it."""
         defaults = {name: value for name, value in ctx.params.items() if value is not None}
-        if "agent" in defaults:
-            defaults["agent"] = [defaults["agent"]]  # for click, it has ``multiple=True``
+        for name in defaults.keys() & {"agent", "cluster"}:
+            defaults[name] = [defaults[name]]  # for click, these have ``multiple=True``
         ctx.default_map = dict.fromkeys(self.commands, defaults)
         return super().invoke(ctx)
 

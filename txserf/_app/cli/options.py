@@ -79,6 +79,8 @@ def cluster_option(option_class: type[Option] = Option) -> Option:
     return option_class(
         ["-C", "--cluster"],
         metavar="NAME",
+        multiple=True,
+        callback=only_value,
         shell_complete=complete_cluster,
         help="Use the agents and the RPC key of this cluster in ~/.config/txserf/clusters.toml. "
         "The default is $TXSERF_CLUSTER.",

@@ -136,7 +136,8 @@ ONLY_ONCE = {
     "app": "give it only once; combine the routers with router.include(other)",
     "config": "give it only once; put all options into one file",
     "http": "give it only once; to serve another address, use a reverse proxy",
-    # These belong to other commands than ``txserf run``.
+    # These are options of the ``txserf`` command, but not settings of the service.
+    "cluster": "give it only once; run the command again for another cluster",
     "check": "give it only once; join the commands with &&",
     "reload": "give it only once; join the commands with &&",
     "payload": "give it only once; put all values into one payload",
