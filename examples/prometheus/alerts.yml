@@ -4,16 +4,20 @@ groups:
     rules:
       # An isolated agent reports healthy members as failed, so its reports do not count.
       # The members need some time to return afterward, so this looks back a minute.
+      # prometheus.yml sets the label "reporter". Without it, any isolated agent silences this.
       - alert: SerfMemberFailed
         expr: >
-          up{job="failed-members"} unless on (reporter) label_replace(
+          up{job="failed-members"}
+          unless on (reporter) label_replace(
             max_over_time(serf_agent_isolated{job="txserf"}[1m]) == 1,
             "reporter", "$1", "instance", "(.*)"
           )
+          unless on (reporter) max(max_over_time(serf_agent_isolated{job="txserf"}[1m])) == 1
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} has failed"
-          description: Start its agent. If it is gone for good, use txserf force-leave.
+          description: >
+            Start its agent, or check its firewall. If it is gone for good, use txserf force-leave.
 
       - alert: SerfAgentIsolated
         expr: serf_agent_isolated{job="txserf"} == 1

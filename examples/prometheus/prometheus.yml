@@ -45,7 +45,8 @@ scrape_configs:
     relabel_configs:
       - target_label: instance
         source_labels: [__meta_serf_name]
-      # The txserf that reports the failure. Write its address as in the job txserf.
+      # The txserf that reports the failure. The alerts compare this with the targets of the job
+      # txserf, so the url above has to spell the address in the same way.
       - target_label: reporter
         source_labels: [__meta_url]
         regex: https?://([^/]+)/.*

@@ -438,6 +438,14 @@ def test_only_an_isolation_of_the_reporting_agent_silences_a_failure(
     assert_alert("SerfMemberFailed", scrapes, fires, tmp_path)
 
 
+def test_any_isolation_silences_a_failure_whose_reporter_is_unknown(tmp_path: Path) -> None:
+    scrapes = {
+        'up{job="failed-members",instance="n3"}': "0x80",
+        'serf_agent_isolated{job="txserf",instance="localhost:9100"}': "1x80",
+    }
+    assert_alert("SerfMemberFailed", scrapes, False, tmp_path)
+
+
 @pytest.mark.parametrize(
     ("servers", "fires"),
     [

@@ -80,7 +80,7 @@ class IsolationDetector:
         self._serf = serf
         self._parts = parts_of(serf)
         self._cut_off = False  # whether the agent reaches none of the peers that it lists
-        self._has_forgotten_peers = False  # whether it lists none, as after a restart
+        self._has_forgotten_peers = False  # whether it has not rejoined after a restart
         self._alive_count = 0  # includes the agent's own node
         self._joined_connection: OpenConnection | None = None  # the last one that listed a peer
         self._had_peers = False  # whether that one ended with a peer that may be alive
@@ -178,6 +178,7 @@ class IsolationDetector:
         if has_joined:
             own_name = snapshot.stats.get("agent", {}).get("name")
             alive = _names_with(MemberStatus.ALIVE, snapshot.members)
+            # The peers of an agent that is cut off may be alive, although it lists them as failed.
             self._had_peers = self._cut_off or any(name != own_name for name in alive)
 
         has_forgotten_peers = self._had_peers and not has_joined

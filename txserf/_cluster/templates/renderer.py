@@ -115,9 +115,9 @@ class TemplateRenderer:
         return reason_text(error)
 
 
-def _fail(reason: object) -> NoReturn:
+def _fail(reason: object = "") -> NoReturn:
     """Let a template refuse its members, so that the old file stays. Helm has the same function."""
-    raise _Refusal(str(reason) or "the template has called fail()")
+    raise _Refusal(str(reason).strip() or "the template has called fail()")
 
 
 def _environment() -> dict[str, str]:
