@@ -30,7 +30,8 @@ GREEN = Color("#14603c", "#3a9468", "#e3f4ea")  # Serf's agents
 RED = Color("#a8321c", "#d2553b", "#fcebe6")  # failures
 NOTE = Color("#55616e", "#d3d9df", "#ffffff")  # remarks and guide lines
 
-# Text stays text in the SVG. These fonts have nearly the same widths, so the layout holds.
+# Text stays text in the SVG, and these fonts have nearly the same widths. Without them, Linux uses
+# DejaVu Sans, which is up to a fifth wider, so leave room beside every label.
 SANS = ["Liberation Sans", "Helvetica", "Arial", "sans-serif"]
 MONO = ["Liberation Mono", "Menlo", "Cousine", "Courier New", "monospace"]
 

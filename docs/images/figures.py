@@ -167,9 +167,9 @@ def failover() -> Canvas:
     canvas.box(end - 35, read, 66, 26, "result", BLUE)
 
     canvas.line((sent, change), (notice, change), color=BLUE, style=DOTTED, width=2)
-    canvas.box(notice + 68, change, 136, 26, "ConnectionLost", RED, size=13, code=True)
+    canvas.box(notice + 62, change, 124, 26, "ConnectionLost", RED, size=13, code=True)
     outcome = "never sent again;\nmay have happened"
-    canvas.text(notice + 146, change, outcome, NOTE, align="left", size=13)
+    canvas.text(notice + 132, change, outcome, NOTE, align="left", size=13)
     for y in (read, change):
         canvas.dot(sent, y)
         canvas.text(sent, y - 16, "sent", BLUE, size=13)
@@ -198,7 +198,7 @@ def layers() -> Canvas:
         [("_core/serf/", "Serf", BLUE, 0.5), ("_core/client/", "Client", BLUE, 0.5)],
         [("_core/session/", "retries, and connections for slow commands", GRAY, 1)],
         [
-            ("_core/connection/", "SerfProtocol and its factory", BLUE, 0.68),
+            ("_core/connection/", "SerfProtocol and factory", BLUE, 0.68),
             ("embedded/", "for tests", GRAY, 0.32),
         ],
         [("_core/rpc/", "Serf's RPC without I/O", GRAY, 1)],
@@ -217,8 +217,8 @@ def layers() -> Canvas:
             else:
                 canvas.text(x + width - 14, y, text, NOTE, align="right")
             if path == "_core/connection/":
-                canvas.text(18, y, "start here", BLUE, align="left", bold=True)
-                canvas.arrow((90, y), (left - 4, y), color=BLUE, width=2)
+                canvas.text(92, y, "start here", BLUE, align="right", bold=True)
+                canvas.arrow((98, y), (left - 4, y), color=BLUE, width=2)
             x += width + gap
 
     canvas.text(62, 40, "imports go\ndownward", NOTE)
