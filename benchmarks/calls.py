@@ -1,11 +1,13 @@
-"""Calls of ``members`` to a real agent with two members."""
+"""Calls of ``members`` to a real agent. The first call of every client is not timed."""
 
 from __future__ import annotations
 
+import os
 import subprocess
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
 from typing import Any, cast
 
 from twisted.internet.base import ReactorBase
@@ -27,7 +29,6 @@ async def connect_client(address: str) -> AsyncIterator[Call]:
 @asynccontextmanager
 async def connect_serf(address: str) -> AsyncIterator[Call]:
     async with txserf.Serf(address) as serf:
-        await serf.ping()
         yield serf.members
 
 
@@ -41,6 +42,7 @@ def time_txserf(
 
     async def measure() -> float:
         async with connect(address) as call:
+            await call()
             remaining = iter(range(calls))
 
             async def worker() -> None:
@@ -75,6 +77,19 @@ def run_in_reactor(function: Callable[[], Coroutine[Any, Any, float]]) -> float:
     return result
 
 
+def build_go_client(folder: str) -> str:
+    """Build Serf's Go client from Debian's packages. Return its path, or "" if that fails."""
+    program = f"{folder}/client"
+    environ = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", **os.environ}
+    try:
+        source = str(Path(__file__).with_name("client.go"))
+        subprocess.run(["go", "build", "-o", program, source], check=True, env=environ)
+    except (OSError, subprocess.CalledProcessError) as reason:
+        print(f"without Serf's Go client: {reason}")
+        return ""
+    return program
+
+
 def time_go_client(calls: int, program: str, address: str, in_flight: int) -> float:
     """Return the seconds that Serf's own Go client needs."""
     return float(subprocess.check_output([program, address, str(in_flight), str(calls)]))
@@ -86,7 +101,13 @@ def time_serfclient(calls: int, address: str) -> float:
 
     host, _, port = address.rpartition(":")
     client = SerfClient(host=host, port=int(port))
+    return time_function(calls, client.members)
+
+
+def time_function(calls: int, function: Callable[[], object]) -> float:
+    """Return the seconds needed for this many calls of a blocking function."""
+    function()
     start = time.perf_counter()
     for _ in range(calls):
-        client.members()
+        function()
     return time.perf_counter() - start

@@ -25,6 +25,9 @@ func main() {
 		log.Fatal(err)
 	}
 	defer agent.Close()
+	if _, err := agent.Members(); err != nil { // The first call is not timed.
+		log.Fatal(err)
+	}
 	var workers sync.WaitGroup
 	start := time.Now()
 	for worker := 0; worker < inFlight; worker++ {
