@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import re
 from pathlib import Path
 
@@ -228,38 +229,37 @@ def layers() -> Canvas:
 
 def speed() -> Canvas:
     """The ranges in the first table of ``performance.rst``, which this reads."""
-    page = (FOLDER.parent / "performance.rst").read_text().replace("``", "")
-    ranges = r"(.+?) {2,}([\d.]+) to ([\d.]+) times"
-    calls = [(f"txserf.{api}", *rest) for api, *rest in re.findall(f"calls of {ranges}", page)]
-    events = re.findall(f"events of a stream, {ranges}", page)
-    assert calls and events, "the table has changed; adapt the patterns"
-    groups = [
-        ("Calls per second", "Serf's Go client", calls),
-        ("Events of a stream per second", "msgpack alone", events),
-    ]
-    canvas = Canvas(height=30 * len(calls + events) + 156)
+    page = (FOLDER.parent / "performance.rst").read_text()
+    rows = re.findall(r"^([\d,]+)" + 3 * r" +([\d.]+) to ([\d.]+)" + "$", page, re.MULTILINE)
+    assert rows, "the table has changed; adapt the pattern"
+    columns = [("Serf", "Go client"), ("Serf", "serfclient"), ("blocking.Serf", "serfclient")]
+    canvas = Canvas(height=340)
+    width, gap = 200, 18
 
-    def x_of(ratio: float) -> float:
-        return 248 + 286 * ratio
+    def y_of(ratio: float) -> float:
+        return 278 - 104 * ratio
 
-    y = 28
-    for title, baseline, rows in groups:
-        top, bottom = y + 14, y + 30 * len(rows) + 18
-        canvas.text(20, y, title, align="left", bold=True)
-        canvas.text(x_of(1), y, f"{baseline} = 1")
-        for tick in (0, 0.5, 1, 1.5):
-            canvas.line((x_of(tick), top), (x_of(tick), bottom), color=GRAY if tick == 1 else NOTE)
-            canvas.text(x_of(tick), bottom + 13, str(tick), NOTE, size=13)
+    ticks = (0, 0.5, 1, 1.5, 2)
+    for tick in ticks:
+        canvas.text(38, y_of(tick), str(tick), NOTE, align="right", size=13)
 
-        for label, low, high in rows:
-            y += 30
-            x1, x2 = x_of(float(low)), x_of(float(high))
-            canvas.text(20, y, label, align="left")
-            canvas.box(x1 - 20, y, 30, 18, color=NOTE, border=0)  # no grid line behind the number
-            canvas.box((x1 + x2) / 2, y, x2 - x1, 14, color=BLUE._replace(fill=BLUE.line), radius=3)
-            canvas.text(x1 - 7, y, low, BLUE, align="right", size=13)
-            canvas.text(x2 + 5, y, high, BLUE, align="left", size=13)
-        y += 70
+    for column, (ours, theirs) in enumerate(columns):
+        left = 46 + column * (width + gap)
+        canvas.text(left + width / 2, 26, ours, BLUE, code=True, bold=True)
+        canvas.text(left + width / 2, 46, f"speed, if {theirs} = 1", size=13)
+        for tick in ticks:
+            y = y_of(tick)
+            canvas.line((left, y), (left + width, y), color=GRAY if tick == 1 else NOTE)
+        canvas.text(left + width, y_of(2) + 13, "faster", NOTE, align="right", size=13)
+        canvas.text(left + width, y_of(0) - 13, "slower", NOTE, align="right", size=13)
+        canvas.text(left + width / 2, 316, "members", NOTE, size=13)
+
+        for size, *ratios in rows:
+            x = left + 45 * math.log10(int(size.replace(",", "")))
+            bottom = y_of(float(ratios[2 * column]))
+            top = y_of(float(ratios[2 * column + 1]))
+            canvas.line((x, bottom), (x, top), color=BLUE, width=14)
+            canvas.text(x, 294, size, size=12)
     return canvas
 
 
