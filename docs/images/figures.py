@@ -49,11 +49,11 @@ def overview() -> Canvas:
 
 def connection() -> Canvas:
     """The hooks and messages of a connection, from top to bottom."""
-    canvas = Canvas(height=590)
+    canvas = Canvas(height=650)
     factory, protocol, first, second = 116, 322, 528, 636
 
     def hook(x: float, y: float, name: str, color: Color = BLUE) -> None:
-        canvas.box(x, y, 192 if x == factory else 144, 26, name, color, size=13, code=True)
+        canvas.box(x, y, 192 if x == factory else 152, 26, name, color, size=13, code=True)
 
     def message(start: float, end: float, y: float, text: str, color: Color = GRAY) -> None:
         canvas.arrow((start, y), (end, y), color=color)
@@ -63,16 +63,16 @@ def connection() -> Canvas:
         message(factory + 96, agent, y, "connect")
         hook(factory, y, "startedConnecting()")
         hook(factory, y + 38, "buildProtocol()")
-        canvas.arrow((factory + 96, y + 38), (protocol - 73, y + 38))
+        canvas.arrow((factory + 96, y + 38), (protocol - 77, y + 38))
         hook(protocol, y + 38, "connectionMade()")
         message(protocol, agent, y + 80, "handshake, auth")
 
     lifelines = [
-        (factory, 50, 574),
-        (protocol, 128, 352),
-        (protocol, 474, 574),
-        (first, 50, 318),
-        (second, 50, 574),
+        (factory, 50, 634),
+        (protocol, 128, 412),
+        (protocol, 534, 634),
+        (first, 50, 378),
+        (second, 50, 634),
     ]
     for x, start, end in lifelines:
         canvas.line((x, start), (x, end), color=NOTE, width=2)
@@ -82,23 +82,24 @@ def connection() -> Canvas:
     canvas.box(second, 36, 88, 32, "agent 2", GREEN, bold=True)
 
     connect(90, first)
-    canvas.text(protocol + 82, 128, "you call stream()", NOTE, align="left", size=13)
     message(first, protocol, 200, "accepted", GREEN)
-    canvas.dot(factory, 215)
-    canvas.text(factory + 13, 215, "when_connected() fires", BLUE, align="left", size=13)
-    message(protocol, first, 230, "stream")
-    message(first, protocol + 73, 272, "events", GREEN)
-    canvas.box(protocol, 272, 144, 26, "your callbacks", BLUE, size=13)
+    hook(protocol, 236, "connectionReady()")
+    message(protocol + 76, first, 236, "stream")
+    message(first, protocol, 272, "subscribed", GREEN)
+    canvas.dot(factory, 290)
+    canvas.text(factory + 13, 290, "when_connected() fires", BLUE, align="left", size=13)
+    message(first, protocol + 77, 332, "events", GREEN)
+    canvas.box(protocol, 332, 152, 26, "your callbacks", BLUE, size=13)
 
-    canvas.cross(first, 318)
-    canvas.text(first + 14, 318, "goes down", RED, align="left", size=13)
-    hook(protocol, 352, "connectionLost()", RED)
-    canvas.text(protocol + 82, 352, "the stream ends", NOTE, align="left", size=13)
-    hook(factory, 390, "clientConnectionLost()", RED)
+    canvas.cross(first, 378)
+    canvas.text(first + 14, 378, "goes down", RED, align="left", size=13)
+    hook(protocol, 412, "connectionLost()", RED)
+    canvas.text(protocol + 86, 412, "the stream ends", NOTE, align="left", size=13)
+    hook(factory, 450, "clientConnectionLost()", RED)
 
-    connect(436, second)
-    canvas.text(protocol + 82, 474, "a new protocol", NOTE, align="left", size=13)
-    canvas.text(461, 552, "and so on, as above", NOTE, size=13)
+    connect(496, second)
+    canvas.text(protocol + 86, 534, "a new protocol", NOTE, align="left", size=13)
+    canvas.text(461, 612, "and so on, as above", NOTE, size=13)
     return canvas
 
 
@@ -118,7 +119,7 @@ def states() -> Canvas:
     canvas.arrow((left + 60, top), (middle - 66, top))
     canvas.text(204, top - 14, "start()", code=True)
     canvas.arrow((middle + 65, top), (right - 66, top), color=BLUE)
-    canvas.text(463, top - 14, "agent accepts", BLUE)
+    canvas.text(463, top - 14, "setup is done", BLUE)
     canvas.arrow((right, top + 22), (right, bottom - 19), color=RED)
     canvas.text(right + 10, 117, "connection\nis lost", RED, align="left")
     canvas.arrow((middle + 50, top + 22), (right - 42, bottom - 16), color=RED)
