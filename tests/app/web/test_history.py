@@ -12,7 +12,7 @@ from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from txserf._app.web import server, sse
 from txserf._app.web.history import History
-from txserf._core.rpc.model import Answer, Member, UserEvent
+from txserf._core.rpc.model import Answer, Member, MemberEvent, UserEvent
 
 
 def event_names(client: MemoryClient) -> list[str]:
@@ -59,6 +59,45 @@ class HistoryTests(EventCase):
         self.assertEqual(self.last_change("n4")["type"], "member-join")
 
         self.assertIsNone(self.last_change("n4")["before"])
+
+    def test_members_history_and_events_say_which_tags_have_changed(self) -> None:
+        self.set_tags("n2", role="web", version="1")
+        self.run_for(5.0)
+        client = self.subscribe()
+        self.set_tags("n2", version="2", drain="\udcff")
+        self.run_for(5.0)
+
+        changes: list[dict[str, Any]] = [
+            {"tag": "drain", "before": None, "after": r"\xff"},
+            {"tag": "version", "before": "1", "after": "2"},
+        ]
+        self.assertEqual(self.last_change("n2")["tag_changes"], changes)
+
+        with_members = [{**change, "members": ["n2"]} for change in changes]
+        self.assertEqual(self.history()["records"][-1]["tag_changes"], with_members)
+
+        ((_, event),) = client.events
+        self.assertEqual(event["tag_changes"], with_members)
+
+    def record_update(self, values: list[str]) -> Any:
+        """Give a tag to one member for every value, and return the record of that event."""
+        history = self.monitor.history
+        members = [Member.new(f"m{n}", tags={"a": value}) for n, value in enumerate(values)]
+        for member in members:
+            history.record_change(Member.new(member.name), member)
+        history.record_event(MemberEvent("update", tuple(members)))
+        (record,) = self.history()["records"]
+        return record
+
+    def test_members_with_the_same_change_of_a_tag_are_listed_together(self) -> None:
+        changes = self.record_update(["x", "y", "x"])["tag_changes"]
+        self.assertEqual([change["members"] for change in changes], [["m0", "m2"], ["m1"]])
+
+    def test_an_event_stays_in_the_history_if_its_changes_of_tags_do_not_fit(self) -> None:
+        record = self.record_update([f"{number:500}" for number in range(9000)])
+        self.assertEqual(len(record["members"]), 9000)
+
+        self.assertNotIn("tag_changes", record)
 
     def test_the_history_matches_the_event_stream(self) -> None:
         client = self.subscribe()

@@ -433,6 +433,48 @@ async def test_a_restart_of_txserf_hides_no_event_and_invents_no_gap(serve: Serv
 
 
 @in_reactor
+async def test_a_lost_tag_is_named_in_events_list_and_details_also_after_a_reload(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    agents = [cluster.add(name, {"http": "8080"}) for name in ("web2", "web3")]
+    server = serve()
+    live_page = await server.open()
+    await live_page.wait_for_text("#headline", "All 5 alive")
+    for agent in agents:
+        async with Serf(agent.endpoint()) as serf:
+            await serf.set_tags(delete=["http"])
+
+    async def check(page: Page) -> None:
+        await page.wait_for_text("#feed", "web2 and web3 lost http=8080")
+        await page.wait_until(f"{row_of('web2')}.textContent.includes('lost http=8080')")
+        await open_details(page, "web2")
+        await page.wait_for_text("#details-status", "ago: lost http=8080")
+        await page.wait_for_text("#details-feed", "web2 lost http=8080")
+
+    await check(live_page)
+    await check(await server.open())
+
+
+@pytest.mark.parametrize("width", [1280, 500])
+@in_reactor
+async def test_long_names_and_values_do_not_cut_off_a_change_in_the_list(
+    serve: Serve, cluster: EmbeddedCluster, width: int
+) -> None:
+    name = "web-00001.eu-west.example.net"
+    agent = cluster.add(name, {"role": "web" * 30, "git": "1" * 40})
+    page = await serve().open(width=width)
+    await page.wait_for_text("#headline", "All 4 alive")
+    async with Serf(agent.endpoint()) as serf:
+        await serf.set_tags({"git": "2"})
+
+    await page.wait_for_text("#rows", "1 → 2")
+    assert await page.evaluate(f"""{{
+        const cell = {row_of(name)}.querySelector(".tags");
+        cell.firstChild.getBoundingClientRect().right < cell.getBoundingClientRect().right;
+    }}""")
+
+
+@in_reactor
 async def test_markup_from_the_cluster_stays_text(serve: Serve, cluster: EmbeddedCluster) -> None:
     server = serve()
     page = await server.open()
@@ -456,6 +498,11 @@ async def test_markup_from_the_cluster_stays_text(serve: Serve, cluster: Embedde
     await page.click("#view [data-view=list]")
     await open_details(page, _SCRIPT)
     await page.wait_for_text("#details-facts", _IMAGE)
+
+    async with Serf(cluster.agents[_SCRIPT].endpoint()) as serf:
+        await serf.set_tags(delete=[_IMAGE])
+    for selector in ("#rows", "#feed", "#details-status"):
+        await page.wait_for_text(selector, r'lost "\"><img src')
 
     cluster.fail(_SCRIPT)
     await page.wait_for_text("#health-detail", _SCRIPT)

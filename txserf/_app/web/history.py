@@ -12,6 +12,7 @@ records of ``/events``:
 - Only clients with the token receive ``answers`` and ``errors``.
 - ``members`` contains names in ``/history``. In ``/events``, it contains members without ``last``.
 - ``last.before`` is null for a new member.
+- ``last`` and member events have ``tag_changes`` only if tags have changed.
 - Member events are the differences between two member lists, also after a gap. Only the status
   ``leaving`` causes no event.
 """
@@ -36,6 +37,7 @@ from txserf._core.rpc.model import (
     MemberEvent,
     MemberStatus,
     QueryEvent,
+    unsorted_tags,
 )
 
 # The limit is per type, so that many restarts do not displace the deploy that caused them.
@@ -115,12 +117,26 @@ class History:
 
         now = self._now()
         record = {**record_fields(event, now), "id": self._next_id()}
+        if isinstance(event, MemberEvent):
+            tag_changes = self._group_tag_changes(event)
+            # Leave out a very long list, because the history would discard the whole event.
+            if tag_changes and len(json.dumps(tag_changes)) < SIZE_LIMIT // 2:
+                record["tag_changes"] = tag_changes
 
         stored = {**record, "time": int(now * 1000)}
         if isinstance(event, MemberEvent):
             stored["members"] = [member["name"] for member in record["members"]]
         self._store(stored)
         self._on_record(record)
+
+    def _group_tag_changes(self, event: MemberEvent) -> list[dict[str, Any]]:
+        """Return the changes of tags that `record_change` has found, each with its members."""
+        groups: dict[tuple[str | None, ...], dict[str, Any]] = {}
+        for member in event.members:
+            for change in self.last_changes.get(member.name, {}).get("tag_changes", ()):
+                group = groups.setdefault(tuple(change.values()), {**change, "members": []})
+                group["members"].append(codec.readable(member.name))
+        return list(groups.values())
 
     @contextmanager
     def record_query(self, name: str, payload: bytes) -> Iterator[QueryRecorder]:
@@ -189,6 +205,8 @@ class History:
         if new is not None:
             event_type = _event_type(old_status, new.status)
             self.last_changes[new.name] = {"type": event_type, "time": now, "before": old_status}
+            if old is not None and (tag_changes := _tag_changes(old, new)):
+                self.last_changes[new.name]["tag_changes"] = tag_changes
         self._add_sample(now)
 
     @property
@@ -271,6 +289,27 @@ class QueryRecorder:
         if self._updates > 1.1 * self._published_updates:
             self._published_updates = self._updates
             self.publish(done=False)
+
+
+def _tag_changes(old: Member, new: Member) -> list[dict[str, str | None]]:
+    """Return the tags that differ, sorted by name. The value of a missing tag is None."""
+    before = unsorted_tags(old)
+    after = unsorted_tags(new)
+    changed = [tag for tag in {*before, *after} if before.get(tag) != after.get(tag)]
+    return [
+        {
+            "tag": _readable(tag),
+            "before": _readable(before.get(tag)),
+            "after": _readable(after.get(tag)),
+        }
+        for tag in sorted(changed)
+    ]
+
+
+def _readable(text: str | None) -> str | None:
+    if text is None:
+        return None
+    return codec.readable(text)
 
 
 def _event_type(old_status: str | None, new_status: str) -> str:

@@ -61,3 +61,9 @@ test("a long list of names is shortened", () => {
   assert.equal(format.nameList(["a", "b"]), "a and b");
   assert.equal(format.nameList(["a", "b", "c", "d", "e"]), "a, b, c and 2 more");
 });
+
+test("a tag is quoted if it is empty or imitates another change", () => {
+  assert.equal(format.tagChange({ tag: "", before: null, after: "" }), 'got ""=""');
+  const change = { tag: "a", before: "1", after: "2, lost http=8080" };
+  assert.equal(format.tagChange(change), 'a 1 → "2, lost http=8080"');
+});

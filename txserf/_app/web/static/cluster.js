@@ -244,8 +244,9 @@ export class Cluster {
   #applyRecord(record) {
     record.time = Date.parse(record.time);
     if (record.members) {
+      const tagChanges = tagChangesByMember(record);
       for (const member of record.members) {
-        this.#updateMember(member, record);
+        this.#updateMember(member, record, tagChanges.get(member.name));
       }
       record.members = record.members.map(({ name }) => name);
     }
@@ -268,7 +269,7 @@ export class Cluster {
     }
   }
 
-  #updateMember(member, { type, time }) {
+  #updateMember(member, { type, time }, tagChanges) {
     // A failure is loaded after /state has counted it, because only then is an isolation known.
     if (type === "member-failed") return;
 
@@ -277,10 +278,22 @@ export class Cluster {
     if (type === "member-reap") {
       this.#members.delete(member.name);
     } else if (type === "member-update" || before !== member.status) {
-      this.#members.set(member.name, { ...member, last: { type, time, before } });
+      const last = { type, time, before, tag_changes: tagChanges };
+      this.#members.set(member.name, { ...member, last });
     } else {
       // The member has failed and joined between two polls, so its address and tags may be new.
-      this.#members.set(member.name, { ...member, last: known.last });
+      const last = known.last && { ...known.last, tag_changes: tagChanges };
+      this.#members.set(member.name, { ...member, last });
     }
   }
+}
+
+function tagChangesByMember(record) {
+  const changes = new Map();
+  for (const change of record.tag_changes ?? []) {
+    for (const name of change.members) {
+      changes.set(name, [...(changes.get(name) ?? []), change]);
+    }
+  }
+  return changes;
 }

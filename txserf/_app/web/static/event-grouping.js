@@ -1,6 +1,8 @@
 // Combine related records into one entry, such as the restart of 96 members.
 // This module does not use the DOM.
 
+import { groupTagChanges } from "./tag-grouping.js";
+
 // The longest time between two records of the same entry:
 const OUTAGE_WINDOW_MS = 30_000; // failures of different members
 const FLAPPING_WINDOW_MS = 600_000; // repeated failures of one member
@@ -13,8 +15,8 @@ const ISOLATION_TOLERANCE_MS = 1000;
 /**
  * Return the entries, the latest first.
  *
- * Every entry has a `key`, its first `record`, the times `start` and `end`, and a `kind`:
- * "outage", "membership", "user", "query" or "gap".
+ * Every entry has a `key`, the time of its `end`, and a `kind`: "outage", "membership", "tags",
+ * "user", "query" or "gap". Except for "tags", it also has its first `record` and its `start`.
  *
  * @param records the records of `/history`, the oldest first.
  * @param includesMember returns whether to include a member, by name.
@@ -24,7 +26,7 @@ export function groupRecords(records, { includesMember = () => true, isolations 
   const grouper = new RecordGrouper();
   for (const record of records) {
     if (record.members) {
-      for (const name of record.members.filter(includesMember)) {
+      for (const name of membersWithOtherChanges(record).filter(includesMember)) {
         grouper.addMemberEvent(record, name);
       }
     } else if (record.type === "user") {
@@ -39,7 +41,18 @@ export function groupRecords(records, { includesMember = () => true, isolations 
       entry.duringIsolation = isolations.some((isolation) => overlaps(entry, isolation));
     }
   }
-  return grouper.entries.sort((a, b) => b.end - a.end);
+  const entries = [...groupTagChanges(records, includesMember), ...grouper.entries];
+  return entries.sort((a, b) => b.end - a.end);
+}
+
+// Return the members of a record, except for those whose update `groupTagChanges` describes.
+function membersWithOtherChanges({ type, members, tag_changes: tagChanges = [] }) {
+  if (type !== "member-update") return members;
+  const names = new Set(members);
+  for (const change of tagChanges) {
+    change.members.forEach((name) => names.delete(name));
+  }
+  return [...names];
 }
 
 function overlaps(outage, isolation) {

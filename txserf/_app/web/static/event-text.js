@@ -1,7 +1,7 @@
 // Describe the entries of `groupRecords` in words. This module does not use the DOM.
 
 import * as format from "./format.js";
-import { findSharedTag } from "./model.js";
+import { findSharedTag, tagChangeKind } from "./model.js";
 
 const MAX_TITLE_NAMES = 3; // with more members, a title only shows their number
 const MINUTE_MS = 60_000;
@@ -10,7 +10,7 @@ const CHANGE_VERBS = {
   restart: "restarted",
   join: "joined",
   leave: "left",
-  update: "changed tags",
+  update: "changed",
   reap: "removed",
 };
 
@@ -28,6 +28,8 @@ export function describeEntry(entry, members) {
       return describeOutage(entry, members);
     case "membership":
       return describeMembership(entry);
+    case "tags":
+      return describeTags(entry);
     case "user":
       return describeUserEvent(entry);
     case "query":
@@ -45,8 +47,10 @@ function describeOutage(outage, members) {
     icon = "recovered";
   }
 
-  const note = outageNote(outage, members);
-  const names = [...outage.failures.keys()];
+  return describeMembers(icon, [...outage.failures.keys()], outageNote(outage, members));
+}
+
+function describeMembers(icon, names, note) {
   if (names.length <= MAX_TITLE_NAMES) return { icon, title: names, note };
 
   const title = format.count(names.length, "member");
@@ -117,6 +121,30 @@ function describeMembership({ changes, start, end }) {
     note = `since ${format.timeOfDay(start)}`;
   }
   return { icon: "membership", title, note, sections };
+}
+
+function describeTags(entry) {
+  const names = new Set();
+  for (const change of entry.changes) {
+    change.members.forEach((name) => names.add(name));
+  }
+  return describeMembers("membership", [...names], tagsNote(entry));
+}
+
+function tagsNote({ changes, valuesDiffer }) {
+  const [first] = changes;
+  const kind = tagChangeKind(first);
+  const tag = format.quote(first.tag);
+  if (valuesDiffer && kind === "back") return `got ${tag} back (various values)`;
+  if (valuesDiffer) return `${kind} ${tag} (various values)`;
+
+  const text = format.tagChange(first);
+  if (kind === "changed") return `changed ${text}`;
+  if (kind !== "back") return text;
+
+  const longest = changes.reduce((ms, { downtime }) => Math.max(ms, downtime), 0);
+  if (changes.length === 1) return `${text} back after ${format.duration(longest)}`;
+  return `${text} back after up to ${format.duration(longest)}`;
 }
 
 function describeUserEvent({ record, count }) {

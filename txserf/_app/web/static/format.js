@@ -8,6 +8,7 @@ const LONE_SURROGATE = /[\ud800-\udbff](?![\udc00-\udfff])|(?<![\ud800-\udbff])[
 
 const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 const MAX_NAMES = 3; // in a sentence
+const KEPT_CHARACTERS = 8; // at each end of a shortened text
 
 /** Return a text with escapes in place of invisible characters. */
 export function printable(text) {
@@ -77,6 +78,27 @@ export function tagFilter(tag, value) {
 export function tags(member, first = "role") {
   const names = sortTagNames(Object.keys(member.tags), first);
   return names.map((name) => `${name}=${member.tags[name]}`).join(", ");
+}
+
+/** Return a change of a tag: "lost http=8080", "got drain=yes", "version 2.4.0 → 2.4.1". */
+export function tagChange({ tag, before, after }, { short = false } = {}) {
+  const show = (text) => quote(short ? shorten(text) : text);
+  if (after === null) return `lost ${show(tag)}=${show(before)}`;
+  if (before === null || before === after) return `got ${show(tag)}=${show(after)}`;
+  return `${show(tag)} ${show(before)} → ${show(after)}`;
+}
+
+/** Put a text in quotes if it is empty, or could be taken for a part of our sentence. */
+export function quote(text) {
+  if (/^[^\s"=→]+$/.test(text)) return text;
+  return JSON.stringify(text);
+}
+
+function shorten(text) {
+  const characters = [...text];
+  if (characters.length <= 2 * KEPT_CHARACTERS + 1) return text;
+  characters.splice(KEPT_CHARACTERS, characters.length - 2 * KEPT_CHARACTERS, "…");
+  return characters.join("");
 }
 
 /** Return a time of day such as "10:02", or "10:02:37" with *seconds*. */

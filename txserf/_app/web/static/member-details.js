@@ -5,7 +5,14 @@ import { byId, createDefinition, setText } from "./dom.js";
 import { groupRecords } from "./event-grouping.js";
 import { EventList } from "./event-list.js";
 import * as format from "./format.js";
-import { changedAt, describeStatus, estimateRoundTrip, isFailed, isLive } from "./model.js";
+import {
+  changedAt,
+  describeStatus,
+  describeTagChanges,
+  estimateRoundTrip,
+  isFailed,
+  isLive,
+} from "./model.js";
 
 export class MemberDetails {
   #urlState;
@@ -35,6 +42,9 @@ export class MemberDetails {
     setText(byId("details-name"), member.name);
     byId("details-status").dataset.status = member.status;
     let status = statusText(member, serverTime());
+    if (member.last?.tag_changes) {
+      status += `: ${describeTagChanges(member)}`;
+    }
     if (!isLive(snapshot)) {
       status = `Last known: ${status}`; // on a phone, the panel covers the headline
     }

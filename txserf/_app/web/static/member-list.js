@@ -4,7 +4,7 @@
 import { serverTime } from "./cluster.js";
 import { byId, createElement, createIcon, oncePerFrame, setIcon, setText } from "./dom.js";
 import * as format from "./format.js";
-import { describeStatus, splitIntoSections } from "./model.js";
+import { describeStatus, describeTagChanges, splitIntoSections } from "./model.js";
 
 const OVERSCAN = 8; // rows above and below the visible ones
 const SUFFIX_LENGTH = 8; // the end of a name is never cut, because names often differ only there
@@ -258,7 +258,7 @@ class Row {
   #icon = createIcon("alive");
   #name = createElement("span.cell.name", [createElement("span"), createElement("span")]);
   #status = createElement("span.cell.status");
-  #tags = createElement("span.cell.tags");
+  #tags = createElement("span.cell.tags", [createElement("b"), " ", createElement("span")]);
   #address = createElement("span.cell.address");
 
   constructor(id) {
@@ -274,7 +274,7 @@ class Row {
     this.element.removeAttribute("aria-selected");
 
     this.#setName(title);
-    for (const cell of [this.#status, this.#tags, this.#address]) {
+    for (const cell of [this.#status, ...this.#tags.children, this.#address]) {
       setText(cell, "");
     }
   }
@@ -292,7 +292,10 @@ class Row {
 
     this.#setName(member.name);
     setText(this.#status, describeStatus(member, serverTime()));
-    setText(this.#tags, format.tags(member, firstTag));
+    const change = describeTagChanges(member, { short: true });
+    this.element.style.setProperty("--change-width", `${change.length + 2}ch`);
+    setText(this.#tags.firstChild, change);
+    setText(this.#tags.lastChild, format.tags(member, firstTag));
     setText(this.#address, shortAddress(member));
   }
 

@@ -8,6 +8,8 @@ const RECENT_MS = 15 * 60_000; // how long a changed member stays near the top
 const SHARED_TAG_MIN_COUNT = 3;
 const SHARED_TAG_MIN_SHARE = 0.8;
 
+const TAG_CHANGE_KINDS = ["lost", "got", "changed", "back"]; // the most important first
+
 // What a join is called, by the member's status before it.
 const JOIN_VERBS = { failed: "back", left: "restarted", leaving: "restarted" };
 
@@ -49,10 +51,29 @@ export function describeStatus({ status, last }, now) {
   const age = format.duration(now - last.time);
   if (status === "failed") return `failed for ${age}`;
   if (status !== "alive") return status;
-  if (last.type === "member-update") return `changed tags ${age} ago`;
+  if (last.type === "member-update") return `changed ${age} ago`;
 
   const verb = JOIN_VERBS[last.before] ?? "joined";
   return `${verb} ${age} ago`;
+}
+
+/** Describe what a member's last change did to its tags: "lost http=8080, got drain=yes", or "". */
+export function describeTagChanges({ last }, options) {
+  const changes = [...(last?.tag_changes ?? [])].sort(compareTagChanges);
+  return changes.map((change) => format.tagChange(change, options)).join(", ");
+}
+
+/** Return what has happened to a tag. A value of null means that the tag is missing. */
+export function tagChangeKind({ before, after }) {
+  if (after === null) return "lost";
+  if (before === null) return "got";
+  if (before === after) return "back";
+  return "changed";
+}
+
+/** Compare two changes of tags by their importance. */
+export function compareTagChanges(a, b) {
+  return TAG_CHANGE_KINDS.indexOf(tagChangeKind(a)) - TAG_CHANGE_KINDS.indexOf(tagChangeKind(b));
 }
 
 /** Return whether a `Cluster.snapshot` is up to date, because txserf and its agent respond. */

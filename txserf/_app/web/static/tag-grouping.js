@@ -1,0 +1,110 @@
+// Combine changes of tags into entries for the list of events. This module does not use the DOM.
+//
+// If web2 and web3 lose `http`, and web2 gets it again, the entries are "web3 lost http=8080" and
+// "web2 got http=8080 back". So "lost" only names members that are still without the tag.
+
+import { compareTagChanges, tagChangeKind } from "./model.js";
+
+const WINDOW_MS = 120_000; // the longest time between two changes of the same entry
+const MAX_VARIANTS = 3; // with more different values, the changes of a tag share one entry
+const MAX_ENTRIES = 300; // every member can have its own names for tags
+
+/**
+ * Return entries for `groupRecords`, the latest first.
+ *
+ * The `changes` of an entry concern one tag. They are like the `tag_changes` of a record, with its
+ * `id` and `time`. If the tag has returned, they also have its `downtime`.
+ */
+export function groupTagChanges(records, includesMember) {
+  const changes = [];
+  for (const { id, time, tag_changes: tagChanges = [] } of records) {
+    for (const { tag, before, after, members } of tagChanges) {
+      changes.push({ id, time, tag, before, after, members: members.filter(includesMember) });
+    }
+  }
+
+  const entries = [...groupBy(changes, ({ tag }) => tag).values()]
+    .map(replaceLossesByReturns)
+    .flatMap((changesOfTag) => [...groupBy(changesOfTag, tagChangeKind).values()])
+    .flatMap(splitByTime)
+    .flatMap(splitByValues)
+    .map(createEntry);
+  entries.sort((a, b) => b.end - a.end || compareTagChanges(a.changes[0], b.changes[0]));
+  return entries.slice(0, MAX_ENTRIES);
+}
+
+// Return the changes of one tag, in which a loss and the later return of the tag are one change.
+function replaceLossesByReturns(changes) {
+  const losses = new Map(); // by the name of a member that is still without the tag
+  const result = [];
+  for (const change of changes) {
+    if (change.after === null) {
+      change.members.forEach((name) => losses.set(name, change));
+    }
+    if (change.before !== null) {
+      result.push(change);
+      continue;
+    }
+    for (const [loss, members] of groupBy(change.members, (name) => losses.get(name))) {
+      const downtime = loss && change.time - loss.time;
+      result.push({ ...change, before: loss?.before ?? null, members, downtime });
+      members.forEach((name) => losses.delete(name));
+    }
+  }
+
+  for (const loss of result.filter(({ after }) => after === null)) {
+    loss.members = loss.members.filter((name) => losses.get(name) === loss);
+  }
+  return result.filter(({ members }) => members.length > 0);
+}
+
+function splitByTime(changes) {
+  const groups = [];
+  let previousTime = -Infinity;
+  for (const change of changes) {
+    if (change.time - previousTime > WINDOW_MS) {
+      groups.push([]);
+    }
+    groups.at(-1).push(change);
+    previousTime = change.time;
+  }
+  return groups;
+}
+
+function splitByValues(changes) {
+  const variants = [];
+  for (const change of changes) {
+    const variant = variants.find(([first]) => haveSameValues(first, change));
+    if (variant) {
+      variant.push(change);
+    } else if (variants.length < MAX_VARIANTS) {
+      variants.push([change]);
+    } else {
+      return [changes];
+    }
+  }
+  return variants;
+}
+
+function haveSameValues(a, b) {
+  return a.before === b.before && a.after === b.after;
+}
+
+function createEntry(changes) {
+  const [{ id, tag, before, after }] = changes;
+  const key = JSON.stringify([id, tag, before, after]);
+  const valuesDiffer = !changes.every((change) => haveSameValues(change, changes[0]));
+  return { kind: "tags", key, end: changes.at(-1).time, changes, valuesDiffer };
+}
+
+function groupBy(items, keyOf) {
+  const groups = new Map();
+  for (const item of items) {
+    const key = keyOf(item);
+    if (!groups.has(key)) {
+      groups.set(key, []);
+    }
+    groups.get(key).push(item);
+  }
+  return groups;
+}
