@@ -21,7 +21,7 @@ function lines(records, options) {
 }
 
 test("members with the same change share a line, unless minutes lie between them", () => {
-  const records = [lose(0, "a"), lose(600, "b"), lose(610, "c")];
+  const records = [lose(0, "a"), lose(600, "c"), lose(610, "b")];
   assert.deepEqual(lines(records), ["b,c lost http=8080", "a lost http=8080"]);
 });
 

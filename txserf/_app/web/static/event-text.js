@@ -128,7 +128,7 @@ function describeTags(entry) {
   for (const change of entry.changes) {
     change.members.forEach((name) => names.add(name));
   }
-  return describeMembers("membership", [...names], tagsNote(entry));
+  return describeMembers("membership", [...names].sort(), tagsNote(entry));
 }
 
 function tagsNote({ changes, valuesDiffer }) {
