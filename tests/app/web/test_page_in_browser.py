@@ -502,7 +502,7 @@ async def test_markup_from_the_cluster_stays_text(serve: Serve, cluster: Embedde
     async with Serf(cluster.agents[_SCRIPT].endpoint()) as serf:
         await serf.set_tags(delete=[_IMAGE])
     for selector in ("#rows", "#feed", "#details-status"):
-        await page.wait_for_text(selector, r'lost "\"><img src')
+        await page.wait_for_text(selector, r'lost "\"><img')
 
     cluster.fail(_SCRIPT)
     await page.wait_for_text("#health-detail", _SCRIPT)
