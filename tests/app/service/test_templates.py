@@ -126,6 +126,12 @@ class TemplateServiceTests(ViewCase):
         self.assertRegex(str(templates.why_not_ready), r"has failed: a b\\x1bc{196}$")
         self.stop()
 
+    def test_fail_without_a_reason_is_named_instead(self) -> None:
+        (self.folder / "t.j2").write_text("{{ fail() }}")
+        templates = self.start_templates(self.make_config("a"))
+        self.assertIn("has failed: the template has called fail()", str(templates.why_not_ready))
+        self.stop()
+
     def test_a_reload_hides_no_failure_before_the_file_is_written(self) -> None:
         templates = self.start_templates(self.make_config("missing/a"))
         reason = templates.why_not_ready
