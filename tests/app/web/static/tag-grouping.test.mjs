@@ -76,6 +76,6 @@ test("a filter for members applies to changes of tags", () => {
 });
 
 test("an update that changes no tag still has a line", () => {
-  const record = { ...lose(0, "a"), members: ["a", "b"] };
-  assert.deepEqual(lines([record]), ["a lost http=8080", "b changed"]);
+  const record = { ...lose(0, "a"), tag_changes: undefined };
+  assert.deepEqual(lines([record]), ["a changed"]);
 });

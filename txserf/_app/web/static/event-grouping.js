@@ -25,8 +25,10 @@ const ISOLATION_TOLERANCE_MS = 1000;
 export function groupRecords(records, { includesMember = () => true, isolations = [] } = {}) {
   const grouper = new RecordGrouper();
   for (const record of records) {
+    if (record.type === "member-update" && record.tag_changes) continue; // see groupTagChanges
+
     if (record.members) {
-      for (const name of membersWithOtherChanges(record).filter(includesMember)) {
+      for (const name of record.members.filter(includesMember)) {
         grouper.addMemberEvent(record, name);
       }
     } else if (record.type === "user") {
@@ -43,16 +45,6 @@ export function groupRecords(records, { includesMember = () => true, isolations 
   }
   const entries = [...groupTagChanges(records, includesMember), ...grouper.entries];
   return entries.sort((a, b) => b.end - a.end);
-}
-
-// Return the members of a record, except for those whose update `groupTagChanges` describes.
-function membersWithOtherChanges({ type, members, tag_changes: tagChanges = [] }) {
-  if (type !== "member-update") return members;
-  const names = new Set(members);
-  for (const change of tagChanges) {
-    change.members.forEach((name) => names.delete(name));
-  }
-  return [...names];
 }
 
 function overlaps(outage, isolation) {
