@@ -49,9 +49,9 @@ test("only members that are still without a tag have lost it", () => {
   assert.equal(lines(records)[0], "a lost http=8080");
 });
 
-test("a tag that returns with another value has changed", () => {
+test("a tag that returns with another value is back", () => {
   const records = [lose(0, "a"), update(10, ["a"], ["http", null, "8081"])];
-  assert.deepEqual(lines(records), ["a changed http 8080 → 8081"]);
+  assert.deepEqual(lines(records), ["a got http=8081 back after 10 s"]);
 });
 
 test("a tag can return with a join", () => {

@@ -1,7 +1,7 @@
 // Describe the entries of `groupRecords` in words. This module does not use the DOM.
 
 import * as format from "./format.js";
-import { findSharedTag, tagChangeKind } from "./model.js";
+import { findSharedTag } from "./model.js";
 
 const MAX_TITLE_NAMES = 3; // with more members, a title only shows their number
 const MINUTE_MS = 60_000;
@@ -133,7 +133,7 @@ function describeTags(entry) {
 
 function tagsNote({ changes, valuesDiffer }) {
   const [first] = changes;
-  const kind = tagChangeKind(first);
+  const { kind } = first;
   const tag = format.quote(first.tag);
   if (valuesDiffer && kind === "back") return `got ${tag} back (various values)`;
   if (valuesDiffer) return `${kind} ${tag} (various values)`;

@@ -84,7 +84,7 @@ export function tags(member, first = "role") {
 export function tagChange({ tag, before, after }, { short = false } = {}) {
   const show = (text) => quote(short ? shorten(text) : text);
   if (after === null) return `lost ${show(tag)}=${show(before)}`;
-  if (before === null || before === after) return `got ${show(tag)}=${show(after)}`;
+  if (before === null) return `got ${show(tag)}=${show(after)}`;
   return `${show(tag)} ${show(before)} → ${show(after)}`;
 }
 

@@ -8,7 +8,7 @@ const RECENT_MS = 15 * 60_000; // how long a changed member stays near the top
 const SHARED_TAG_MIN_COUNT = 3;
 const SHARED_TAG_MIN_SHARE = 0.8;
 
-const TAG_CHANGE_KINDS = ["lost", "got", "changed", "back"]; // the most important first
+const TAG_CHANGE_KINDS = ["lost", "got", "changed"]; // the most important first
 
 // What a join is called, by the member's status before it.
 const JOIN_VERBS = { failed: "back", left: "restarted", leaving: "restarted" };
@@ -67,7 +67,6 @@ export function describeTagChanges({ last }, options) {
 export function tagChangeKind({ before, after }) {
   if (after === null) return "lost";
   if (before === null) return "got";
-  if (before === after) return "back";
   return "changed";
 }
 

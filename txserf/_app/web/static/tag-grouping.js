@@ -12,20 +12,25 @@ const MAX_ENTRIES = 300; // every member can have its own names for tags
 /**
  * Return entries for `groupRecords`, the latest first.
  *
- * The `changes` of an entry concern one tag. They are like the `tag_changes` of a record, with its
- * `id` and `time`. If the tag has returned, they also have its `downtime`.
+ * The `changes` of an entry have the same `tag` and `kind`. They are like the `tag_changes` of a
+ * record, with its `id` and `time`. A change of the kind "back" also has the tag's `downtime`.
  */
 export function groupTagChanges(records, includesMember) {
   const changes = [];
   for (const { id, time, tag_changes: tagChanges = [] } of records) {
-    for (const { tag, before, after, members } of tagChanges) {
-      changes.push({ id, time, tag, before, after, members: members.filter(includesMember) });
+    for (const change of tagChanges) {
+      let { tag, before, after, members } = change;
+      // A copy of every list triples the time if each of 10,000 members has its own value.
+      if (!members.every(includesMember)) {
+        members = members.filter(includesMember);
+      }
+      changes.push({ id, time, kind: tagChangeKind(change), tag, before, after, members });
     }
   }
 
   const entries = [...groupBy(changes, ({ tag }) => tag).values()]
     .map(replaceLossesByReturns)
-    .flatMap((changesOfTag) => [...groupBy(changesOfTag, tagChangeKind).values()])
+    .flatMap((changesOfTag) => [...groupBy(changesOfTag, ({ kind }) => kind).values()])
     .flatMap(splitByTime)
     .flatMap(splitByValues)
     .map(createEntry);
@@ -38,21 +43,24 @@ function replaceLossesByReturns(changes) {
   const losses = new Map(); // by the name of a member that is still without the tag
   const result = [];
   for (const change of changes) {
-    if (change.after === null) {
+    if (change.kind === "lost") {
       change.members.forEach((name) => losses.set(name, change));
     }
-    if (change.before !== null) {
+    if (change.kind !== "got") {
       result.push(change);
       continue;
     }
     for (const [loss, members] of groupBy(change.members, (name) => losses.get(name))) {
-      const downtime = loss && change.time - loss.time;
-      result.push({ ...change, before: loss?.before ?? null, members, downtime });
-      members.forEach((name) => losses.delete(name));
+      if (loss === undefined) {
+        result.push({ ...change, members });
+      } else {
+        result.push({ ...change, members, kind: "back", downtime: change.time - loss.time });
+      }
     }
+    change.members.forEach((name) => losses.delete(name));
   }
 
-  for (const loss of result.filter(({ after }) => after === null)) {
+  for (const loss of result.filter(({ kind }) => kind === "lost")) {
     loss.members = loss.members.filter((name) => losses.get(name) === loss);
   }
   return result.filter(({ members }) => members.length > 0);
@@ -91,8 +99,8 @@ function haveSameValues(a, b) {
 }
 
 function createEntry(changes) {
-  const [{ id, tag, before, after }] = changes;
-  const key = JSON.stringify([id, tag, before, after]);
+  const [{ id, tag, members }] = changes;
+  const key = JSON.stringify([id, tag, members[0]]);
   const valuesDiffer = !changes.every((change) => haveSameValues(change, changes[0]));
   return { kind: "tags", key, end: changes.at(-1).time, changes, valuesDiffer };
 }
