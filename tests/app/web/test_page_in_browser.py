@@ -455,6 +455,29 @@ async def test_a_lost_tag_is_named_in_events_list_and_details_also_after_a_reloa
     await check(await server.open())
 
 
+@in_reactor
+async def test_a_tag_is_no_longer_lost_if_a_reaped_member_joins_with_it(
+    serve: Serve, cluster: EmbeddedCluster
+) -> None:
+    agent = cluster.add("web2", {"http": "8080"})
+    page = await serve().open()
+    await page.wait_for_text("#headline", "All 4 alive")
+    async with Serf(agent.endpoint()) as serf:
+        await serf.set_tags(delete=["http"])
+    await page.wait_for_text("#feed", "web2 lost http=8080")
+
+    cluster.fail("web2")
+    await page.wait_for_text("#feed", "web2 failed")
+    async with Serf(cluster.endpoints()[0]) as serf:
+        await serf.force_leave("web2", prune=True)
+    await page.wait_for_text("#feed", "web2 removed")
+    cluster.recover("web2")
+    await page.wait_for_text("#feed", "web2 is back")
+    await open_details(page, "web2")
+    await page.wait_for_text("#details-feed", "web2 is back")
+    assert "lost http" not in await page.evaluate("document.body.textContent")
+
+
 @pytest.mark.parametrize("width", [1280, 500])
 @in_reactor
 async def test_long_names_and_values_do_not_cut_off_a_change_in_the_list(

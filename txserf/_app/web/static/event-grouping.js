@@ -19,10 +19,12 @@ const ISOLATION_TOLERANCE_MS = 1000;
  * "user", "query" or "gap". Except for "tags", it also has its first `record` and its `start`.
  *
  * @param records the records of `/history`, the oldest first.
+ * @param members all members, with their current tags.
  * @param includesMember returns whether to include a member, by name.
  * @param isolations when the agent reached no other member.
  */
-export function groupRecords(records, { includesMember = () => true, isolations = [] } = {}) {
+export function groupRecords(records, options = {}) {
+  const { members = [], includesMember = () => true, isolations = [] } = options;
   const grouper = new RecordGrouper();
   for (const record of records) {
     if (record.type === "member-update" && record.tag_changes) continue; // see groupTagChanges
@@ -43,7 +45,7 @@ export function groupRecords(records, { includesMember = () => true, isolations 
       entry.duringIsolation = isolations.some((isolation) => overlaps(entry, isolation));
     }
   }
-  const entries = [...groupTagChanges(records, includesMember), ...grouper.entries];
+  const entries = [...groupTagChanges(records, members, includesMember), ...grouper.entries];
   return entries.sort((a, b) => b.end - a.end);
 }
 

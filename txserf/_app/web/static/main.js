@@ -96,7 +96,7 @@ function renderEvents({ members, records, isolations }) {
     emptyText = "No events from these members.";
   }
 
-  const entries = groupRecords(records, { includesMember, isolations });
+  const entries = groupRecords(records, { members, includesMember, isolations });
   eventList.update(entries, { members, emptyText, lastVisit: lastVisitInServerTime() });
 }
 

@@ -57,7 +57,7 @@ export class MemberDetails {
     const { members, records, isolations, state } = snapshot;
     const memberRecords = records.filter((record) => record.members);
     const includesMember = (name) => name === member.name;
-    const entries = groupRecords(memberRecords, { includesMember, isolations });
+    const entries = groupRecords(memberRecords, { members, includesMember, isolations });
 
     const knownSince = records[0]?.time ?? state.started;
     let emptyText = "No known events.";

@@ -15,7 +15,7 @@ const MAX_ENTRIES = 300; // every member can have its own names for tags
  * The `changes` of an entry have the same `tag` and `kind`. They are like the `tag_changes` of a
  * record, with its `id` and `time`. A change of the kind "back" also has the tag's `downtime`.
  */
-export function groupTagChanges(records, includesMember) {
+export function groupTagChanges(records, allMembers, includesMember) {
   const changes = [];
   for (const { id, time, tag_changes: tagChanges = [] } of records) {
     for (const change of tagChanges) {
@@ -28,8 +28,9 @@ export function groupTagChanges(records, includesMember) {
     }
   }
 
+  const tagsByName = new Map(allMembers.map(({ name, tags }) => [name, tags]));
   const entries = [...groupBy(changes, ({ tag }) => tag).values()]
-    .map(replaceLossesByReturns)
+    .map((changesOfTag) => replaceLossesByReturns(changesOfTag, tagsByName))
     .flatMap((changesOfTag) => [...groupBy(changesOfTag, ({ kind }) => kind).values()])
     .flatMap(splitByTime)
     .flatMap(splitByValues)
@@ -39,7 +40,7 @@ export function groupTagChanges(records, includesMember) {
 }
 
 // Return the changes of one tag, in which a loss and the later return of the tag are one change.
-function replaceLossesByReturns(changes) {
+function replaceLossesByReturns(changes, tagsByName) {
   const losses = new Map(); // by the name of a member that is still without the tag
   const result = [];
   for (const change of changes) {
@@ -60,8 +61,11 @@ function replaceLossesByReturns(changes) {
     change.members.forEach((name) => losses.delete(name));
   }
 
+  // If a member was reaped and has joined again, no record shows the return of its tag.
+  const hasTag = (name, tag) => Object.hasOwn(tagsByName.get(name) ?? {}, tag);
   for (const loss of result.filter(({ kind }) => kind === "lost")) {
     loss.members = loss.members.filter((name) => losses.get(name) === loss);
+    loss.members = loss.members.filter((name) => !hasTag(name, loss.tag));
   }
   return result.filter(({ members }) => members.length > 0);
 }
