@@ -49,6 +49,11 @@ test("only members that are still without a tag have lost it", () => {
   assert.equal(lines(records)[0], "a lost http=8080");
 });
 
+test("a flapping tag is counted", () => {
+  const records = [lose(0, "a"), get(1, "a"), lose(2, "a"), get(5, "a")];
+  assert.deepEqual(lines(records), ["a got http=8080 back after up to 3 s · 2 times in total"]);
+});
+
 test("a tag that returns with another value is back", () => {
   const records = [lose(0, "a"), update(10, ["a"], ["http", null, "8081"])];
   assert.deepEqual(lines(records), ["a got http=8081 back after 10 s"]);

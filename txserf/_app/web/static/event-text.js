@@ -125,10 +125,17 @@ function describeMembership({ changes, start, end }) {
 
 function describeTags(entry) {
   const names = new Set();
-  for (const change of entry.changes) {
-    change.members.forEach((name) => names.add(name));
+  let count = 0;
+  for (const { members } of entry.changes) {
+    members.forEach((name) => names.add(name));
+    count += members.length;
   }
-  return describeMembers("membership", [...names].sort(), tagsNote(entry));
+
+  let note = tagsNote(entry);
+  if (count > names.size) {
+    note += ` · ${format.number(count)} times in total`;
+  }
+  return describeMembers("membership", [...names].sort(), note);
 }
 
 function tagsNote({ changes, valuesDiffer }) {
