@@ -134,7 +134,8 @@ class IsolationDetector:
         if score == 0:
             self._healthy_at = max(self._healthy_at, self._serf.clock.seconds() - _SCORE_DELAY)
 
-        alive_count = len(_names_with(MemberStatus.ALIVE, members))
+        alive = _names_with(MemberStatus.ALIVE, members)
+        alive_count = len(alive)
         failed = set(_names_with(MemberStatus.FAILED, members))
         newly_failed = failed - self._failed
         if alive_count <= 1:
@@ -159,14 +160,14 @@ class IsolationDetector:
         self._alive_count = alive_count
         self._failed = failed
         self._predecessors &= failed
-        self._update_forgotten_peers(snapshot)
+        self._update_forgotten_peers(snapshot, alive)
         self._update_unconfirmed(newly_failed)
         self._update_periods()
         await self._fail_over(connection)
         if not connection.is_open:
             raise ConnectionLost(f"left {connection.host}", host=connection.host)
 
-    def _update_forgotten_peers(self, snapshot: Snapshot) -> None:
+    def _update_forgotten_peers(self, snapshot: Snapshot, alive: list[str]) -> None:
         """
         Notice an agent that had peers, but has listed only itself since we reconnected.
 
@@ -177,7 +178,6 @@ class IsolationDetector:
         has_joined = snapshot.connection is self._joined_connection
         if has_joined:
             own_name = snapshot.stats.get("agent", {}).get("name")
-            alive = _names_with(MemberStatus.ALIVE, snapshot.members)
             # The peers of an agent that is cut off may be alive, although it lists them as failed.
             self._had_peers = self._cut_off or any(name != own_name for name in alive)
 
