@@ -72,8 +72,11 @@ def check_status(pattern: str, caller: str) -> None:
     """
     if not pattern:
         raise InvalidRequest(f"{caller}: status is empty; pass None to select all")
+    if _REGEX_SYNTAX.search(pattern):
+        return
+
     for word in pattern.split("|"):
-        if word not in _KNOWN_STATUSES and not _REGEX_SYNTAX.search(pattern):
+        if word not in _KNOWN_STATUSES:
             raise InvalidRequest(
                 f"{caller}: {word!r} is not a status; use alive, leaving, left or failed"
             )
