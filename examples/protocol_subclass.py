@@ -3,8 +3,8 @@ Print user events with a subclass of the Protocol and its factory, and survive t
 
     SERF_RPC_ADDR=127.0.0.1:7373,127.0.0.1:7374 python protocol_subclass.py
 
-Send an event with ``serf event deploy v2``. If your agents run ``-event-handler`` scripts, use
-``txserf.Serf`` instead, because the end of this stream can crash them.
+Send an event with ``serf event deploy v2``. If your agents run ``-event-handler`` scripts, move
+those to txserf, because the end of this stream can crash them.
 """
 
 from __future__ import annotations

@@ -63,8 +63,9 @@ class Serf(Wrapper[serf.Serf]):
         async with txserf.aio.Serf("10.0.0.1,10.0.0.2") as serf:
             print(await serf.members(status="alive"))
 
-    It has the methods of `txserf.Serf`, with the same arguments, results and errors. Methods that
-    wait for the agent are coroutines. Cancelling the task cancels the call.
+    It has the methods of `txserf.Serf`, with the same arguments, results and errors, but is not a
+    Twisted service. Methods that wait for the agent are coroutines. Cancelling the task cancels the
+    call.
 
     It belongs to the event loop of its first call until you close it. In the meantime, a call on
     another loop raises ``RuntimeError``.

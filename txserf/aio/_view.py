@@ -39,7 +39,8 @@ class ClusterView(Wrapper[view.ClusterView]):
                 print(repr(change.name), change.new)
 
     The ``async with`` statement waits until the members are known. Arguments, methods and errors
-    are those of `txserf.ClusterView`. Methods that wait are coroutines.
+    are those of `txserf.ClusterView`, but this view is not a Twisted service. Methods that wait are
+    coroutines.
     """
 
     def __init__(

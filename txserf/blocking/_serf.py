@@ -71,8 +71,8 @@ class Serf:
         with txserf.blocking.Serf("10.0.0.1,10.0.0.2") as serf:
             print(serf.members(status="alive"))
 
-    It has the methods of `txserf.Serf`, with the same arguments and errors. They wait for their
-    result, so ``query()`` returns the `QueryResult`.
+    It has the methods of `txserf.Serf`, with the same arguments and errors, but is not a Twisted
+    service. The methods wait for their result, so ``query()`` returns the `QueryResult`.
 
     Creating it starts nothing. The first call of a process opens a connection, which all its
     threads share.

@@ -47,9 +47,9 @@ class ClusterView:
         view = txserf.blocking.ClusterView(txserf.blocking.Serf())
         print(view.select(role="web"))
 
-    It has the arguments, methods and errors of `txserf.ClusterView`, and starts at its first use in
-    every process. `members`, `select` and `ring` wait until the members are known, like
-    `when_ready`. After that, they read from memory.
+    It has the arguments, methods and errors of `txserf.ClusterView`, but is not a Twisted service.
+    It starts at its first use in every process. `members`, `select` and `ring` wait until the
+    members are known, like `when_ready`. After that, they read from memory.
 
     The predicates of a call run in your thread. Those in the view's own *tags* run in the
     background, so they must be quick, and cannot call txserf.

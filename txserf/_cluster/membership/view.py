@@ -253,7 +253,8 @@ class ClusterView(Service):
         probable, and this is false.
 
         It is also true after a restart of the agent, until the agent lists a peer again. But it is
-        false if the agent has known only itself since your program started. See :ref:`isolation`.
+        false if its only peer had already failed, or if the agent has known only itself since your
+        program started. See :ref:`isolation`.
         """
         return self._isolation.isolated
 

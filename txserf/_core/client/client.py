@@ -402,9 +402,10 @@ class Client(BaseClient):
 
     def disconnect(self, wait: bool = False) -> Client:
         """
-        Close the connection immediately, and return this client. Prefer `close`.
+        Close the connection immediately, and return this client, which you cannot await.
 
-        This does not :ref:`protect the agent <agent-handlers>`, unless you pass *wait*.
+        Prefer `close`. Without *wait*, this does not wait for :ref:`the agent's scripts
+        <agent-handlers>`.
 
         :param wait: whether to call `close` after the next ``request()`` instead. Its Deferred then
             fires when the connection is closed.
