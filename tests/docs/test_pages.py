@@ -13,6 +13,7 @@ import sys
 import textwrap
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -20,7 +21,15 @@ import click
 import pytest
 
 import txserf
-from tests.helpers.agents import HANG_TIMEOUT, PRELUDE, Agent, cluster, free_ports, holds_in_time
+from tests.helpers.agents import (
+    HANG_TIMEOUT,
+    PRELUDE,
+    Agent,
+    cluster,
+    free_ports,
+    holds_in_time,
+    serf_binary,
+)
 from tests.helpers.code_blocks import (
     MANUAL,
     PAGES,
@@ -30,6 +39,7 @@ from tests.helpers.code_blocks import (
     readme_program,
     with_addresses,
 )
+from tests.helpers.loop_cases import case
 from tests.helpers.paths import DOCS, ROOT
 from tests.helpers.program import Program, environment, run_program
 from txserf import constant, embedded
@@ -108,27 +118,25 @@ def check_output(block: Block, output: str) -> None:
         assert checker.check_output(block.expected_output, output, doctest.ELLIPSIS), output
 
 
-@pytest.fixture
-def agents_with_load() -> Iterator[list[Agent]]:
-    """Two web servers that answer the query ``load``, like those of the demo."""
-    tags = [{"role": "web"}] * 2
-    # The profile "wan" has the longest default timeout for queries.
-    with cluster(2, tags=tags, profile="wan", event_handlers=["query:load=echo 0.31"]) as agents:
-        yield agents
+def with_test_names(text: str) -> str:
+    """Replace the demo's first two nodes with the tests' agents, which have the same roles."""
+    return text.replace("web-01", "n1").replace("db-01", "n2")
 
 
-def environment_and_code(
+def environment_and_block(
     block: Block, request: pytest.FixtureRequest
-) -> tuple[dict[str, str], str]:
-    """Return a block's environment and code, with the addresses of agents if it needs them."""
+) -> tuple[dict[str, str], Block]:
+    """Return a block's environment, and the block with the tests' agents if it needs them."""
     environ = environment()
-    code = block.code
     if block.needs_agents:
-        fixture = "agents_with_load" if "txserf query load" in code else "shared_cluster"
-        agents: list[Agent] = request.getfixturevalue(fixture)
+        agents: list[Agent] = request.getfixturevalue("shared_cluster")
         environ["SERF_RPC_ADDR"] = ",".join(agent.rpc for agent in agents)
-        code = with_addresses(agents, code)
-    return environ, code
+        block = replace(
+            block,
+            code=with_test_names(with_addresses(agents, block.code)),
+            expected_output=with_test_names(block.expected_output),
+        )
+    return environ, block
 
 
 _SEPARATORS = "\n;&|<>()"
@@ -314,7 +322,7 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
         ("README.rst", "SerfProtocol"),
         ("docs/protocol.rst", "class EventPrinter"),
         ("docs/protocol.rst", "MemberPrinter"),
-        ("docs/protocol.rst", "LoadReporter"),
+        ("docs/protocol.rst", "VersionReporter"),
     ],
 )
 def test_a_documented_protocol_exits_without_the_rpc_key(
@@ -518,8 +526,8 @@ def test_the_documented_test_of_the_plugin_passes_with_trial(plugin_folder: Path
 @pytest.mark.parametrize("block", list(blocks_marked("run: real", "run: alone")))
 @pytest.mark.subprocess
 def test_an_example_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    environ, code = environment_and_code(block, request)
-    output = run_python(code, tmp_path, environ)
+    environ, block = environment_and_block(block, request)
+    output = run_python(block.code, tmp_path, environ)
     check_output(block, output)
 
 
@@ -531,21 +539,21 @@ def test_the_snippets_of_a_page_run(page: str, tmp_path: Path, two_agents: list[
             code += _BODY_BLOCK.format(
                 location=block.location, code=textwrap.indent(block.code, " " * 8)
             )
-    environ = environment()
-    run_python(with_addresses(two_agents, code + "\nreact(main)\n"), tmp_path, environ)
+    code = with_test_names(with_addresses(two_agents, code + "\nreact(main)\n"))
+    run_python(code, tmp_path, environment())
 
 
 @pytest.mark.parametrize("block", list(blocks_marked("run: shell")))
 @pytest.mark.subprocess
 def test_a_command_runs(block: Block, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     _, _, until = block.marker.partition(", until ")
-    environ, code = environment_and_code(block, request)
+    environ, block = environment_and_block(block, request)
     command = tmp_path / "bin" / "txserf"  # runs this checkout, even if it is not installed
     command.parent.mkdir()
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m txserf "$@"\n')
     command.chmod(0o755)
     environ["PATH"] = os.pathsep.join((str(command.parent), environ["PATH"]))
-    output = run_command(["bash", "-ec", code], tmp_path, environ, until.strip())
+    output = run_command(["bash", "-ec", block.code], tmp_path, environ, until.strip())
     check_output(block, output)
 
 
@@ -564,36 +572,133 @@ def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> 
             raise AssertionError(f"{location}: {' '.join(argv)}: {error}") from error
 
 
+def test_the_installation_guide_names_the_oldest_releases_of_twisted() -> None:
+    oldest = re.findall(r"^    twisted\S*>=(\S+)", (ROOT / "setup.cfg").read_text(), re.MULTILINE)
+    assert "Twisted {} or later ({} for TLS)".format(*oldest) in (DOCS / "install.rst").read_text()
+
+
+# The demo crashes its nodes immediately, and rolls back only after the test.
+_FAST_DEMO = f"""
+import sys
+from txserf.__main__ import main
+from txserf._app.service import demo
+demo._STEP_DELAY, demo._ROLLBACK_DELAY = 0.1, {10 * HANG_TIMEOUT}
+sys.exit(main())
+"""
+# Dates, times, load averages and ports differ in every run.
+_VARYING = re.compile(r"\S*\d\d:\d\d:\d\d\S*|(?<= )\d+\.\d\d$|(?<=127.0.0.1:)\d+", re.MULTILINE)
+
+
+class Terminals:
+    """The terminals of a reader, in which free ports replace those of the manual."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        ports = free_ports(32)  # for the demo's 30 agents, and for the README's gossip
+        self._ports = {"7373": ports[0], "7374": ports[1], "7946": ports[30], "7947": ports[31]}
+
+    def _with_ports(self, code: str) -> str:
+        return re.sub("|".join(self._ports), lambda port: str(self._ports[port[0]]), code)
+
+    def _argv(self, script: str) -> list[str]:
+        return ["bash", "-ec", self._with_ports(f"export SERF_RPC_ADDR=127.0.0.1:7373\n{script}")]
+
+    def save(self, name: str, code: str) -> None:
+        (self._folder / name).write_text(self._with_ports(code))
+
+    def run(self, script: str) -> str:
+        as_on_a_terminal = 'txserf() { command txserf -o table "$@"; }\n'
+        return run_command(self._argv(as_on_a_terminal + script), self._folder, environment())
+
+    def start(self, script: str, log: str) -> AbstractContextManager[Program]:
+        return run_program(*self._argv(script), folder=self._folder, agents=[], log=log)
+
+    def start_demo(self, command: str) -> AbstractContextManager[Program]:
+        self.save("fast_demo.py", _FAST_DEMO)
+        return self.start(command.replace("txserf", "exec python3 fast_demo.py"), "demo")
+
+
+def blocks_of(page: str) -> list[Block]:
+    return [block for block in blocks() if block.location.startswith(f"{page}:")]
+
+
+def check_demo_output(block: Block, output: str) -> None:
+    assert block.expected_output.strip(), f"{block.location} shows no output"
+    check_output(replace(block, expected_output=_VARYING.sub("...", block.expected_output)), output)
+
+
+@pytest.mark.real
+def test_the_demo_of_the_quickstart_works_after_the_agents_of_the_readme(tmp_path: Path) -> None:
+    readme = (ROOT / "README.rst").read_text()
+    (start_agents,) = re.findall(r"^    sudo .+\n((?:    .+\n)+)", readme, re.MULTILINE)
+    (export_key,) = re.findall(r"``(export SERF_RPC_AUTH=\w+)``", readme)
+    (clean_up,) = re.findall(r"\n\n(    serf leave\n(?:    .+\n)+)", readme)
+    start_demo = blocks_of("docs/start.rst")[0].code.strip()
+    script = f"""
+        trap 'kill 0' EXIT  # a failure must not leave the agents behind
+        serf() {{ {shlex.quote(str(serf_binary()))} "$@"; }}
+        {start_agents}
+        {export_key}
+        txserf wait 2
+        {clean_up}
+        wait
+        {start_demo} &
+        txserf wait 1 web-01
+        echo "the demo has answered"
+        wait
+    """
+    with Terminals(tmp_path).start(script, "terminal") as terminal:
+        assert holds_in_time(
+            lambda: "has answered" in terminal.output or terminal.process.poll() is not None
+        )
+        assert "the demo has answered" in terminal.output, terminal.output
+
+
 @pytest.mark.subprocess
-def test_the_quickstart_works_from_its_first_block_to_its_last(tmp_path: Path) -> None:
-    port = free_ports(30)[0]
-    page = [block.code for block in blocks() if block.location.startswith("docs/start.rst:")]
-    page = [code.replace("7373", str(port)).replace("7374", str(port + 1)) for code in page]
-    start_demo, look, first, ops, start_service, ask, test_ops = page
-    default_agent = f"export SERF_RPC_ADDR=127.0.0.1:{port}\n"
+def test_the_quickstart_prints_what_it_shows_from_its_first_block_to_its_last(
+    tmp_path: Path,
+) -> None:
+    start_demo, members, load, first, ops, start_service, ask, test = blocks_of("docs/start.rst")
+    terminals = Terminals(tmp_path)
 
-    def run(script: str) -> str:
-        return run_command(["bash", "-ec", default_agent + script], tmp_path, environment())
+    with terminals.start_demo(start_demo.code) as demo:
+        terminals.run("txserf wait 10 failed")
+        check_demo_output(start_demo, demo.output)
+        check_demo_output(members, terminals.run(members.code))
+        check_demo_output(load, terminals.run(load.code))
 
-    def start(command: str, log: str) -> AbstractContextManager[Program]:
-        script = f"{default_agent}exec {command}"
-        return run_program("bash", "-c", script, folder=tmp_path, agents=[], log=log)
+        terminals.save("first.py", first.code)
+        check_demo_output(first, terminals.run("python3 first.py"))
 
-    with start(start_demo, "demo") as demo:
-        # After the second crash, the members do not change for a while.
-        assert holds_in_time(lambda: demo.output.count(" crashed.") >= 2), demo.output
-        assert re.search(r"answer +web-01 +0\.00", run(look))
-
-        (tmp_path / "first.py").write_text(first)
-        assert re.search(r"'web-01' .* alive\n(.*\n)*deploy b'", run("python3 first.py"))
-
-        (tmp_path / "ops.py").write_text(ops)
-        with start(start_service, "service") as service:
-            service.wait_for_output("ready")
-            assert re.search(r"answer +web-01 +\d+\.\d\d", run(ask))
+        terminals.save("ops.py", ops.code)
+        with terminals.start(f"exec {start_service.code}", "service") as service:
+            service.wait_for_output("ready: handling events\n")
+            check_demo_output(start_service, service.output)
+            check_demo_output(ask, terminals.run(ask.code))
             service.wait_for_output("deploy b'v3'")
             assert service.terminate() == 0
             assert not re.search("#warn|#error", service.output), service.output
 
-        (tmp_path / "test_ops.py").write_text(test_ops)
-        assert "PASSED (successes=1)" in run("python3 -m twisted.trial test_ops")
+    terminals.save("test_ops.py", test.code)
+    check_demo_output(test, terminals.run("python3 -m twisted.trial test_ops"))
+
+
+@pytest.mark.subprocess
+def test_the_guides_select_nodes_and_answer_queries_on_the_demo(tmp_path: Path) -> None:
+    """The demo has its own names, and its agents already answer the query ``load``."""
+    on_agents = [block for block in blocks() if block.needs_agents]
+    assert [block.location for block in on_agents if re.search(r"\bn\d\b", block.code)] == []
+    answering = [block for block in on_agents if re.search(r"respond\b|\.handling\(", block.code)]
+    assert answering
+    terminals = Terminals(tmp_path)
+
+    with terminals.start_demo("txserf demo --embedded-port 7373"):
+        terminals.run("txserf wait 10 failed")
+        selectors = documented_program("docs/cli.rst", "txserf nearest")
+        assert "no member matches" not in terminals.run(selectors)
+
+        for block in answering:
+            with case(block.location):
+                terminals.save("answer.py", PRELUDE + block.code)
+                output = terminals.run("python3 answer.py")
+                assert re.search(r"'web-01':? b'v2'", output), output
