@@ -1,12 +1,16 @@
-"""The RPC key of a `Host` with ``tls`` is never sent as plain text."""
+"""The RPC key of a host with TLS is never sent as plain text."""
 
 from __future__ import annotations
 
 from typing import NoReturn
 
-from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
+from twisted.internet.endpoints import clientFromString
+from twisted.internet.interfaces import (
+    IOpenSSLClientConnectionCreator,
+    IReactorPluggableNameResolver,
+)
 from twisted.trial.unittest import SynchronousTestCase
-from zope.interface import implementer
+from zope.interface import alsoProvides, implementer
 
 from tests.helpers.fakes import Endpoint, FakeAgent, Reactor
 from tests.helpers.log import Log
@@ -21,12 +25,10 @@ class UnusedOptions:
         raise AssertionError("these tests make no TLS connection")
 
 
-class PlainConnectionTests(SynchronousTestCase):
+class PlainConnectionCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.reactor = Reactor()
         self.log = Log(self)
-        self.plain = Host("127.0.0.1", 7373)
-        self.secure = Host("127.0.0.1", 7374, tls=UnusedOptions())
 
     def new_factory(self, *listed: Host) -> SerfClientFactory:
         return SerfClientFactory(listed, auth_key="s3cret", reactor=self.reactor)
@@ -38,6 +40,13 @@ class PlainConnectionTests(SynchronousTestCase):
         error = self.failureResultOf(connected, AuthenticationError).value
         self.assertIn("start()", str(error))
         self.assertIn("start()", " ".join(self.log.texts))
+
+
+class TLSOptionsTests(PlainConnectionCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.plain = Host("127.0.0.1", 7373)
+        self.secure = Host("127.0.0.1", 7374, tls=UnusedOptions())
 
     def test_connect_tcp_ends_before_the_handshake_and_is_not_repeated(self) -> None:
         for listed in ([self.secure], [self.plain, self.secure]):
@@ -57,6 +66,38 @@ class PlainConnectionTests(SynchronousTestCase):
         factory = self.new_factory(self.plain, self.secure)
         factory.start()
         self.reactor.connectors[0].accept().answer_handshake()
+        self.assertEqual(factory.connections, 1)
+
+
+class TLSEndpointTests(PlainConnectionCase):
+    """txserf knows these endpoints by private names, so this also runs on the oldest Twisted."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        alsoProvides(self.reactor, IReactorPluggableNameResolver)  # ``tls:`` warns without this
+        vars(self.reactor)["nameResolver"] = None
+
+    def factory_for(self, description: str) -> SerfClientFactory:
+        return self.new_factory(Host(endpoint=clientFromString(self.reactor, description)))
+
+    def test_every_tls_endpoint_of_twisted_refuses_a_plain_connection(self) -> None:
+        for description in ("tls:localhost:7374", "ssl:127.0.0.1:7374"):
+            with case(description):
+                factory = self.factory_for(description)
+                agent = self.reactor.connectTCP("127.0.0.1", 7374, factory).accept()
+                self.assert_refused(factory, agent)
+
+    def test_an_earlier_start_does_not_let_a_plain_endpoint_send_the_key(self) -> None:
+        factory = self.factory_for("ssl:127.0.0.1:7374")
+        factory.start()
+        factory.disconnect()
+        endpoint = Endpoint()
+        endpoint.connect(factory)
+        self.assertEqual(endpoint.accept().read_requests(), [])
+
+    def test_a_plain_endpoint_of_twisted_allows_a_plain_connection(self) -> None:
+        factory = self.factory_for("tcp:127.0.0.1:7373")
+        self.reactor.connectTCP("127.0.0.1", 7373, factory).accept().answer_handshake()
         self.assertEqual(factory.connections, 1)
 
 

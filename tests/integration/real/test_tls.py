@@ -11,7 +11,12 @@ import pytest
 from OpenSSL import SSL
 from service_identity.hazmat import DNS_ID
 from twisted.application.internet import ClientService
-from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol, wrapClientTLS
+from twisted.internet.endpoints import (
+    SSL4ClientEndpoint,
+    TCP4ClientEndpoint,
+    connectProtocol,
+    wrapClientTLS,
+)
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator, IStreamClientEndpoint
 from twisted.internet.ssl import Certificate, PrivateCertificate, optionsForClientTLS
 from twisted.internet.threads import deferToThread
@@ -41,17 +46,25 @@ async def test_a_factory_with_tls_sends_its_key_only_over_tls(
     auth_agent: Agent, listen: Listen, certificate: PrivateCertificate
 ) -> None:
     tls = optionsForClientTLS("localhost", trustRoot=certificate)
-    host = txserf.Host("localhost", auth_key=auth_agent.rpc_auth, tls=tls)
-
-    plain = txserf.SerfClientFactory(host)
-    reactor.connectTCP("127.0.0.1", int(auth_agent.rpc.partition(":")[2]), plain)
-    await fails(plain.when_connected(), txserf.AuthenticationError)
-
-    secure = txserf.SerfClientFactory(host)
     port = listen_with_tls(listen, Proxy(auth_agent), certificate)
-    reactor.connectSSL("127.0.0.1", port, secure, tls)
-    await (await secure.when_connected()).call("members")
-    await secure.disconnect()
+    hosts: list[txserf.Host | IStreamClientEndpoint] = [
+        txserf.Host("127.0.0.1", port, tls=tls),
+        wrapClientTLS(tls, TCP4ClientEndpoint(reactor, "127.0.0.1", port)),
+        SSL4ClientEndpoint(reactor, "127.0.0.1", port, tls),
+    ]
+    for host in hosts:
+        with case(host):
+            factory = txserf.SerfClientFactory(host, auth_key=auth_agent.rpc_auth)
+            factory.start()
+            await (await factory.when_connected()).members()
+            await factory.disconnect()
+
+            reactor.connectTCP("127.0.0.1", int(auth_agent.rpc.partition(":")[2]), factory)
+            await fails(factory.when_connected(), txserf.AuthenticationError)
+
+            reactor.connectSSL("127.0.0.1", port, factory, tls)
+            await (await factory.when_connected()).members()
+            await factory.disconnect()
 
 
 @attrs.frozen

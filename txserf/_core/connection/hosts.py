@@ -24,7 +24,7 @@ from twisted.internet.interfaces import (
     IReactorTime,
     IStreamClientEndpoint,
 )
-from twisted.python.reflect import safe_repr
+from twisted.python.reflect import qual, safe_repr
 from zope.interface import implementer
 
 import twisted
@@ -159,6 +159,20 @@ def needs_lookup(host: Host) -> bool:
         endpoint = without_tls(host.endpoint)
         address = getattr(endpoint, "_hostText", getattr(endpoint, "_host", None))
     return isinstance(address, str) and not (isIPAddress(address) or isIPv6Address(address))
+
+
+# Twisted's endpoints for TLS: that of ``ssl:``, and that of ``tls:`` and ``wrapClientTLS()``. These
+# are names, because the second class is private, and importing either loads everything for TLS.
+_TLS_ENDPOINTS = {
+    "twisted.internet.endpoints.SSL4ClientEndpoint",
+    "twisted.internet.endpoints._WrapperEndpoint",
+}
+
+
+def uses_tls(host: Host) -> bool:
+    """Return whether a host has TLS options, or one of Twisted's endpoints for TLS."""
+    endpoint_classes = type(host.endpoint).__mro__
+    return host.tls is not None or any(qual(cls) in _TLS_ENDPOINTS for cls in endpoint_classes)
 
 
 def without_tls(endpoint: object) -> object:

@@ -270,7 +270,9 @@ class SerfProtocol(CommandMethods, Protocol):
         """Send the handshake and the RPC key together, and return them when both are accepted."""
         settings = self._owner_settings
         if settings.needs_tls and not ISSLTransport.providedBy(self.transport):
-            message = f"the connection to {self.host} has no TLS; only start() uses Host(tls=)"
+            message = (
+                f"the connection to {self.host} has no TLS; call the factory's start() to use TLS"
+            )
             raise AuthenticationError(message, host=self.host)
 
         timeout = self._get_connect_timeout() * settings.handshake_share

@@ -7,7 +7,7 @@ from typing import Any
 import attrs
 
 from txserf._core.connection.connector import FailoverConnector
-from txserf._core.connection.hosts import Host, dialled_host
+from txserf._core.connection.hosts import Host, dialled_host, uses_tls
 
 
 @attrs.frozen
@@ -30,10 +30,10 @@ class Route:
 def find_route(connector: Any, hosts: tuple[Host, ...]) -> Route:
     """Return the route of a factory that has this connector and these hosts."""
     if isinstance(connector, FailoverConnector):  # factory.start()
-        return Route(hosts, connector.target, needs_tls=connector.target.tls is not None)
+        return Route(hosts, connector.target, needs_tls=uses_tls(connector.target))
 
     # The program has chosen the address, which may lead to any of the hosts.
-    needs_tls = any(host.tls is not None for host in hosts)
+    needs_tls = any(uses_tls(host) for host in hosts)
     if connector is None:  # endpoint.connect(), which does not tell its address, or no start yet
         return Route(hosts[:1], hosts[0], needs_tls, has_connector=False)
 
