@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,14 +15,14 @@ from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time, ne
 from tests.helpers.code_blocks import documented_program, with_addresses
 from tests.helpers.in_reactor import in_reactor, wait_for
 from tests.helpers.program import run_program
-from txserf import ConnectionLost, SerfClientFactory, SerfProtocol, StopReceiveData
+from txserf import ConnectionLost, RpcError, SerfClientFactory, SerfProtocol, StopReceiveData
 
 GOSSIP_KEY = new_encrypt_key()
 
 
 @pytest.fixture
-def agent() -> Iterator[Agent]:
-    with cluster(1, encrypt=GOSSIP_KEY, profile="wan") as (only,):
+def agent(tmp_path: Path) -> Iterator[Agent]:
+    with cluster(1, encrypt=GOSSIP_KEY, profile="wan", tags_file=str(tmp_path / "tags")) as (only,):
         yield only
 
 
@@ -40,6 +41,16 @@ async def test_a_protocol_reads_and_changes_its_node(protocol: SerfProtocol) -> 
     assert member["Name"] == "n1"
     assert (await protocol.stats()).body["tags"] == {"role": "db"}
     assert (await protocol.get_coordinate("n1")).body["Ok"]
+
+
+@in_reactor
+async def test_tags_that_are_too_large_do_not_stay_in_the_tags_file(
+    protocol: SerfProtocol, tmp_path: Path
+) -> None:
+    await protocol.tags({"first": "x" * 300})
+    with pytest.raises(RpcError, match="exceeds limit"):
+        await protocol.tags({"second": "x" * 300})
+    assert list(json.loads((tmp_path / "tags").read_text())) == ["first"]
 
 
 @in_reactor

@@ -12,6 +12,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from txserf._core.connection.exchange import RawCall, RawQuery, Reply
+from txserf._core.connection.tags import RawTagChange
 from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import check_query_filters, timeout_to_nanoseconds
 from txserf._core.rpc.commands import Command
@@ -23,6 +24,8 @@ from txserf.errors import InvalidRequest
 
 #: A function that receives every record, or a chain of them.
 OnRecord = Callback[dict[str, Any]] | Sequence[Callback[dict[str, Any]]]
+
+_CALL_CLASSES: dict[str, type[RawCall]] = {"query": RawQuery, "tags": RawTagChange}
 
 
 class CommandMethods:
@@ -102,7 +105,9 @@ class CommandMethods:
 
         Give the factory only one host, because this would change another node after a failover.
 
-        After the `RpcError` "timeout waiting for update broadcast", the tags are set nevertheless.
+        The agent answers when it has gossiped the change, or after five seconds. The tags are set
+        in both cases. If they would be too large, the Deferred fails with `RpcError`. Wait for the
+        answer before you close, so that txserf can :ref:`repair a tags file <limits-refused-tags>`.
         """
         return self.call("tags", {"Tags": Tags, "DeleteTags": DeleteTags}, timeout=timeout)
 
@@ -246,7 +251,7 @@ def make_call(
         check_seconds(timeout, "timeout")
     callbacks = _callback_chain(on_record)
     _check_callbacks(command, callbacks)
-    call_class = RawQuery if command is commands.QUERY else RawCall
+    call_class = _CALL_CLASSES.get(name, RawCall)
     return call_class(command, values, callbacks, on_cancel)
 
 

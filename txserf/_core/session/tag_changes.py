@@ -8,7 +8,6 @@ nodes. One by one, 30 changes in a row would time out.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -18,9 +17,10 @@ from twisted.internet.interfaces import IReactorTime
 from txserf._core.connection.exchange import Exchange, RawCall
 from txserf._core.connection.hosts import UNNAMED_ENDPOINT
 from txserf._core.connection.protocol import OpenConnection
+from txserf._core.connection.tags import repair_tags_file
 from txserf._core.rpc import codec, commands
 from txserf._core.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
-from txserf.errors import ConnectionLost, RpcError, SerfError
+from txserf.errors import ConnectionLost, RpcError
 
 _NO_CHANGE: Mapping[str, Any] = {"Tags": {}, "DeleteTags": ()}
 
@@ -91,10 +91,7 @@ async def _send_changes(
             change.connection = connection.multiplexer
         error = await _send_tags(connection, values, changes[0].seq)
     if error == TAGS_TOO_LARGE:
-        # The agent has already written the refused tags to its -tags-file, and could not restart.
-        # Let it rewrite the file before the caller sees the error, because the program may exit.
-        with suppress(SerfError):
-            await _send_tags(connection, _NO_CHANGE)
+        await repair_tags_file(connection.multiplexer)
     elif withdrawn:
         await _repeat_lost_withdrawal(connection, withdrawn, reactor)
 
