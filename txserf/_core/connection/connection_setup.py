@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.defer import Deferred, FirstError, maybeDeferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -22,7 +22,8 @@ from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import HostTimer
 from txserf._support.callbacks import as_deferred
 from txserf._support.log import Logger
-from txserf.errors import Closed, ConnectionLost, SerfError
+from txserf._support.text import printable
+from txserf.errors import Closed, ConnectionLost, RpcError, SerfError
 
 _log = Logger(namespace="txserf.connection")
 
@@ -76,7 +77,7 @@ class ConnectionSetup:
 
         host = self._connection.host
         _log.failure("{hook} failed for {host}", failure, hook=self._hook_name, host=host)
-        self._fail_with(f"{self._hook_name} raised {type(failure.value).__name__}")
+        self._fail_with(f"{self._hook_name} raised {_describe(failure.value)}")
 
     def _fail_with(self, problem: str) -> None:
         self._abort_connection(SetupFailed(problem, host=self._connection.host))
@@ -90,6 +91,16 @@ class ConnectionSetup:
         """Cancel the hook, if it is still running. It may wait for something other than a call."""
         self._timer.cancel()
         self._running_hook.cancel()
+
+
+def _describe(error: BaseException | None) -> str:
+    """Return an error's type, and the agent's message. Other texts may contain a key or payload."""
+    if isinstance(error, FirstError):  # from ``gatherResults()``
+        return _describe(error.subFailure.value)
+    if isinstance(error, RpcError) and error.message:
+        message = " ".join(error.message.split())  # that of ``join`` has several lines
+        return printable(f"{type(error).__name__}: {error.command}: {message}")
+    return type(error).__name__
 
 
 def _may_come_from_a_loss(failure: Failure) -> bool:

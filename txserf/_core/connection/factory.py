@@ -39,7 +39,15 @@ from txserf._core.connection.attempt import Attempt
 from txserf._core.connection.connection_setup import SetupFailed
 from txserf._core.connection.connector import FailoverConnector
 from txserf._core.connection.exchange import Exchange
-from txserf._core.connection.hosts import Host, Hosts, dialled_host, parse_hosts, peer_label
+from txserf._core.connection.hosts import (
+    Host,
+    Hosts,
+    dialled_host,
+    needs_lookup,
+    parse_hosts,
+    peer_label,
+    unreachable_text,
+)
 from txserf._core.connection.policy import FailoverPolicy
 from txserf._core.connection.protocol import Loss, OpenConnection, ProtocolSettings, SerfProtocol
 from txserf._core.connection.route import Route, find_route
@@ -490,6 +498,40 @@ class SerfClientFactory(ReconnectingClientFactory):
     def connected_host(self) -> Host | None:
         """The `Host` of `open_connection`, or None."""
         return None if self.open_connection is None else self._last_host
+
+    @property
+    def why_disconnected(self) -> str | None:
+        """
+        The reason why `open_connection` is None, as for a health check; otherwise None.
+
+        If the agent has refused a command of ``connectionReady``, this includes its message. Other
+        errors of the setup appear only with their type, because their text may contain a secret.
+        """
+        if self.open_connection is not None:
+            return None
+        if self._outage_details:
+            return f"not connected: {self._outage_details}"
+        if self.continueTrying and self._attempt.error is not None:
+            # Nobody has called `retry`, as with an endpoint, so the policy does not know the error.
+            return f"not connected: {reason_text(self._attempt.error)}"
+        return "not connected"
+
+    @property
+    def _outage_details(self) -> str:
+        """Without an open connection: the hosts that have failed, and the one being tried."""
+        notes = []
+        # After a connection, the policy still has the failures from before it, until `retry`.
+        has_connected = self._attempt.opened_at is not None and not self._attempt.key_was_refused
+        if self._policy.failures and not has_connected:
+            notes.append(unreachable_text(self._policy.failures))
+
+        if self._keeps_trying and not self._policy.last_round:
+            host = self._find_route().current_host
+            if self._attempt.protocol is None and needs_lookup(host):
+                notes.append(f"still looking up {host.label}, or connecting to it")
+            else:
+                notes.append(f"still connecting to {host.label}")
+        return "; ".join(notes)
 
     @property
     def connections(self) -> int:

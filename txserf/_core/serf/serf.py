@@ -296,10 +296,7 @@ class Serf(Service):
     @property
     def why_disconnected(self) -> str | None:
         """The reason why there is no connection, or None if there is one."""
-        if self.factory.open_connection is not None:
-            return None
-        details = self._session.factory.why_disconnected
-        return f"not connected: {details}" if details else "not connected"
+        return self.factory.why_disconnected
 
     # Members
 

@@ -7,7 +7,7 @@ from weakref import WeakSet
 
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import FactoryListener, SerfClientFactory
-from txserf._core.connection.hosts import Host, Hosts, needs_lookup, unreachable_text
+from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.connection.protocol import OpenConnection, ProtocolSettings
 from txserf._support.reactors import ReactorLike
 from txserf.errors import SerfError
@@ -117,19 +117,9 @@ class SessionFactory(SerfClientFactory):
         return self._summary
 
     @property
-    def why_disconnected(self) -> str:
+    def outage_details(self) -> str:
         """Without an open connection: the hosts that have failed, and the one being tried."""
-        notes = []
-        if self._connection is None and self._policy.failures:
-            notes.append(unreachable_text(self._policy.failures))
-
-        if self._keeps_trying and not self._policy.last_round:
-            host = self._find_route().current_host
-            if self._attempt.protocol is None and needs_lookup(host):
-                notes.append(f"still looking up {host.label}, or connecting to it")
-            else:
-                notes.append(f"still connecting to {host.label}")
-        return "; ".join(notes)
+        return self._outage_details
 
     def has_recovered_since(self, time: float) -> bool:
         """Return whether the connection was opened after *time*, and has ended an outage."""

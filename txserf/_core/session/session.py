@@ -123,8 +123,8 @@ class Session(FactoryListener):
         connection = self.factory.shared_connection
         if connection is not None:
             return RequestTimeout(f"{message} (connected to {connection.host})")
-        if self.factory.why_disconnected:
-            return RequestTimeout(f"{message} ({self.factory.why_disconnected})")
+        if self.factory.outage_details:
+            return RequestTimeout(f"{message} ({self.factory.outage_details})")
         if self.factory.connector is None:  # only a `Client` can wait without having started
             return RequestTimeout(f"{message}; call connect() first")
         return RequestTimeout(message)
