@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator
+from collections.abc import AsyncIterator, Generator
 from typing import Any
+from unittest import mock
 
 from hypothesis import strategies as st
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail, inlineCallbacks, succeed
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given
+from txserf._support.callback_group import CallbackGroup
 from txserf._support.callbacks import Callback, CallbackChain, as_deferred, check_callables
 from txserf.errors import InvalidRequest
 
@@ -57,6 +59,34 @@ class ChainCase(SynchronousTestCase):
         seen = self.events
         self.events = []
         self.assertEqual(seen, list(events))
+
+
+def with_yield(item: int) -> Generator[Any, Any, None]:
+    yield succeed(item)
+
+
+async def async_with_yield(item: int) -> AsyncIterator[object]:
+    yield succeed(item)
+
+
+class YieldTests(ChainCase):
+    def test_a_callback_with_a_bare_yield_fails_with_the_remedy(self) -> None:
+        as_in_asyncio = CallbackGroup().track(async_with_yield)
+        for callback in (with_yield, async_with_yield, as_in_asyncio):
+            with case(callback):
+                self.make_chain(callback, self.make_callback("a")).put(1)
+                self.assertEvents("failed", "idle")
+                error = self.failures.pop()
+                self.assertIsInstance(error, TypeError)
+                self.assertRegex(str(error), r"with_yield\(\) contains 'yield'.*inlineCallbacks")
+
+    def test_a_callback_that_only_resembles_a_generator_function_is_accepted(self) -> None:
+        self.make_chain(
+            inlineCallbacks(with_yield),
+            mock.Mock(spec=with_yield),
+            lambda item: (number for number in range(item)),
+        ).put(1)
+        self.assertEvents("idle")
 
 
 class OrderTests(ChainCase):

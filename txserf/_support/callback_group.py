@@ -56,12 +56,12 @@ class CallbackGroup:
         """Return a callback for the Twisted object. *start* returns a Deferred if it continues."""
         return wraps(start)(lambda *args: self._call(start, *args))
 
-    def _call(self, start: Callable[..., object], *args: object) -> Deferred[Any] | None:
+    def _call(self, start: Callable[..., object], *args: object) -> object:
         if self._discarding:
             return None
         running = start(*args)
         if not isinstance(running, Deferred):
-            return None
+            return running
 
         self._running.add(running)
         done: Deferred[Any] = Deferred()

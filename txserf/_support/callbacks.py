@@ -12,9 +12,9 @@ import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from functools import partial
-from inspect import isawaitable
-from types import coroutine
-from typing import Any, Generic, TypeVar
+from inspect import isasyncgen, isawaitable, isgenerator
+from types import GeneratorType, coroutine
+from typing import Any, Generic, TypeGuard, TypeVar
 
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
@@ -54,6 +54,29 @@ def as_deferred(result: object) -> Deferred[Any] | None:
     if loop is None:
         return Deferred.fromCoroutine(_as_coroutine(result))
     return Deferred.fromFuture(loop.create_task(_catch_system_exit(result)))
+
+
+def is_generator(result: object) -> TypeGuard[GeneratorType[Any, Any, Any]]:
+    """Return whether a function returned a generator, so that its code did not run."""
+    return isgenerator(result) or isasyncgen(result)
+
+
+def call_as_deferred(function: Callable[..., object], *args: object) -> Deferred[Any] | None:
+    """
+    Call a program's hook or callback, and pass its result to `as_deferred`.
+
+    :raises TypeError: if the function contains a bare ``yield``. Only its result shows that,
+        because the function may be wrapped, or be a mock.
+    """
+    result = function(*args)
+    if result is None:
+        return None
+
+    pending = as_deferred(result)
+    if pending is None and is_generator(result) and result.__name__ != "<genexpr>":
+        remedy = "use 'async def' with 'await', or inlineCallbacks"
+        raise TypeError(f"{result.__qualname__}() contains 'yield', so it did not run; {remedy}")
+    return pending
 
 
 async def close_at_exit(
@@ -187,7 +210,7 @@ class CallbackChain(Generic[T]):
             item = self._items.popleft()
             try:
                 for function in self.functions:
-                    pending = as_deferred(function(item))
+                    pending = call_as_deferred(function, item)
                     if pending is not None:
                         await pending
                     if self._closed:

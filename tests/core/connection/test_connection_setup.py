@@ -147,6 +147,15 @@ class FailureTests(SetupCase):
         self.assertNoResult(connected)
         self.assertEqual(self.attempts, [1, 1, 0])
 
+    def test_a_hook_with_a_bare_yield_drops_the_connection(self) -> None:
+        def subscribe_with_yield(protocol: SerfProtocol) -> Any:
+            yield protocol.stream("user", on_record=print)
+
+        self.start_with(subscribe_with_yield)
+        self.assertTrue(self.a.accept_and_handshake().closed_by_client)
+        (failure,) = self.flushLoggedErrors(TypeError)
+        self.assertIn("inlineCallbacks", failure.getErrorMessage())
+
     def test_a_refused_subscription_drops_the_connection(self) -> None:
         for kind, hook in SUBSCRIPTIONS.items():
             with case(kind):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 from functools import partial
-from inspect import isasyncgen, isawaitable, isgenerator, ismethod
+from inspect import isawaitable, ismethod
 from typing import cast
 
 import attrs
@@ -18,6 +18,7 @@ from txserf._cluster.handlers.scripts import run_script
 from txserf._cluster.membership.matching import MemberMatcher
 from txserf._core.rpc.model import Event, MemberEvent, QueryEvent
 from txserf._core.serf.serf import Serf
+from txserf._support.callbacks import is_generator
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor
 from txserf._support.text import encodable
@@ -120,11 +121,6 @@ class FunctionHandler:
             handler=self.label,
             type=type(result).__name__,
         )
-
-
-def is_generator(result: object) -> bool:
-    """Whether a function returned a generator, so that its code did not run."""
-    return isgenerator(result) or isasyncgen(result)
 
 
 @attrs.frozen

@@ -20,14 +20,13 @@ from txserf._cluster.handlers.handler import (
     Handler,
     ScriptHandler,
     current_serf,
-    is_generator,
 )
 from txserf._cluster.handlers.observer import Outcome
 from txserf._cluster.handlers.responses import OK, Response, ResponseFailed
 from txserf._core.rpc.codec import as_bytes
 from txserf._core.rpc.model import Event, MemberEvent, QueryEvent
 from txserf._core.session.state import SerfState
-from txserf._support.callbacks import as_deferred
+from txserf._support.callbacks import as_deferred, is_generator
 from txserf._support.log import Logger
 from txserf._support.processes import ScriptCancelled, ScriptFailed, with_last_output
 from txserf._support.reasons import reason_text

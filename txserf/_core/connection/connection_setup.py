@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from txserf import constant
 from txserf._core.connection.multiplexer import Multiplexer
 from txserf._core.connection.timeouts import HostTimer
-from txserf._support.callbacks import as_deferred
+from txserf._support.callbacks import as_deferred, call_as_deferred
 from txserf._support.log import Logger
 from txserf._support.text import printable
 from txserf.errors import Closed, ConnectionLost, RpcError, SerfError
@@ -60,7 +60,7 @@ class ConnectionSetup:
         if limit < math.inf:
             self._timer.start(self._clock, limit, partial(self._timed_out, limit))
 
-        self._running_hook = maybeDeferred(lambda: as_deferred(hook()))
+        self._running_hook = maybeDeferred(call_as_deferred, hook)
         self._running_hook.addCallback(as_deferred)  # an ``async def`` may return a Deferred, too
         await self._running_hook.addErrback(self._hook_raised)
         self._timer.cancel()
