@@ -52,7 +52,7 @@ GAPS = MetricSpec(
     "txserf_gaps_total",
     "counter",
     "Times that events may have been missed: in an outage of the stream, also at the start, "
-    "or before the agent joined a cluster.",
+    "before the agent joined a cluster, or in a partition.",
 )
 EVENTS = MetricSpec(
     "txserf_events_total",

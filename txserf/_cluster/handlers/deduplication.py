@@ -141,9 +141,8 @@ class Deduplicator:
             self._unconfirmed = set(self._events)
             self._all_alive_since = None
 
-        event_clock = snapshot.stats.get("serf", {}).get("event_time", "")
-        if event_clock.isdecimal():
-            self._expire(snapshot, int(event_clock))
+        if snapshot.event_clock is not None:
+            self._expire(snapshot, snapshot.event_clock)
 
     def _expire(self, snapshot: Snapshot, event_clock: int) -> None:
         """Do steps 3 and 4 of the example. *event_clock* is the LTime of the agent's next event."""

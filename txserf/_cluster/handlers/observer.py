@@ -48,7 +48,8 @@ class Observer:
 
         This happens after an outage, and after a start without an agent. With handlers for user
         events, it also happens when an agent that knew only itself joins a cluster. So one restart
-        of an agent can cause two calls.
+        of an agent can cause two calls. Finally, it happens when a partition with more than 512
+        events :ref:`has healed <events-in-partitions>`.
         """
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:

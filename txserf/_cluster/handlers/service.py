@@ -18,6 +18,7 @@ from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._cluster.handlers.dispatcher import Dispatcher
 from txserf._cluster.handlers.handler import Context
 from txserf._cluster.handlers.observer import Observer, notify
+from txserf._cluster.handlers.partitions import EVENT_BUFFER, PartitionDetector
 from txserf._cluster.handlers.routes import Routes
 from txserf._cluster.handlers.task import CLEANUP_TIMEOUT
 from txserf._cluster.membership.isolation import enable_isolation_failover
@@ -77,6 +78,7 @@ class RouterService(Service):
 
         self._deduplicator = Deduplicator(serf, state)
         self._tracker = MemberTracker()
+        self._partition_detector = PartitionDetector()
         self._context = Context(serf)
         self._dispatcher = Dispatcher(
             routes,
@@ -134,11 +136,19 @@ class RouterService(Service):
         return self._resync
 
     def _snapshot_received(self, snapshot: Snapshot) -> None:
-        if snapshot.connection is not self._connection:
+        has_lost_events = self._partition_detector.update(
+            snapshot.members,
+            snapshot.event_clock or 0,
+            self._serf.clock.seconds(),
+            polls_often=self._interval() == "auto",
+        )
+        if snapshot.connection is not self._connection:  # the stream reports its own gap
             self._connection = snapshot.connection
             _log.info("ready: handling events")
         elif self._was_alone and len(snapshot.members) > 1:
             self._agent_joined()
+        elif has_lost_events:
+            self._partition_healed()
         self._was_alone = len(snapshot.members) == 1
         self._context.local_node_cache.update(snapshot.stats)
         self._deduplicator.expire(snapshot)
@@ -156,6 +166,16 @@ class RouterService(Service):
         if self._dispatcher.routes.stream_filter:
             notify(self.observer.resumed)
             _log.info("the agent has joined a cluster; earlier events may be missing")
+
+    def _partition_healed(self) -> None:
+        """Report that the agent cannot catch up on all events of a partition."""
+        if self._dispatcher.routes.stream_filter:
+            notify(self.observer.resumed)
+            _log.warn(
+                "a partition or burst had more than {count} events, which is all that agents keep; "
+                "events may be missing",
+                count=EVENT_BUFFER,
+            )
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):
@@ -385,8 +405,9 @@ def replace_routes(service: RouterService, routes: Routes) -> None:
     :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
     """
     service._check_routes(routes)
-    if not service._dispatcher.routes.has_event_handlers:
-        service._tracker = MemberTracker()  # the service has not followed the members so far
+    if not service._dispatcher.routes.has_event_handlers:  # so it has not followed the members
+        service._tracker = MemberTracker()
+        service._partition_detector = PartitionDetector()
     service._dispatcher.routes = routes
     if service.running:
         service._subscribe()

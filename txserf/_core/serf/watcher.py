@@ -83,6 +83,12 @@ class Snapshot:
     connection: OpenConnection
     uptime: float
 
+    @property
+    def event_clock(self) -> int | None:
+        """The LTime of the agent's next user event, or None if ``stats`` lacks it."""
+        text = self.stats.get("serf", {}).get("event_time", "")
+        return int(text) if text.isdecimal() else None
+
 
 class Checker(Protocol):
     """Sees every snapshot before the subscribers, and holds it back until `check` returns."""

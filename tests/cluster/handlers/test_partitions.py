@@ -1,0 +1,106 @@
+"""Routers learn that a partition had more events than agents keep."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+from tests.helpers.router_case import RouterCase
+from txserf import Router
+from txserf._cluster.handlers.router import routes_of
+from txserf._cluster.handlers.service import replace_routes
+from txserf.handlers import Observer
+
+
+class PartitionTests(RouterCase):
+    """n1 is cut off from n2, which sends the events."""
+
+    def start_routers(self, **options: Any) -> None:
+        self.router.user_event("deploy")(self.received.append)
+        self.observers = [mock.Mock(Observer), mock.Mock(Observer)]
+        for serf, observer in zip((self.serf, self.peer), self.observers, strict=True):
+            self.bind(serf, observer=observer, **options)
+
+    def send_steadily(self, count: int) -> None:
+        """Send 40 events a second, which gossip can deliver."""
+        for _ in range(count):
+            self.peer.event("other")
+            self.clock.advance(0.025)
+
+    def partition_with(self, count: int) -> None:
+        self.cluster.partition(["n1"])
+        self.send_steadily(count)
+        self.advance(5.0)
+        self.cluster.heal()
+        self.advance(10.0)
+
+    def assert_resumed(self, on_n1: int, on_n2: int) -> None:
+        self.assertEqual([each.resumed.call_count for each in self.observers], [on_n1, on_n2])
+        self.assert_logged("events may be missing", on_n1 + on_n2)
+
+    def test_both_sides_learn_about_a_partition_with_too_many_events(self) -> None:
+        self.start_routers()
+        self.partition_with(513)
+        self.assert_resumed(1, 1)
+
+    def test_a_partition_whose_events_all_arrive_is_not_reported(self) -> None:
+        self.start_routers()
+        self.partition_with(512)
+        self.assert_resumed(0, 0)
+
+    def test_the_events_of_one_partition_do_not_count_for_the_next(self) -> None:
+        self.start_routers()
+        self.partition_with(600)
+        self.partition_with(3)
+        self.assert_resumed(1, 1)
+
+    def test_events_from_long_before_a_partition_do_not_count(self) -> None:
+        self.start_routers()
+        self.send_steadily(600)
+        self.advance(62.0)
+        self.partition_with(3)
+        self.assert_resumed(0, 0)
+
+    def test_a_jump_of_the_event_clock_is_reported_even_if_no_member_has_failed(self) -> None:
+        self.cluster.failure_detection = 1000
+        self.start_routers()
+        self.partition_with(600)
+        self.assert_resumed(1, 0)
+
+    def test_events_before_the_failure_is_detected_count_however_often_the_router_polls(
+        self,
+    ) -> None:
+        self.cluster.failure_detection = 15
+        self.start_routers(resync=0.1)
+        self.partition_with(600)
+        self.assert_resumed(1, 1)
+
+    def test_normal_traffic_between_rare_polls_is_not_reported(self) -> None:
+        self.start_routers(resync=20)
+        self.send_steadily(900)
+        self.assert_resumed(0, 0)
+
+    def test_a_member_that_stays_failed_or_leaves_has_not_returned(self) -> None:
+        self.start_routers()
+        self.cluster.partition(["n1"])
+        self.send_steadily(600)
+        self.peer.force_leave("n1")
+        self.advance(5.0)
+        self.assert_resumed(0, 0)
+
+    def test_a_router_with_only_member_handlers_has_missed_nothing(self) -> None:
+        self.router.member_event()(self.received.append)
+        self.bind()
+        self.partition_with(600)
+        self.assert_logged("events may be missing", 0)
+
+    def test_events_from_before_a_reload_that_begins_to_poll_do_not_count(self) -> None:
+        self.router.query()(self.received.append)
+        service = self.bind()
+        self.send_steadily(600)
+
+        router = Router()
+        router.user_event()(self.received.append)
+        replace_routes(service, routes_of(router))
+        self.advance(2.0)
+        self.assert_logged("events may be missing", 0)

@@ -1,0 +1,82 @@
+"""
+Notices that a partition has lost user events, although the router's stream stayed open.
+
+When a partition heals, the agents exchange the events that they have missed. But they keep and
+accept only those of the last 512 LTimes. For example, n1 is cut off while the *event clock*, the
+LTime of the next event, is 100. Then n1 sends one event, and n2 sends 700.
+
+- n1 gets only the last 512 events of n2. Its event clock jumps from 101 to 800.
+- n2 discards the event of n1, because LTime 100 is too old by now. Its clock does not jump, but it
+  has advanced by 700 while n1 was unreachable.
+
+So `PartitionDetector` looks for both signs. It cannot know whether the other side has sent
+anything, so it also reports a member that has only crashed and returns after 512 events.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import NamedTuple
+
+from txserf._core.rpc.model import Member, MemberStatus
+
+#: The number of LTimes whose events an agent keeps (``EventBuffer`` in Serf's ``config.go``).
+EVENT_BUFFER = 512
+
+# A partition begins up to this many seconds before the agent lists a member as failed.
+_DETECTION_TIME = 60.0
+
+
+class _Reading(NamedTuple):
+    """The event clock at a time of the reactor."""
+
+    time: float
+    event_clock: int
+
+
+class PartitionDetector:
+    """Follows the members and the event clock of an agent. See the module's docstring."""
+
+    def __init__(self) -> None:
+        self._readings: deque[_Reading] = deque()  # those of the last minute, and one before it
+        self._failed: dict[str, int] = {}  # for every failed member, the event clock before that
+
+    def update(
+        self, members: list[Member], event_clock: int, now: float, *, polls_often: bool
+    ) -> bool:
+        """
+        Return whether a partition has healed since the last update, and may have lost events.
+
+        :param polls_often: whether a jump counts. Between rare polls, normal traffic causes one.
+        """
+        if not self._readings:
+            self._readings.append(_Reading(now, event_clock))
+
+        earlier_clocks = self._clocks_of_returned(members)
+        if polls_often:
+            earlier_clocks.append(self._readings[-1].event_clock)
+        has_lost_events = any(event_clock - earlier > EVENT_BUFFER for earlier in earlier_clocks)
+
+        self._remember_failed(members)
+        if has_lost_events:
+            self._readings.clear()  # these events must not count for the next partition, too
+        self._remember_reading(_Reading(now, event_clock))
+        return has_lost_events
+
+    def _clocks_of_returned(self, members: list[Member]) -> list[int]:
+        """For every member that is alive again, return the event clock before its failure."""
+        return [
+            self._failed[member.name]
+            for member in members
+            if member.name in self._failed and member.status is MemberStatus.ALIVE
+        ]
+
+    def _remember_failed(self, members: list[Member]) -> None:
+        oldest_clock = self._readings[0].event_clock
+        names = [member.name for member in members if member.status is MemberStatus.FAILED]
+        self._failed = {name: self._failed.get(name, oldest_clock) for name in names}
+
+    def _remember_reading(self, reading: _Reading) -> None:
+        self._readings.append(reading)
+        while len(self._readings) > 1 and self._readings[1].time <= reading.time - _DETECTION_TIME:
+            self._readings.popleft()
