@@ -379,7 +379,7 @@ class ResumedTests(RouterCase):
         self.advance(10.0)
 
         self.serf.factory.auth_key = None
-        self.advance(60.0)  # the member watcher retries a refused key at least this often
+        self.advance(11.0)  # the member watcher retries a refused key at least this often
         (warning,) = self.logged("events may be missing")
         (seconds,) = re.findall(r"up to (\S+) s", warning)
         self.assertGreater(float(seconds), 100.0)

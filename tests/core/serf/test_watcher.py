@@ -41,7 +41,7 @@ class SharedPollTests(SynchronousTestCase):
         self.submit.reset_mock()
         return Counter(exchange.command.name for exchange in exchanges)
 
-    def reconnect_with(self, auth_key: str) -> None:
+    def reconnect_with(self, auth_key: str | None) -> None:
         self.serf.factory.hosts = (Host(endpoint=self.endpoint, auth_key=auth_key),)
         self.agent.drop_connections()
 
@@ -111,14 +111,45 @@ class SharedPollTests(SynchronousTestCase):
                 self.reconnect_with(auth_key)
                 self.requests_within(seconds=100)
                 self.assertIn("RPC key", str(service.why_not_ready))
-                self.assertLess(connect.call_count, 10)
+                self.assertLess(connect.call_count, 15)
 
                 self.reconnect_with("right")
-                self.requests_within(seconds=61)
+                self.requests_within(seconds=11)
                 self.assertIsNone(service.why_not_ready)
                 query = self.serf.query("load")
                 self.cluster.settle(self.clock)
                 self.assertEqual(self.successResultOf(query).responses, {"n1": b"answer"})
+
+    def test_a_long_outage_before_a_refused_key_does_not_delay_the_next_attempt(self) -> None:
+        self.router.user_event()(lambda event: None)
+        service = self.router.bind(self.serf)
+        service.startService()
+        self.cluster.fail("n1")
+        self.requests_within(seconds=135)
+        self.reconnect_with("wrong")
+        self.cluster.recover("n1")
+        self.requests_within(seconds=2)
+        self.assertIn("RPC key", str(service.why_not_ready))
+
+        self.reconnect_with("right")
+        self.requests_within(seconds=11)
+        self.assertIsNone(service.why_not_ready)
+
+    def test_a_refused_key_logs_one_error_and_then_at_most_two_lines_for_each_attempt(self) -> None:
+        self.router.user_event()(lambda event: None)
+        self.router.bind(self.serf).startService()
+        for auth_key, lines_per_attempt in (("wrong", 1), (None, 2)):
+            with case(auth_key):
+                self.reconnect_with("right")
+                self.requests_within(seconds=12)
+                log = Log(self)
+                self.reconnect_with(auth_key)
+                self.requests_within(seconds=20)
+                self.assertEqual(" ".join(log.texts).count("cannot follow the events"), 1)
+
+                log.events.clear()
+                self.requests_within(seconds=41)
+                self.assertEqual(len(log.texts), 4 * lines_per_attempt, log.texts)
 
 
 class LostConnectionTests(SerfCase):

@@ -70,6 +70,7 @@ class RouterService(Service):
         )
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
         self._connection: OpenConnection | None = None  # of the last snapshot, until stop or error
+        self._has_logged_failure = False  # since the service was last ready
         self._was_alone = False  # whether the agent knew only itself in the last snapshot
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
@@ -144,6 +145,7 @@ class RouterService(Service):
         )
         if snapshot.connection is not self._connection:  # the stream reports its own gap
             self._connection = snapshot.connection
+            self._has_logged_failure = False
             _log.info("ready: handling events")
         elif self._was_alone and len(snapshot.members) > 1:
             self._agent_joined()
@@ -194,9 +196,13 @@ class RouterService(Service):
     def _interrupted(self, reason: SerfError) -> None:
         self._connection = None
         self._next_snapshot.fail(reason)
-        if not isinstance(reason, Closed):
+        if isinstance(reason, Closed):
+            return
+
+        if not self._has_logged_failure:  # the factory logs every further attempt
+            self._has_logged_failure = True
             _log.error("cannot follow the events: {reason}", reason=reason_text(reason))
-            self._on_failure(reason)
+        self._on_failure(reason)
 
     # -- stopping
 

@@ -315,15 +315,19 @@ class SerfClientFactory(ReconnectingClientFactory):
         if loss.at_exit:
             return
 
+        route = self._find_route()
+        key_was_refused = isinstance(loss.reason, AuthenticationError)
         if self._connection is not None and protocol is self._connection.protocol:
             self._connection = None
-            _log.info("{reason}", reason=reason_text(loss.reason))
+            retry_gives_up = key_was_refused and route.has_connector and len(route.hosts) == 1
+            if not retry_gives_up:  # otherwise, `retry` logs the same reason
+                _log.info("{reason}", reason=reason_text(loss.reason))
             self._factory_listener.connection_lost(loss.reason, loss.unanswered)
-        elif not self._find_route().has_connector and not loss.in_setup:
+        elif not route.has_connector and not loss.in_setup:
             # The handshake has failed. With a connector, `retry` logs that.
             _log.warn("{reason}", reason=reason_text(loss.reason))
 
-        if isinstance(loss.reason, AuthenticationError) and not self._find_route().has_connector:
+        if key_was_refused and not route.has_connector:
             self._give_up(loss.reason)
 
     def clientConnectionLost(self, connector: IConnector, reason: Failure) -> None:

@@ -15,7 +15,7 @@ from txserf._core.rpc.model import Gap, QueryEvent, UserEvent
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.streams import EventStream
 from txserf._core.session.state import SerfState
-from txserf.errors import RpcError, SerfError
+from txserf.errors import AuthenticationError, RpcError, SerfError
 
 # Seconds for which a replaced stream stays open, because the agent may still have events for it.
 # An agent holds back an event while its own script runs, and that script may be what reloads us.
@@ -104,6 +104,7 @@ class DurableStream:
 
     def _open(self) -> None:
         stream = self.current = self._serf.stream(self._filter, gaps=True)
+        stream._expected_errors += (AuthenticationError,)  # the next attempt opens a new stream
         stream._lost_at = self._lost_at
         self._lost_at = None
         if not self._pins_agent:

@@ -152,6 +152,9 @@ def _ignore_connection_error(failure: Failure) -> None:
 class Stream(EndlessFeed[T], Generic[T]):
     """The base class of streams of events and of log lines."""
 
+    # The errors that end the stream without a log line. A `DurableStream` adds one.
+    _expected_errors: tuple[type[SerfError], ...] = (Closed,)
+
     def __init__(
         self, session: Session, command: Command, values: Mapping[str, Any], buffer: int
     ) -> None:
@@ -253,7 +256,7 @@ class Stream(EndlessFeed[T], Generic[T]):
 
     def _failed(self, reason: SerfError) -> None:
         caller_gets_error = self._iterated or bool(self._waiters)
-        if not caller_gets_error and not isinstance(reason, Closed):
+        if not caller_gets_error and not isinstance(reason, self._expected_errors):
             _log.error("{stream!r} has ended: {reason}", stream=self, reason=reason_text(reason))
         self._finish(reason)
 

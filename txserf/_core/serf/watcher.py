@@ -52,6 +52,9 @@ _STATS_SLACK = 0.1
 _MIN_BACKOFF = 1.0
 _MAX_BACKOFF = 60.0
 
+# The limit while there is no connection. After a refused RPC key, only a poll connects again.
+_MAX_BACKOFF_WITHOUT_CONNECTION = 10.0
+
 Stats = Mapping[str, Mapping[str, str]]
 
 
@@ -282,14 +285,14 @@ class MemberWatcher:
             self._poll_at(now)  # the new poll waits for the next connection
             return
 
-        self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), _MAX_BACKOFF)
+        limit = _MAX_BACKOFF if state is SerfState.CONNECTED else _MAX_BACKOFF_WITHOUT_CONNECTION
+        self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), limit)
         self._poll_at(now + self._backoff)
 
         reason = failure.value
         if not isinstance(reason, SerfError):
             _log.failure("cannot read the members", failure)
-        elif state is SerfState.FAILED:
-            _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
+        elif state is SerfState.FAILED:  # the factory has logged why it has given up
             self._notify(lambda subscriber: subscriber.on_error(reason))
         elif state is SerfState.CONNECTED:  # otherwise, the factory has logged the loss
             _log.warn("cannot read the members: {reason}", reason=reason_text(reason))
