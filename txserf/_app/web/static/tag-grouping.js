@@ -30,17 +30,45 @@ export function groupTagChanges(records, allMembers, includesMember) {
 
   const tagsByName = new Map(allMembers.map(({ name, tags }) => [name, tags]));
   const entries = [...groupBy(changes, ({ tag }) => tag).values()]
-    .map((changesOfTag) => replaceLossesByReturns(changesOfTag, tagsByName))
-    .flatMap((changesOfTag) => [...groupBy(changesOfTag, ({ kind }) => kind).values()])
+    .flatMap((changesOfTag) => entriesOfTag(changesOfTag, tagsByName))
+    .sort(latestFirst);
+  return entries.slice(0, MAX_ENTRIES).map(completeEntry);
+}
+
+function entriesOfTag(changes, tagsByName) {
+  const values = currentValues(changes, tagsByName);
+  const entries = [...groupBy(replaceLossesByReturns(changes, values), ({ kind }) => kind).values()]
     .flatMap(splitByTime)
     .flatMap(splitByValues)
-    .map(createEntry);
-  entries.sort((a, b) => b.end - a.end || compareTagChanges(a.changes[0], b.changes[0]));
-  return entries.slice(0, MAX_ENTRIES);
+    .map((group) => ({ changes: group, end: group.at(-1).time }))
+    .sort(latestFirst);
+  return removeOutdatedMembers(entries, values);
+}
+
+function latestFirst(a, b) {
+  return b.end - a.end || compareTagChanges(a.changes[0], b.changes[0]);
+}
+
+// Return the value of one tag by the name of a member, or null if the member lacks the tag.
+function currentValues(changes, tagsByName) {
+  const values = new Map();
+  for (const { after, members } of changes) {
+    members.forEach((name) => values.set(name, after));
+  }
+
+  // If a member was reaped and has joined again, no record shows its new tags.
+  const [{ tag }] = changes;
+  for (const name of values.keys()) {
+    const tags = tagsByName.get(name);
+    if (tags !== undefined) {
+      values.set(name, Object.hasOwn(tags, tag) ? tags[tag] : null);
+    }
+  }
+  return values;
 }
 
 // Return the changes of one tag, in which a loss and the later return of the tag are one change.
-function replaceLossesByReturns(changes, tagsByName) {
+function replaceLossesByReturns(changes, values) {
   const losses = new Map(); // by the name of a member that is still without the tag
   const result = [];
   for (const change of changes) {
@@ -61,11 +89,9 @@ function replaceLossesByReturns(changes, tagsByName) {
     change.members.forEach((name) => losses.delete(name));
   }
 
-  // If a member was reaped and has joined again, no record shows the return of its tag.
-  const hasTag = (name, tag) => Object.hasOwn(tagsByName.get(name) ?? {}, tag);
   for (const loss of result.filter(({ kind }) => kind === "lost")) {
     loss.members = loss.members.filter((name) => losses.get(name) === loss);
-    loss.members = loss.members.filter((name) => !hasTag(name, loss.tag));
+    loss.members = loss.members.filter((name) => values.get(name) === null);
   }
   return result.filter(({ members }) => members.length > 0);
 }
@@ -102,11 +128,26 @@ function haveSameValues(a, b) {
   return a.before === b.before && a.after === b.after;
 }
 
-function createEntry(changes) {
+// An entry moves up with every change that it gains, and can pass a rollback of one of its members.
+// So remove every member from the latest entries, until one of them shows its current value.
+function removeOutdatedMembers(entries, values) {
+  const shown = new Set();
+  for (const entry of entries) {
+    for (const change of [...entry.changes].reverse()) {
+      const isKept = (name) => shown.has(name) || values.get(name) === change.after;
+      change.members = change.members.filter(isKept);
+      change.members.forEach((name) => shown.add(name));
+    }
+    entry.changes = entry.changes.filter(({ members }) => members.length > 0);
+  }
+  return entries.filter(({ changes }) => changes.length > 0);
+}
+
+function completeEntry({ changes, end }) {
   const [{ id, tag, members }] = changes;
   const key = JSON.stringify([id, tag, members[0]]);
   const valuesDiffer = !changes.every((change) => haveSameValues(change, changes[0]));
-  return { kind: "tags", key, end: changes.at(-1).time, changes, valuesDiffer };
+  return { kind: "tags", key, end, changes, valuesDiffer };
 }
 
 function groupBy(items, keyOf) {
