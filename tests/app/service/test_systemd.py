@@ -38,7 +38,11 @@ class NotifierTests(SynchronousTestCase):
     def start_notifier(self, **environ: str) -> SystemdNotifier:
         self.patch(os, "environ", environ)
         notifier = SystemdNotifier(
-            self.serf, lambda: self.reason is None, lambda: self.reason, lambda: self.reload_failed
+            self.serf,
+            is_ready=lambda: self.reason is None,
+            why_unhealthy=lambda: self.reason,
+            is_isolated=lambda: False,
+            reload_failed=lambda: self.reload_failed,
         )
         notifier.startService()
         self.addCleanup(notifier.stopService)

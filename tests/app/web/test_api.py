@@ -305,6 +305,7 @@ class StateTests(WebCase):
         self.run_for(60.0)
         state = self.get("/state").json
         self.assertEqual(state["members"], {"alive": 1})
+        self.assertEqual(self.get("/health").status, 200)
         self.assertTrue(state["isolated"])
         self.assertIsNone(state["isolations"][-1][1])
 

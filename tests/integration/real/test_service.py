@@ -363,6 +363,26 @@ async def test_a_broken_template_shows_in_the_status_but_does_not_delay_the_star
     assert (tmp_path / "out").read_text() == "127.0.0.1"
 
 
+@in_reactor
+async def test_the_status_shows_an_isolation_until_it_ends(
+    two_agents: list[Agent], start_service: ServiceLauncher, systemd: socket.socket
+) -> None:
+    agent, peer = two_agents
+    # With only a query handler, nothing else needs the members again.
+    start_service("--agent", agent.rpc, "--handler", "query:uptime=uptime")
+    connected = await wait_for_notification(systemd, "READY=1")
+
+    agent.kill()
+    peer.pause()  # so that it cannot bring the agent back
+    agent.start()
+    isolated = await wait_for_notification(systemd, "isolated")
+    assert isolated == f"{connected}; the agent is isolated and reaches no other member"
+
+    peer.resume()
+    agent.serf("join", peer.bind)
+    assert await wait_for_notification(systemd, "STATUS=") == connected
+
+
 # -- as a daemon
 
 

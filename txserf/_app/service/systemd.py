@@ -24,6 +24,7 @@ class SystemdNotifier(MultiService):
     :param serf: the connection.
     :param is_ready: returns whether the start is complete. systemd waits for that.
     :param why_unhealthy: returns what is wrong with the service, or None. This is the status.
+    :param is_isolated: returns whether the agent is isolated. The status mentions that.
     :param reload_failed: returns whether the latest reload was refused. The status mentions that.
     """
 
@@ -32,12 +33,14 @@ class SystemdNotifier(MultiService):
         serf: Serf,
         is_ready: Callable[[], bool],
         why_unhealthy: Callable[[], str | None],
+        is_isolated: Callable[[], bool],
         reload_failed: Callable[[], bool],
     ) -> None:
         super().__init__()
         self._serf = serf
         self._is_ready = is_ready
         self._why_unhealthy = why_unhealthy
+        self._is_isolated = is_isolated
         self._reload_failed = reload_failed
         self._last_report = ""
         self._was_ready = False
@@ -85,6 +88,8 @@ class SystemdNotifier(MultiService):
         host = self._serf.connected_host
         if status is None:
             status = "not connected" if host is None else f"connected to {host.label}"
+        if self._is_isolated():
+            status += "; the agent is isolated and reaches no other member"
         if self._reload_failed():
             # Without the reason, because every user of the machine can read the status.
             status += "; the last reload failed and changed nothing, see the log"

@@ -25,6 +25,7 @@ from txserf._app.service.reload import Reloader
 from txserf._app.service.systemd import SystemdNotifier
 from txserf._app.service.templates import TemplateService
 from txserf._cluster.handlers.service import RouterService, call_on_failure
+from txserf._cluster.membership.isolation import is_isolated
 from txserf._core.connection.hosts import Host
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._support.log import Logger
@@ -140,6 +141,8 @@ def _make_children(
             handler_serf,
             is_ready=lambda: not router_service.why_not_ready,
             why_unhealthy=why_unhealthy,
+            # Not part of /health, because a readiness probe would remove a working load balancer.
+            is_isolated=lambda: is_isolated(handler_serf) or is_isolated(view_and_web_serf),
             reload_failed=lambda: context.reload_failed,
         )
         if hasattr(signal, "SIGHUP"):

@@ -21,7 +21,7 @@ from txserf._cluster.handlers.observer import Observer, notify
 from txserf._cluster.handlers.partitions import EVENT_BUFFER, PartitionDetector
 from txserf._cluster.handlers.routes import Routes
 from txserf._cluster.handlers.task import CLEANUP_TIMEOUT
-from txserf._cluster.membership.isolation import enable_isolation_failover
+from txserf._cluster.membership.isolation import enable_isolation_failover, is_isolated
 from txserf._cluster.membership.tracker import MemberTracker, member_events
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, OpenConnection
 from txserf._core.rpc.model import Event, Gap
@@ -131,7 +131,8 @@ class RouterService(Service):
         routes = self._dispatcher.routes
         may_fail_over = bool(routes.stream_filter) and len(self._serf.hosts) > 1
         if not routes.has_event_handlers and not may_fail_over:
-            return math.inf
+            # Only a later list can show that an isolation has ended.
+            return "auto" if is_isolated(self._serf) else math.inf
         if self._deduplicator.needs_polling:
             return "auto"
         return self._resync

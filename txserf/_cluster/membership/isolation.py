@@ -60,6 +60,14 @@ def enable_isolation_failover(serf: Serf) -> IsolationDetector:
     return watcher.checker
 
 
+def is_isolated(serf: Serf) -> bool:
+    """Return whether the latest list of members has shown that the connected agent is isolated."""
+    watcher = parts_of(serf).watcher
+    if watcher.current is None or not isinstance(watcher.checker, IsolationDetector):
+        return False
+    return watcher.checker.isolated
+
+
 @attrs.define
 class IsolationPeriod:
     """An isolation, in seconds of the reactor's clock. *end* is None while it lasts."""
