@@ -318,6 +318,15 @@ class CommandTests(TemplateCase):
         self.pending_commands[1].callback(b"")
         self.successResultOf(stopped)
 
+    def test_a_stop_logs_that_it_waits_for_a_reload(self) -> None:
+        self.start_template().stopService()
+        self.assertEqual(self.count_logged("waiting"), 0)
+
+        self.on_command = self.hold_command
+        self.start_template().stopService()
+        self.pending_commands[0].callback(b"")
+        self.assertEqual(self.count_logged("out: waiting up to 60 s for the running reload"), 1)
+
 
 class ReloadGroupTests(TemplateCase):
     def start_templates(self, **files: dict[str, Any]) -> None:

@@ -115,7 +115,13 @@ class TemplateRunner:
             self._unsubscribe()
         self._view_ready.cancel()  # first, because its callback sets `_next_update`
         self._next_update.cancel()
-        if not self.reloading:
+        if self.reloading:
+            _log.warn(
+                "{file}: waiting up to {seconds:g} s for the running reload",
+                file=str(self.output.path),
+                seconds=constant.HANDLER_TIMEOUT,
+            )
+        else:
             self._last_update.cancel()
         return self.when_updated()
 
