@@ -27,10 +27,10 @@ class PartitionTests(RouterCase):
             self.peer.event("other")
             self.clock.advance(0.025)
 
-    def partition_with(self, count: int) -> None:
+    def partition_with(self, count: int, *, pause: float = 5.0) -> None:
         self.cluster.partition(["n1"])
         self.send_steadily(count)
-        self.advance(5.0)
+        self.advance(pause)
         self.cluster.heal()
         self.advance(10.0)
 
@@ -40,7 +40,7 @@ class PartitionTests(RouterCase):
 
     def test_both_sides_learn_about_a_partition_with_too_many_events(self) -> None:
         self.start_routers()
-        self.partition_with(513)
+        self.partition_with(513, pause=70.0)
         self.assert_resumed(1, 1)
 
     def test_a_partition_whose_events_all_arrive_is_not_reported(self) -> None:
