@@ -360,8 +360,7 @@ def run_build(payload):
 def test_the_documented_handlers_use_a_thread_and_write_a_json_log(
     tmp_path: Path, agent: Agent
 ) -> None:
-    page = [block for block in blocks() if block.location.startswith("docs/handlers.rst:")]
-    handlers = [block.code for block in page if block.marker.endswith("as a service")]
+    handlers = [block.code for block in blocks() if block.marker.endswith("runs it as a service")]
     (tmp_path / "ops.py").write_text(PRELUDE + _RUN_BUILD + "".join(handlers))
 
     command = [sys.executable, "-m", "txserf", "run", "--app=ops:router", "--log-format=json"]

@@ -20,6 +20,7 @@ from txserf import constant
 from txserf._app.service.context import ServiceContext
 
 PRODUCTION = (DOCS / "production.rst").read_text()
+CONTAINERS = (DOCS / "containers.rst").read_text()
 
 
 def service_configuration() -> str:
@@ -93,12 +94,12 @@ class DocumentationTests(SynchronousTestCase):
         self.assertGreaterEqual(stop_timeout, options.config.drain_timeout + 5)
 
     def test_the_docker_container_has_a_handler_and_time_to_finish_it(self) -> None:
-        (command,) = re.findall(r"docker run .*", PRODUCTION.replace("\\\n", ""))
+        (command,) = re.findall(r"docker run .*", CONTAINERS.replace("\\\n", ""))
         words = shlex.split(command)
         stop_timeout = int(words[words.index("--stop-timeout") + 1])
         self.check_container(words[words.index("my-txserf") + 1 :], stop_timeout)
 
     def test_the_pod_has_a_handler_and_time_to_finish_it(self) -> None:
-        (arguments,) = re.findall(r"args: (\[.*?\])", PRODUCTION, re.DOTALL)
-        (stop_timeout,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", PRODUCTION)
+        (arguments,) = re.findall(r"args: (\[.*?\])", CONTAINERS, re.DOTALL)
+        (stop_timeout,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", CONTAINERS)
         self.check_container(json.loads(arguments), int(stop_timeout))

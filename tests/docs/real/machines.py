@@ -13,7 +13,8 @@ from tests.helpers.agents import Agent, free_ports, holds_in_time
 from tests.helpers.paths import DOCS
 from tests.helpers.program import environment
 
-PAGES = "".join((DOCS / page).read_text() for page in ("production.rst", "recipes.rst"))
+PAGE_NAMES = ("production.rst", "recipes.rst", "restarts.rst", "removing.rst")
+PAGES = "".join((DOCS / name).read_text() for name in PAGE_NAMES)
 RPC_KEY = "s3cret"
 
 # HAProxy ignores SIGUSR2 during a reload, so this script repeats it until a new reload has begun.
