@@ -186,7 +186,8 @@ class Agent:
 
     :ivar name: its node name.
     :ivar rpc: ``127.0.0.1:port`` of its RPC.
-    :ivar bind: ``127.0.0.1:port`` of its gossip.
+    :ivar address: the loopback address at which the other members see it.
+    :ivar bind: ``address:port`` of its gossip.
     :ivar rpc_auth: the key of its RPC; None for no key.
     :ivar process: the running process; None before `start` and after its end.
     """
@@ -196,11 +197,13 @@ class Agent:
         name: str,
         folder: Path,
         *,
+        address: str = "127.0.0.1",
         rpc_auth: str | None = None,
         flags: Sequence[str] = (),
         **config: Any,
     ) -> None:
         self.name = name
+        self.address = address
         self.rpc_auth = rpc_auth
         self.process: subprocess.Popen[bytes] | None = None
         self.rpc = ""
@@ -238,7 +241,7 @@ class Agent:
             if is_first_start:
                 rpc_port, gossip_port = free_ports(2)
                 self.rpc = f"127.0.0.1:{rpc_port}"
-                self.bind = f"127.0.0.1:{gossip_port}"
+                self.bind = f"{self.address}:{gossip_port}"
 
             self._launch([other.bind for other in join])
             if self.running:
@@ -368,6 +371,7 @@ def cluster(
     rpc_auth: str | None = None,
     encrypt: str | None = None,
     tags: Sequence[Mapping[str, str]] = (),
+    own_addresses: bool = False,
     **config: Any,
 ) -> Iterator[list[Agent]]:
     """
@@ -382,6 +386,7 @@ def cluster(
     :param rpc_auth: the key of every agent's RPC.
     :param encrypt: the key of their gossip, as `new_encrypt_key` makes one.
     :param tags: the tags of the first agents, in order; the others have none.
+    :param own_addresses: put the agents on 127.0.0.11, 127.0.0.12... This needs Linux.
     :param config: more keys for the agents' configuration files.
     :raises SerfMissing: see `serf_binary`.
     """
@@ -397,6 +402,8 @@ def cluster(
             agent_config = dict(config)
             if index < len(tags):
                 agent_config["tags"] = dict(tags[index])
+            if own_addresses:
+                agent_config["address"] = f"127.0.0.{11 + index}"
             agent = Agent(f"n{index + 1}", Path(folder), rpc_auth=rpc_auth, **agent_config)
             stack.callback(agent.kill)
             agent.start(join=agents)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from unittest import SkipTest
@@ -11,7 +12,7 @@ import pytest
 
 from tests.cluster.templates.template_case import TemplateCase
 from tests.helpers.loop_cases import case
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import DOCS, ROOT
 from tests.helpers.view_case import EVENT_DELAY
 from txserf import Template
 
@@ -134,23 +135,28 @@ class FailTests(TemplateCase):
         self.assertIn("w2", self.file.read_text())
         return template
 
-    def test_the_examples_keep_their_files_while_the_agent_is_cut_off(self) -> None:
-        for name in ("haproxy.cfg.j2", "hosts.j2"):
-            with case(name):
-                self.log.events.clear()
-                template = self.start_example(name)
-                before = self.file.read_text()
+    def servers(self) -> dict[str, str]:
+        """Return the last word of every server in HAProxy's file: "check" or "backup"."""
+        return dict(re.findall(r"^ +server (\S+) .* (\w+) *$", self.file.read_text(), re.MULTILINE))
 
-                self.nodes.partition(["n1"])
-                self.run_for(180.0)
-                self.assertEqual(self.file.read_text(), before)
-                self.assertEqual(self.count_logged("or our agent is cut off"), 1)
+    def test_the_hosts_example_keeps_its_file_while_the_agent_is_cut_off(self) -> None:
+        template = self.start_example("hosts.j2")
+        before = self.file.read_text()
 
-                self.nodes.heal()
-                self.run_for(5.0)
-                self.assertIsNone(template.error)
-                template.stopService()
-                self.serf.close()
+        self.nodes.partition(["n1"])
+        self.run_for(180.0)
+        self.assertEqual(self.file.read_text(), before)
+        self.assertEqual(self.count_logged("or our agent is cut off"), 1)
+
+        self.nodes.heal()
+        self.run_for(5.0)
+        self.assertIsNone(template.error)
+
+    def test_haproxy_keeps_its_servers_as_backups_while_the_agent_is_cut_off(self) -> None:
+        self.start_example("haproxy.cfg.j2")
+        self.nodes.partition(["n1"])
+        self.run_for(180.0)
+        self.assertEqual(self.servers(), {"w1": "backup", "w2": "backup"})
 
     def test_haproxy_keeps_its_servers_if_the_agent_restarts_and_cannot_rejoin(self) -> None:
         template = self.start_example("haproxy.cfg.j2")
@@ -158,14 +164,21 @@ class FailTests(TemplateCase):
         self.nodes.restart("n1")
         self.run_for(180.0)
         self.assertIn("server w2", self.file.read_text())
-        self.assertIn("or our agent is cut off", str(template.error))
+        self.assertIn("our agent knows no member with role=web", str(template.error))
 
-    def test_haproxy_loses_its_last_server_if_the_machines_are_drained_or_sick(self) -> None:
+    def test_haproxy_loses_a_drained_server_and_keeps_a_sick_one_as_a_backup(self) -> None:
         self.start_example("haproxy.cfg.j2")
         self.set_tags("w1", drain="yes")
         self.nodes.restart("w2", {"role": "web"})
         self.run_for(EVENT_DELAY)
-        self.assertNotIn("    server ", self.file.read_text())
+        self.assertEqual(self.servers(), {"w2": "backup"})
+
+    def test_haproxy_loses_the_servers_that_leave_except_for_the_last_one(self) -> None:
+        self.start_example("haproxy.cfg.j2")
+        for server in ("w1", "w2"):
+            self.nodes.leave(server)
+            self.run_for(180.0)
+            self.assertEqual(self.servers(), {"w2": "check"})
 
 
 class UnsafeMemberTests(TemplateCase):
@@ -208,12 +221,20 @@ class UnsafeMemberTests(TemplateCase):
         self.start_template()
         self.assertEqual(self.file.read_text(), "False False")
 
+    def test_the_documented_template_leaves_out_an_invalid_port(self) -> None:
+        _, rest = (DOCS / "templates.rst").read_text().split(":caption: ports.j2\n\n")
+        self.source.write_text(rest.split("\n\n")[0])
+        self.start_template()
+        self.assertEqual(
+            re.findall(r"server (\S+) .*:(.*)", self.file.read_text()), [("w1", "8000")]
+        )
+
     @pytest.mark.subprocess
     @pytest.mark.slow_or_extra
     def test_the_examples_render_valid_files(self) -> None:
         for name, expected in (
             ("hosts.j2", ["n1.serf", "n2.serf", "n3.serf", "w1.serf", "w7.serf", "w8.serf"]),
-            ("haproxy.cfg.j2", ["w1"]),
+            ("haproxy.cfg.j2", ["w1", "w7", "w8"] * 2),  # in both backends
         ):
             with case(name):
                 self.source.write_text((EXAMPLES / name).read_text())

@@ -43,13 +43,13 @@ def documented_file(caption: str) -> str:
 class Machine:
     """An agent, with a folder that takes the place of the machine's file system."""
 
-    def __init__(self, agent: Agent, folder: Path, cleanup: ExitStack) -> None:
+    def __init__(self, agent: Agent, folder: Path, cleanup: ExitStack, port: int = 8080) -> None:
         folder.mkdir()
         self.agent = agent
         self.folder = folder
         self.log = folder / "log"
         self.cleanup = cleanup
-        (self.port,) = free_ports(1)  # of the application
+        self.port = port  # of the application
         path = f"{folder}:{environment()['PATH']}"
         self._environment = os.environ | {"SERF_RPC_ADDR": agent.rpc, "PATH": path}
         self.write("rpc.key", RPC_KEY)
@@ -94,7 +94,8 @@ class Machine:
 def start_haproxy(balancer: Machine, appended: str = "") -> tuple[subprocess.Popen[bytes], str]:
     """Run HAProxy with the recipe's template and these further lines. Return it and its address."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    template = documented_file("/etc/txserf/haproxy.cfg.j2").replace(":80", address) + appended
+    template = balancer.adapt(documented_file("/etc/txserf/haproxy.cfg.j2"))
+    template = template.replace("bind :80", f"bind {address}") + appended
     balancer.write("haproxy.cfg.j2", re.sub(" *(user|group) haproxy\n", "", template))
     balancer.run("txserf template haproxy.cfg.j2 haproxy.cfg")
     haproxy = balancer.start("haproxy -W -f haproxy.cfg")

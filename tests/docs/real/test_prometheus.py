@@ -341,13 +341,13 @@ async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
 ) -> None:
     site = await wait_for_base_url(start_service("--agent", agent.rpc, "--http", ANY_PORT))
     async with Serf(agent.rpc) as serf:  # txserf's own page takes the place of the application
-        await serf.set_tags({"role": "web", "http": site.rpartition(":")[2]})
+        await serf.set_tags({"role": "web", "http": "8080"})
     metrics = f"127.0.0.1:{free_ports(1)[0]}"
     section = documented_file("/etc/txserf/haproxy.cfg.j2, at the end")
-    site_down = "HAProxy is unreachable or has no servers"
+    site_down = "HAProxy is unreachable, has no servers, or answers mostly with errors"
 
     with ExitStack() as cleanup:
-        balancer = Machine(agent, tmp_path / "n1", cleanup)
+        balancer = Machine(agent, tmp_path / "n1", cleanup, port=int(site.rpartition(":")[2]))
         haproxy, address = start_haproxy(balancer, section.replace(HAPROXY_METRICS, metrics))
         server = prometheus(site, haproxy=metrics)
         scraped = 'count_over_time(up{job="haproxy"}[1h]) >= 3'  # so the rules have seen a scrape
@@ -358,7 +358,9 @@ async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
 
         balancer.run("txserf tags set drain=yes")
         balancer.run(f"txserf template haproxy.cfg.j2 haproxy.cfg; sh reload.sh {haproxy.pid}")
-        await server.wait_for_alerts(site_down, "HAProxy has too few servers")
+        await server.wait_for_alerts(
+            site_down, "HAProxy has no healthy server", "HAProxy has too few healthy servers"
+        )
 
         haproxy.terminate()
         await server.wait_for_alerts(site_down)
@@ -459,3 +461,23 @@ def test_an_alert_fires_if_haproxy_lacks_a_server_for_longer_than_a_deploy(
 ) -> None:
     scrapes = {'haproxy_backend_active_servers{job="haproxy",proxy="web"}': servers}
     assert_alert("WebServersMissing", scrapes, fires, tmp_path)
+
+
+RESPONSES = 'haproxy_frontend_http_responses_total{job="haproxy",proxy="site",code="%s"}'
+ACTIVE = 'haproxy_backend_active_servers{job="haproxy",proxy="last_resort"}'
+BACKUPS = 'haproxy_backend_backup_servers{job="haproxy",proxy="last_resort"}'
+
+
+@pytest.mark.parametrize(
+    ("scrapes", "fires"),
+    [
+        pytest.param({ACTIVE: "0x80", BACKUPS: "3x80"}, False, id="only backups"),
+        pytest.param({RESPONSES % "2xx": "0x80", RESPONSES % "5xx": "0x80"}, False, id="idle"),
+        pytest.param({RESPONSES % "2xx": "0+9x80", RESPONSES % "5xx": "0+1x80"}, False, id="10 %"),
+        pytest.param({RESPONSES % "2xx": "0+1x80", RESPONSES % "5xx": "0+9x80"}, True, id="90 %"),
+    ],
+)
+def test_a_site_with_servers_counts_as_down_only_if_most_responses_are_errors(
+    scrapes: dict[str, str], fires: bool, tmp_path: Path
+) -> None:
+    assert_alert("SiteDown", scrapes, fires, tmp_path)

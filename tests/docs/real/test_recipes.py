@@ -26,9 +26,13 @@ from tests.helpers.agents import (
     Agent,
     AgentFailed,
     cluster,
+    free_ports,
     holds_in_time,
     new_encrypt_key,
 )
+from tests.helpers.paths import ROOT
+
+pytestmark = pytest.mark.linux  # Other systems have only one loopback address.
 
 
 def unit_command(name: str) -> str:
@@ -40,28 +44,81 @@ def unit_command(name: str) -> str:
 
 @pytest.fixture
 def fleet(tmp_path: Path) -> Iterator[list[Machine]]:
-    tags = [{"role": "web"}] * 3
-    # A deploy sends each query once. With the profile "local", one query in 300 misses its node.
+    """Three web servers. Their applications have the same port, so each has its own address."""
+    (port,) = free_ports(1)
     with (
-        cluster(3, rpc_auth=RPC_KEY, encrypt=new_encrypt_key(), tags=tags, profile="lan") as agents,
+        cluster(
+            3,
+            rpc_auth=RPC_KEY,
+            encrypt=new_encrypt_key(),
+            tags=[{"role": "web"}] * 3,
+            own_addresses=True,
+            # A deploy sends each query once. With "local", one query in 300 misses its node.
+            profile="lan",
+        ) as agents,
         ExitStack() as cleanup,
     ):
-        yield [Machine(agent, tmp_path / agent.name, cleanup) for agent in agents]
+        yield [Machine(agent, tmp_path / agent.name, cleanup, port) for agent in agents]
+
+
+needs_haproxy = pytest.mark.skipif(
+    not all(map(shutil.which, ["haproxy", "curl", "ss"])), reason="it needs haproxy, curl and ss"
+)
 
 
 @pytest.mark.subprocess
 @pytest.mark.slow_or_extra
-@pytest.mark.skipif(
-    not (shutil.which("haproxy") and shutil.which("curl")), reason="it needs haproxy and curl"
-)
+@needs_haproxy
 def test_the_recipes_work_when_something_goes_wrong(fleet: list[Machine]) -> None:
     backends = [start_backend(machine) for machine in fleet]
+    for machine in fleet:
+        advertise(machine)
     address = start_services(fleet)
 
     a_rolling_deploy_drains_and_stops_at_a_bad_node(fleet)
-    a_killed_backend_leaves_the_load_balancer(fleet, backends[0], address)
+    a_killed_backend_becomes_a_backup(fleet, backends[0], address)
     a_deploy_refuses_to_drain_the_last_server(fleet)
+    a_deploy_does_not_count_on_a_server_with_another_deploy(fleet)
+    a_deploy_keeps_a_drain_by_hand(fleet)
     a_key_rotation_refuses_while_a_node_is_down(fleet)
+
+
+@pytest.mark.subprocess
+@pytest.mark.slow_or_extra
+@needs_haproxy
+def test_haproxy_falls_back_to_the_backups_and_then_to_the_last_resort(
+    fleet: list[Machine],
+) -> None:
+    first, second, third = fleet
+    for machine in fleet:
+        start_backend(machine)
+    first.agent.serf("tags", "-set", "http=8080")
+    haproxy, address = start_haproxy(first)
+
+    def is_served_by(*names: str) -> bool:
+        return holds_in_time(lambda: {fetch(address) for _ in range(6)} == set(names))
+
+    assert is_served_by("n1")
+
+    first.run("txserf tags delete http; txserf template haproxy.cfg.j2 haproxy.cfg")
+    first.run(f"sh reload.sh {haproxy.pid}")
+    assert is_served_by("n1", "n2", "n3"), "all servers are backups"
+
+    (first.folder / "health").unlink()
+    (second.folder / "health").unlink()
+    assert is_served_by("n3"), "only one backup passes HAProxy's check"
+
+    (third.folder / "health").unlink()
+    assert is_served_by("n1", "n2", "n3"), "no server passes HAProxy's check"
+
+
+def test_the_example_has_the_template_of_the_recipe() -> None:
+    def without_global_section(template: str) -> str:
+        return template[template.index("defaults") :].strip()
+
+    example = (ROOT / "examples" / "haproxy.cfg.j2").read_text().replace("127.0.0.1:8000", ":80")
+    recipe = documented_file("/etc/txserf/haproxy.cfg.j2")
+    assert without_global_section(example) == without_global_section(recipe)
 
 
 @pytest.mark.subprocess
@@ -127,23 +184,6 @@ def test_the_agent_of_a_removed_machine_cannot_rejoin(tmp_path: Path) -> None:
 
 
 @pytest.mark.subprocess
-@pytest.mark.slow_or_extra
-def test_a_server_is_not_advertised_while_its_maintenance_file_exists(
-    agent: Agent, tmp_path: Path
-) -> None:
-    check = documented_file("/etc/systemd/system/advertise-http.service, in place of --check")
-    check = check.replace("\\\n", "").strip()
-    with ExitStack() as cleanup:
-        machine = Machine(agent, tmp_path / "n1", cleanup)
-        machine.write("curl", "true")
-        machine.start(machine.adapt(f"txserf advertise http=80 {check} --interval 0.1"))
-        assert holds_in_time(lambda: "http=80" in agent.serf("members"))
-
-        machine.write("maintenance", "")
-        assert holds_in_time(lambda: "http=80" not in agent.serf("members"))
-
-
-@pytest.mark.subprocess
 def test_the_alert_pages_once_unless_its_agent_knows_only_itself(fleet: list[Machine]) -> None:
     watcher, other, database = fleet
     program = documented_file("/etc/txserf/alert.py")
@@ -194,11 +234,35 @@ def test_the_alert_exits_after_a_change_of_the_rpc_key_and_its_restart_pages(
 
 
 def start_backend(machine: Machine) -> subprocess.Popen[bytes]:
-    machine.write("health", machine.agent.name)
-    backend = machine.start(f"python -m http.server --bind 127.0.0.1 {machine.port}")
-    machine.start(machine.adapt(unit_command("advertise-http")))
+    machine.write("index.html", machine.agent.name)
+    machine.write("health", "ok")
+    return machine.start(f"python -m http.server --bind {machine.agent.address} {machine.port}")
+
+
+def advertise(machine: Machine) -> None:
+    command = unit_command("advertise-http").replace("localhost", machine.agent.address)
+    machine.start(machine.adapt(command))
     machine.wait_for_log("advertised http=")
-    return backend
+
+
+def fetch(address: str) -> str:
+    """Return the name of the server that answers a request, or the error."""
+    try:
+        with urllib.request.urlopen(f"http://{address}/", timeout=HANG_TIMEOUT) as response:
+            return str(response.read().decode())
+    except OSError as error:
+        return str(error)
+
+
+def deploy_to(machine: Machine, exit_code: int) -> str:
+    command = documented("txserf query deploy").replace("role=web", machine.agent.name)
+    return machine.run(command, exit_code)
+
+
+def wait_for_names(machine: Machine, selector: str, names: list[str]) -> None:
+    """Wait until the machine's agent selects exactly these members."""
+    command = f"txserf members '{selector}' -o names 2>/dev/null"
+    assert holds_in_time(lambda: machine.run(command).split() == names), selector
 
 
 def start_services(fleet: list[Machine]) -> str:
@@ -214,7 +278,7 @@ def start_services(fleet: list[Machine]) -> str:
         config = config.replace("systemctl reload haproxy", f"sh reload.sh {haproxy.pid}")
         machine.write("txserf.toml", machine.adapt(config))
 
-        script = documented_file("/etc/txserf/deploy.sh").replace("sleep 5", "")
+        script = re.sub(r"sleep \d", ":", documented_file("/etc/txserf/deploy.sh"))
         machine.write("deploy.sh", machine.adapt(script))
         machine.start(machine.adapt(unit_command("txserf")))
     for machine in fleet:
@@ -224,7 +288,7 @@ def start_services(fleet: list[Machine]) -> str:
 
 def a_rolling_deploy_drains_and_stops_at_a_bad_node(fleet: list[Machine]) -> None:
     good, bad, last = fleet
-    good.write("systemctl", "txserf members drain=yes -o names >drained")
+    good.write("systemctl", "txserf members drain=deploy -o names >drained")
     bad.write("systemctl", "echo disk full >&2; exit 1")
 
     output = good.run(documented("txserf query deploy"), exit_code=3)
@@ -239,37 +303,47 @@ def a_rolling_deploy_drains_and_stops_at_a_bad_node(fleet: list[Machine]) -> Non
     assert not (last.folder / "version").exists()
 
 
-def a_killed_backend_leaves_the_load_balancer(
+def a_killed_backend_becomes_a_backup(
     fleet: list[Machine], backend: subprocess.Popen[bytes], address: str
 ) -> None:
-    def fetch() -> str:  # a failed request raises an exception
-        with urllib.request.urlopen(f"http://{address}/health", timeout=HANG_TIMEOUT) as response:
-            return str(response.read().decode())
-
-    def has_left_the_file() -> bool:
-        assert fetch() == "n3"
-        return "server n1" not in (fleet[0].folder / "haproxy.cfg").read_text()
+    def is_a_backup() -> bool:
+        assert fetch(address) == "n3"
+        return bool(re.search("server n1 .* backup", (fleet[0].folder / "haproxy.cfg").read_text()))
 
     # The failed deploy has left n2 drained.
-    is_balanced = holds_in_time(lambda: {fetch() for _ in range(6)} == {"n1", "n3"})
+    is_balanced = holds_in_time(lambda: {fetch(address) for _ in range(6)} == {"n1", "n3"})
     assert is_balanced, fleet[0].log.read_text()
     backend.kill()
     backend.wait()
-    assert holds_in_time(has_left_the_file)
+    assert holds_in_time(is_a_backup)
 
 
 def a_deploy_refuses_to_drain_the_last_server(fleet: list[Machine]) -> None:
     # n1 has lost its backend, and n2 is still drained.
     last = fleet[-1]
     last.write("systemctl", "true")
-    assert holds_in_time(lambda: last.run("txserf members 'http=.+' -o names") == "n2\nn3\n")
-    fleet[0].run("txserf tags set http=80800")  # the template leaves such a server out
-    assert holds_in_time(lambda: "n1" in last.run("txserf members 'http=.+' -o names"))
-    assert holds_in_time(lambda: last.run("txserf members drain=yes -o names") == "n2\n")
+    wait_for_names(last, "http=.+", ["n2", "n3"])
+    wait_for_names(last, "drain=.*", ["n2"])
 
-    output = last.run(documented("txserf query deploy").replace("role=web", "n3"), exit_code=3)
-    assert "error n3 exit code 1: no other server is in the load balancer\n" in output
-    assert last.run("txserf members drain=yes -o names") == "n2\n"
+    assert "exit code 1: no other server is available\n" in deploy_to(last, exit_code=3)
+    wait_for_names(last, "drain=.*", ["n2"])
+    wait_for_names(last, "deploying=.*", [])
+
+
+def a_deploy_does_not_count_on_a_server_with_another_deploy(fleet: list[Machine]) -> None:
+    _, second, last = fleet
+    second.agent.serf("tags", "-delete", "drain", "-set", "deploying=yes")
+    wait_for_names(last, "deploying=.*", ["n2"])
+
+    assert "exit code 1: no other server is available\n" in deploy_to(last, exit_code=3)
+
+
+def a_deploy_keeps_a_drain_by_hand(fleet: list[Machine]) -> None:
+    last = fleet[-1]
+    last.agent.serf("tags", "-set", "drain=yes")
+
+    assert "installed v2\n" in deploy_to(last, exit_code=0)
+    wait_for_names(last, "drain=yes", ["n3"])
 
 
 def a_key_rotation_refuses_while_a_node_is_down(fleet: list[Machine]) -> None:

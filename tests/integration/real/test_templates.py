@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from twisted.internet.threads import deferToThread
 from twisted.web.server import Site
 from twisted.web.static import Data
 
-from tests.helpers.agents import Agent, free_ports, holds_in_time
+from tests.helpers.agents import Agent, cluster, free_ports, holds_in_time
 from tests.helpers.in_reactor import in_reactor, reactor
 from tests.helpers.paths import ROOT
 from tests.helpers.service_process import ServiceLauncher
@@ -77,24 +78,32 @@ def fetch_backend_name(port: int) -> str | None:
         return None
 
 
+@pytest.fixture
+def agents_with_own_addresses() -> Iterator[list[Agent]]:
+    with cluster(2, own_addresses=True) as agents:
+        yield agents
+
+
+@pytest.mark.linux
 @pytest.mark.slow_or_extra
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="there is no haproxy")
 @in_reactor
-async def test_haproxy_serves_the_members_that_are_alive(
-    two_agents: list[Agent], start_service: ServiceLauncher, tmp_path: Path
+async def test_haproxy_prefers_the_members_that_are_alive(
+    agents_with_own_addresses: list[Agent], start_service: ServiceLauncher, tmp_path: Path
 ) -> None:
+    port, application_port = free_ports(2)
     sites: list[Any] = []
-    for agent in two_agents:
+    for agent in agents_with_own_addresses:
         page = Data(agent.name.encode(), "text/plain")
         page.isLeaf = True
-        sites.append(reactor.listenTCP(0, Site(page), interface="127.0.0.1"))
-        agent.serf("tags", "-set", "role=web", "-set", f"http={sites[-1].getHost().port}")
+        sites.append(reactor.listenTCP(application_port, Site(page), interface=agent.address))
+        agent.serf("tags", "-set", "role=web", "-set", f"http={application_port}")
 
-    (port,) = free_ports(1)
     source = (ROOT / "examples" / "haproxy.cfg.j2").read_text()
     source = source.replace("maxconn 4096", "maxconn 50")  # to stay below a low "ulimit -n"
     source = re.sub(" *(user|group) haproxy.*\n", "", source)  # only root can change its user
-    (tmp_path / "haproxy.cfg.j2").write_text(source.replace(":8080", f":{port}"))
+    source = source.replace(":8000", f":{port}").replace(":8080", f":{application_port}")
+    (tmp_path / "haproxy.cfg.j2").write_text(source)
     pids = tmp_path / "pids"
     (tmp_path / "txserf.toml").write_text(
         "[[template]]\n"
@@ -103,7 +112,7 @@ async def test_haproxy_serves_the_members_that_are_alive(
         'check = "haproxy -c -f %s"\n'
         f"reload = 'haproxy -D -f haproxy.cfg -p {pids} -sf $(cat {pids}) >log 2>&1'\n"
     )
-    near, far = two_agents
+    near, far = agents_with_own_addresses
     service = start_service("--agent", near.rpc, "--config", "txserf.toml")
 
     async def wait_for_backends(names: set[str]) -> None:
@@ -117,7 +126,9 @@ async def test_haproxy_serves_the_members_that_are_alive(
 
         far.kill()
         await wait_for_backends({"n1"})
-        assert "n2" not in (tmp_path / "haproxy.cfg").read_text()
+
+        near.serf("tags", "-set", "drain=yes")
+        await wait_for_backends({"n2"})  # Only its agent has died, so it is a backup.
     finally:
         service.process.signalProcess("TERM")
         await service.ended
