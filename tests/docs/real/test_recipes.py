@@ -123,6 +123,23 @@ def test_the_example_has_the_template_of_the_recipe() -> None:
 
 @pytest.mark.subprocess
 @pytest.mark.slow_or_extra
+def test_the_cron_job_does_not_run_on_a_node_whose_peers_seem_to_have_failed(
+    two_agents: list[Agent], tmp_path: Path
+) -> None:
+    agent, peer = two_agents
+    agent.serf("tags", "-set", "role=web")
+    with ExitStack() as cleanup:
+        machine = Machine(agent, tmp_path / "n1", cleanup)
+        machine.write("backup.py", machine.adapt(documented_file("/etc/txserf/backup.py")))
+        assert machine.run("python backup.py") == "running the backup\n"
+
+        peer.kill()
+        agent.wait_for_member("n2", "failed")
+        assert "this agent is cut off" in machine.run("python backup.py", exit_code=1)
+
+
+@pytest.mark.subprocess
+@pytest.mark.slow_or_extra
 def test_an_agent_that_leaves_when_it_stops_replays_no_old_deploy(tmp_path: Path) -> None:
     config = json.loads("{" + documented('"leave_on_terminate"').rstrip(",\n") + "}")
     agent = Agent("n2", tmp_path, snapshot_path=str(tmp_path / "snapshot"), **config)
