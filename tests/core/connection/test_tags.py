@@ -59,3 +59,10 @@ class TagsTests(ProtocolCase):
         self.clock.advance(2)
         self.failureResultOf(self.change, RequestTimeout)
         self.agent.reply(repair)
+
+    def test_no_repair_follows_a_leave_because_it_could_empty_the_file(self) -> None:
+        self.protocol.leave()
+        self.agent.expect_request("leave")
+        self.agent.reply(self.seq, error=TAGS_TOO_LARGE)
+        self.assertEqual(self.agent.read_requests(), [])
+        self.failureResultOf(self.change, RpcError)

@@ -106,8 +106,8 @@ class CommandMethods:
         Give the factory only one host, because this would change another node after a failover.
 
         The agent answers when it has gossiped the change, or after five seconds. The tags are set
-        in both cases. If they would be too large, the Deferred fails with `RpcError`. Wait for the
-        answer before you close, so that txserf can :ref:`repair a tags file <limits-refused-tags>`.
+        in both cases. If they would be too large, txserf first :ref:`repairs the agent's tags file
+        <limits-refused-tags>`, which can take as long. The Deferred then fails with `RpcError`.
         """
         return self.call("tags", {"Tags": Tags, "DeleteTags": DeleteTags}, timeout=timeout)
 

@@ -27,6 +27,7 @@ class Connection(typing.Protocol):
 
     host: str
     is_open: bool
+    calls: dict[int, Exchange]
 
     @property
     def gap_start(self) -> float: ...

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from txserf._core.connection.exchange import Connection, Exchange, RawCall
 from txserf._core.rpc import commands
@@ -24,6 +24,9 @@ def repair_tags_file(connection: Connection) -> Deferred[None]:
     Wait for this before the caller sees the refusal, because the program may then exit. The
     Deferred never fails, because the refusal is the error that the caller needs.
     """
+    if any(call.command is commands.LEAVE for call in connection.calls.values()):
+        return succeed(None)  # the agent would exit while it writes, and leave an empty file
+
     no_change = RawCall(commands.TAGS, commands.TAGS.arguments({}))
     connection.send([no_change])
     return no_change.result.addBoth(lambda _: None)
