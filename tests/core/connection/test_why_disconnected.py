@@ -68,12 +68,17 @@ class SetupTests(FactoryCase):
             with case(hook):
                 agent = self.begin_setup(hook)
                 agent.reply(agent.expect_request("stream").seq, error="Invalid event filter")
-                self.assert_raised(agent, "RpcError: stream: Invalid event filter")
+                self.assert_raised(agent, "RpcError (stream: Invalid event filter)")
 
     def test_the_message_is_escaped_and_omits_keys_and_the_texts_of_other_nodes(self) -> None:
         agent = self.begin_setup(lambda protocol: protocol.use_key("secret=="))
         agent.reply(agent.expect_request("use-key").seq, KEYS, error="\x1b\nbad secret==")
-        self.assert_raised(agent, r"KeyringError: use-key: \x1b bad ***")
+        self.assert_raised(agent, r"KeyringError (use-key: \x1b bad ***)")
+
+    def test_a_refused_join_does_not_ask_whether_our_own_agent_is_running(self) -> None:
+        agent = self.begin_setup(lambda protocol: protocol.join(["n2"]))
+        agent.reply(agent.expect_request("join").seq, {"Num": 0}, error="connection refused")
+        self.assert_raised(agent, "JoinError (join: connection refused)")
 
     def test_the_text_of_another_error_is_omitted(self) -> None:
         agent = self.begin_setup(lambda protocol: int("s3cret"))

@@ -99,7 +99,7 @@ def _describe(error: BaseException | None) -> str:
         return _describe(error.subFailure.value)
     if isinstance(error, RpcError) and error.message:
         message = " ".join(error.message.split())  # that of ``join`` has several lines
-        return printable(f"{type(error).__name__}: {error.command}: {message}")
+        return printable(f"{type(error).__name__} ({error.command}: {message})")
     return type(error).__name__
 
 
