@@ -151,6 +151,14 @@ class SharedPollTests(SynchronousTestCase):
                 self.requests_within(seconds=41)
                 self.assertEqual(len(log.texts), 4 * lines_per_attempt, log.texts)
 
+    def test_a_view_whose_factory_does_not_retry_logs_one_error_for_an_outage(self) -> None:
+        log = Log(self)
+        self.serf.factory.maxRetries = 0  # the factory then logs no warning
+        self.cluster.fail("n1")
+        ClusterView(self.serf).startService()
+        self.requests_within(seconds=30)
+        self.assertEqual(" ".join(log.texts).count("cannot follow the members"), 1)
+
 
 class LostConnectionTests(SerfCase):
     def test_an_interrupted_poll_is_repeated_without_a_delay_or_a_warning(self) -> None:

@@ -70,7 +70,7 @@ class RouterService(Service):
         )
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
         self._connection: OpenConnection | None = None  # of the last snapshot, until stop or error
-        self._has_logged_failure = False  # since the service was last ready
+        self._has_logged_failure = False  # since the service was started or last ready
         self._was_alone = False  # whether the agent knew only itself in the last snapshot
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
@@ -120,6 +120,7 @@ class RouterService(Service):
 
         enable_isolation_failover(self._serf)
         self._tracker = MemberTracker()
+        self._has_logged_failure = False
         self._subscribe()
 
     def _subscribe(self) -> None:

@@ -285,6 +285,7 @@ class MemberWatcher:
             self._poll_at(now)  # the new poll waits for the next connection
             return
 
+        is_first_failure = not self._backoff
         limit = _MAX_BACKOFF if state is SerfState.CONNECTED else _MAX_BACKOFF_WITHOUT_CONNECTION
         self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), limit)
         self._poll_at(now + self._backoff)
@@ -292,7 +293,9 @@ class MemberWatcher:
         reason = failure.value
         if not isinstance(reason, SerfError):
             _log.failure("cannot read the members", failure)
-        elif state is SerfState.FAILED:  # the factory has logged why it has given up
+        elif state is SerfState.FAILED:
+            if is_first_failure:  # the factory logs every further attempt
+                _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
             self._notify(lambda subscriber: subscriber.on_error(reason))
         elif state is SerfState.CONNECTED:  # otherwise, the factory has logged the loss
             _log.warn("cannot read the members: {reason}", reason=reason_text(reason))
