@@ -80,13 +80,17 @@ class PartitionTests(RouterCase):
         self.send_steadily(900)
         self.assert_resumed(0, 0)
 
-    def test_a_member_that_stays_failed_or_leaves_has_not_returned(self) -> None:
+    def test_after_a_force_leave_the_partition_is_reported_only_when_it_heals(self) -> None:
         self.start_routers()
         self.cluster.partition(["n1"])
         self.send_steadily(600)
         self.peer.force_leave("n1")
         self.advance(5.0)
         self.assert_resumed(0, 0)
+
+        self.cluster.heal()
+        self.advance(10.0)
+        self.assert_resumed(1, 1)
 
     def test_a_router_with_only_member_handlers_has_missed_nothing(self) -> None:
         self.router.member_event()(self.received.append)

@@ -52,29 +52,30 @@ class PartitionDetector:
         if not self._readings:
             self._readings.append(_Reading(now, event_clock))
 
-        earlier_clocks = self._clocks_of_returned(members)
+        earlier_clocks = self._update_failed(members)
         if polls_often:
             earlier_clocks.append(self._readings[-1].event_clock)
         has_lost_events = any(event_clock - earlier > EVENT_BUFFER for earlier in earlier_clocks)
 
-        self._remember_failed(members)
         if has_lost_events:
             self._readings.clear()  # these events must not count for the next partition, too
         self._remember_reading(_Reading(now, event_clock))
         return has_lost_events
 
-    def _clocks_of_returned(self, members: list[Member]) -> list[int]:
-        """For every member that is alive again, return the event clock before its failure."""
-        return [
-            self._failed[member.name]
-            for member in members
-            if member.name in self._failed and member.status is MemberStatus.ALIVE
-        ]
-
-    def _remember_failed(self, members: list[Member]) -> None:
-        oldest_clock = self._readings[0].event_clock
-        names = [member.name for member in members if member.status is MemberStatus.FAILED]
-        self._failed = {name: self._failed.get(name, oldest_clock) for name in names}
+    def _update_failed(self, members: list[Member]) -> list[int]:
+        """Remember who has failed. For those who are back, return the event clock before that."""
+        failed = {}
+        returned = []
+        for member in members:
+            if member.name not in self._failed:
+                if member.status is MemberStatus.FAILED:
+                    failed[member.name] = self._readings[0].event_clock
+            elif member.status is MemberStatus.ALIVE:
+                returned.append(self._failed[member.name])
+            else:  # it can also return after a force-leave
+                failed[member.name] = self._failed[member.name]
+        self._failed = failed
+        return returned
 
     def _remember_reading(self, reading: _Reading) -> None:
         self._readings.append(reading)
