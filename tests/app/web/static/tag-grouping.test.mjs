@@ -51,13 +51,18 @@ test("only members that are still without a tag have lost it", () => {
 
 test("a member that has lost a tag again is not back with a later member", () => {
   const records = [lose(0, "a", "b"), get(1, "a"), lose(2, "a"), get(3, "b")];
-  assert.deepEqual(lines(records), ["b got http=8080 back after 3 s", "a lost http=8080"]);
+  const members = [{ name: "a", tags: {} }];
+  assert.deepEqual(lines(records, { members }), [
+    "b got http=8080 back after 3 s",
+    "a lost http=8080",
+  ]);
 });
 
 test("a member that was rolled back is not named with a later upgrade", () => {
   const upgrade = (second, ...members) => update(second, members, ["app", "1", "2"]);
   const records = [upgrade(0, "a", "b"), update(1, ["a"], ["app", "2", "1"]), upgrade(2, "c")];
-  assert.deepEqual(lines(records), ["b,c changed app 1 → 2", "a changed app 2 → 1"]);
+  const members = [{ name: "a", tags: { app: "1" } }];
+  assert.deepEqual(lines(records, { members }), ["b,c changed app 1 → 2", "a changed app 2 → 1"]);
 });
 
 test("a change is not shown if the member has joined again with another value", () => {

@@ -30,45 +30,22 @@ export function groupTagChanges(records, allMembers, includesMember) {
 
   const tagsByName = new Map(allMembers.map(({ name, tags }) => [name, tags]));
   const entries = [...groupBy(changes, ({ tag }) => tag).values()]
-    .flatMap((changesOfTag) => entriesOfTag(changesOfTag, tagsByName))
-    .sort(latestFirst);
-  return entries.slice(0, MAX_ENTRIES).map(completeEntry);
-}
-
-function entriesOfTag(changes, tagsByName) {
-  const values = currentValues(changes, tagsByName);
-  const entries = [...groupBy(replaceLossesByReturns(changes, values), ({ kind }) => kind).values()]
+    .map((changesOfTag) => replaceLossesByReturns(changesOfTag, tagsByName))
+    .flatMap((changesOfTag) => [...groupBy(changesOfTag, ({ kind }) => kind).values()])
     .flatMap(splitByTime)
     .flatMap(splitByValues)
-    .map((group) => ({ changes: group, end: group.at(-1).time }))
-    .sort(latestFirst);
-  return removeOutdatedMembers(entries, values);
-}
+    .map((group) => ({ changes: group, end: group.at(-1).time }));
+  entries.sort((a, b) => b.end - a.end || compareTagChanges(a.changes[0], b.changes[0]));
 
-function latestFirst(a, b) {
-  return b.end - a.end || compareTagChanges(a.changes[0], b.changes[0]);
-}
-
-// Return the value of one tag by the name of a member, or null if the member lacks the tag.
-function currentValues(changes, tagsByName) {
-  const values = new Map();
-  for (const { after, members } of changes) {
-    members.forEach((name) => values.set(name, after));
+  for (const entriesOfTag of groupBy(entries, ({ changes }) => changes[0].tag).values()) {
+    removeOutdatedMembers(entriesOfTag, tagsByName);
   }
-
-  // If a member was reaped and has joined again, no record shows its new tags.
-  const [{ tag }] = changes;
-  for (const name of values.keys()) {
-    const tags = tagsByName.get(name);
-    if (tags !== undefined) {
-      values.set(name, Object.hasOwn(tags, tag) ? tags[tag] : null);
-    }
-  }
-  return values;
+  const remaining = entries.filter(({ changes }) => changes.length > 0);
+  return remaining.slice(0, MAX_ENTRIES).map(completeEntry);
 }
 
 // Return the changes of one tag, in which a loss and the later return of the tag are one change.
-function replaceLossesByReturns(changes, values) {
+function replaceLossesByReturns(changes, tagsByName) {
   const losses = new Map(); // by the name of a member that is still without the tag
   const result = [];
   for (const change of changes) {
@@ -89,9 +66,11 @@ function replaceLossesByReturns(changes, values) {
     change.members.forEach((name) => losses.delete(name));
   }
 
+  // If a member was reaped and has joined again, no record shows the return of its tag.
+  const hasTag = (name, tag) => Object.hasOwn(tagsByName.get(name) ?? {}, tag);
   for (const loss of result.filter(({ kind }) => kind === "lost")) {
     loss.members = loss.members.filter((name) => losses.get(name) === loss);
-    loss.members = loss.members.filter((name) => values.get(name) === null);
+    loss.members = loss.members.filter((name) => !hasTag(name, loss.tag));
   }
   return result.filter(({ members }) => members.length > 0);
 }
@@ -130,17 +109,25 @@ function haveSameValues(a, b) {
 
 // An entry moves up with every change that it gains, and can pass a rollback of one of its members.
 // So remove every member from the latest entries, until one of them shows its current value.
-function removeOutdatedMembers(entries, values) {
+function removeOutdatedMembers(entries, tagsByName) {
   const shown = new Set();
   for (const entry of entries) {
     for (const change of [...entry.changes].reverse()) {
-      const isKept = (name) => shown.has(name) || values.get(name) === change.after;
-      change.members = change.members.filter(isKept);
-      change.members.forEach((name) => shown.add(name));
+      for (const name of change.members) {
+        if (!shown.has(name) && isCurrent(change, tagsByName.get(name))) {
+          shown.add(name);
+        }
+      }
+      change.members = change.members.filter((name) => shown.has(name));
     }
     entry.changes = entry.changes.filter(({ members }) => members.length > 0);
   }
-  return entries.filter(({ changes }) => changes.length > 0);
+}
+
+function isCurrent({ tag, after }, tags) {
+  if (tags === undefined) return true; // the member was reaped
+  if (after === null) return !Object.hasOwn(tags, tag);
+  return tags[tag] === after;
 }
 
 function completeEntry({ changes, end }) {
