@@ -61,6 +61,14 @@ class WriteOnceTests(TemplateCase):
         self.assertFalse(self.file.exists())
         self.assertEqual(self.count_logged("the check failed"), 0)
 
+    def test_a_stop_does_not_claim_to_wait_for_the_reload(self) -> None:
+        self.on_command = self.hold_command
+        template = self.new_template(reload="reload")
+        self.write_once(template)
+        self.successResultOf(template.stopService())
+        self.pending_commands[0].callback(b"")
+        self.assertEqual(self.count_logged("waiting"), 0)
+
     def test_the_next_run_repeats_a_failed_reload_until_it_succeeds(self) -> None:
         self.on_command = self.fail_command
         for _ in range(2):

@@ -115,7 +115,7 @@ class TemplateRunner:
             self._unsubscribe()
         self._view_ready.cancel()  # first, because its callback sets `_next_update`
         self._next_update.cancel()
-        if self.reloading:
+        if self.reloading and self.updating:  # a stop does not wait for `update_once`
             _log.warn(
                 "{file}: waiting up to {seconds:g} s for the running reload",
                 file=str(self.output.path),
