@@ -65,12 +65,11 @@ class LimitTests(SynchronousTestCase):
         (recommended,) = re.findall(r"([\d,]+) bytes for every\smember", PAGE)
         self.assertLess(len(codec.pack(member)), int(recommended.replace(",", "")))
 
-    def test_every_configurable_size_limit_is_documented(self) -> None:
+    def test_every_configurable_limit_is_documented(self) -> None:
         defined = set()
         for name, value in vars(constant).items():
             is_number = name.isupper() and isinstance(value, (int, float))
-            is_time = name.endswith(("_TIMEOUT", "HEARTBEAT"))  # the API reference lists these
-            if is_number and not is_time and name != "DEFAULT_PORT":
+            if is_number and name != "DEFAULT_PORT":
                 defined.add(f"txserf.constant.{name}")
 
         documented = {name for name in documented_limits() if name.startswith("txserf.constant.")}
