@@ -73,6 +73,7 @@ def call_as_deferred(function: Callable[..., object], *args: object) -> Deferred
         return None
 
     pending = as_deferred(result)
+    # A function that returns a generator expression has run.
     if pending is None and is_generator(result) and result.__name__ != "<genexpr>":
         remedy = "use 'async def' with 'await', or inlineCallbacks"
         raise TypeError(f"{result.__qualname__}() contains 'yield', so it did not run; {remedy}")

@@ -63,6 +63,12 @@ class PartitionTests(RouterCase):
 
     def test_a_jump_of_the_event_clock_is_reported_even_if_no_member_has_failed(self) -> None:
         self.cluster.failure_detection = 1000
+        self.start_routers(resync=1)
+        self.partition_with(600)
+        self.assert_resumed(1, 0)
+
+    def test_a_jump_is_also_reported_with_the_default_interval(self) -> None:
+        self.cluster.failure_detection = 1000
         self.start_routers()
         self.partition_with(600)
         self.assert_resumed(1, 0)

@@ -6,8 +6,8 @@ accept only those of the last 512 LTimes. For example, n1 is cut off while the *
 LTime of the next event, is 100. Then n1 sends one event, and n2 sends 700.
 
 - n1 gets only the last 512 events of n2. Its event clock jumps from 101 to 800.
-- n2 discards the event of n1, because LTime 100 is too old by now. Its clock does not jump, but it
-  has advanced by 700 while n1 was unreachable.
+- n2 discards the event of n1, because LTime 100 is too old by now. Its event clock does not jump,
+  but has advanced by 700 while n1 was unreachable.
 
 So `PartitionDetector` looks for both signs. It cannot know whether the other side has sent
 anything, so it also reports a member that has only crashed and returns after 512 events.
@@ -19,6 +19,7 @@ from collections import deque
 from typing import NamedTuple
 
 from txserf._core.rpc.model import Member, MemberStatus
+from txserf._core.serf.watcher import Resync, Snapshot
 
 #: The number of LTimes whose events an agent keeps (``EventBuffer`` in Serf's ``config.go``).
 EVENT_BUFFER = 512
@@ -41,21 +42,19 @@ class PartitionDetector:
         self._readings: deque[_Reading] = deque()  # those of the last minute, and one before it
         self._failed: dict[str, int] = {}  # for every failed member, the event clock before that
 
-    def update(
-        self, members: list[Member], event_clock: int, now: float, *, polls_often: bool
-    ) -> bool:
-        """
-        Return whether a partition has healed since the last update, and may have lost events.
-
-        :param polls_often: whether a jump counts. Between rare polls, normal traffic causes one.
-        """
+    def update(self, snapshot: Snapshot, now: float, resync: Resync) -> bool:
+        """Return whether a partition has just healed, and may have lost events."""
+        event_clock = snapshot.event_clock
+        if event_clock is None:
+            return False
         if not self._readings:
             self._readings.append(_Reading(now, event_clock))
 
-        earlier_clocks = self._update_failed(members)
-        if polls_often:
-            earlier_clocks.append(self._readings[-1].event_clock)
-        has_lost_events = any(event_clock - earlier > EVENT_BUFFER for earlier in earlier_clocks)
+        # The event clocks at which a partition that ends now may have begun.
+        starts = self._update_failed(snapshot.members)
+        if resync == "auto" or resync <= 1:  # between rarer polls, normal traffic causes a jump
+            starts.append(self._readings[-1].event_clock)
+        has_lost_events = any(event_clock - start > EVENT_BUFFER for start in starts)
 
         if has_lost_events:
             self._readings.clear()  # these events must not count for the next partition, too

@@ -140,10 +140,7 @@ class RouterService(Service):
 
     def _snapshot_received(self, snapshot: Snapshot) -> None:
         has_lost_events = self._partition_detector.update(
-            snapshot.members,
-            snapshot.event_clock or 0,
-            self._serf.clock.seconds(),
-            polls_often=self._interval() == "auto",
+            snapshot, self._serf.clock.seconds(), self._interval()
         )
         if snapshot.connection is not self._connection:  # the stream reports its own gap
             self._connection = snapshot.connection

@@ -524,9 +524,9 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _outage_details(self) -> str:
         """Without an open connection: the hosts that have failed, and the one being tried."""
         notes = []
-        # After a connection, the policy still has the failures from before it, until `retry`.
-        has_connected = self._attempt.opened_at is not None and not self._attempt.key_was_refused
-        if self._policy.failures and not has_connected:
+        # After a good connection, the policy still has the failures from before it, until `retry`.
+        is_outage = self._attempt.opened_at is None or self._attempt.key_was_refused
+        if is_outage and self._policy.failures:
             notes.append(unreachable_text(self._policy.failures))
 
         if self._keeps_trying and not self._policy.last_round:
