@@ -13,7 +13,8 @@ import re
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urlsplit
@@ -364,6 +365,25 @@ async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
 
         haproxy.terminate()
         await server.wait_for_alerts(site_down)
+
+
+@pytest.mark.skipif(shutil.which("haproxy") is None, reason="there is no haproxy")
+def test_an_open_connection_does_not_get_the_metrics_of_an_old_worker(
+    agent: Agent, tmp_path: Path
+) -> None:
+    agent.serf("tags", "-set", "role=web")
+    metrics = f"127.0.0.1:{free_ports(1)[0]}"
+    section = documented_file("/etc/txserf/haproxy.cfg.j2, at the end")
+    section = section.replace(HAPROXY_METRICS, metrics) + "\n    timeout client 1h\n"
+
+    with ExitStack() as cleanup, closing(HTTPConnection(metrics, timeout=HANG_TIMEOUT)) as scraper:
+        balancer = Machine(agent, tmp_path / "n1", cleanup)
+        haproxy, _ = start_haproxy(balancer, section)
+        scraper.request("GET", "/metrics")
+        scraper.getresponse().read()
+
+        balancer.run(f"sh reload.sh {haproxy.pid}")
+        balancer.wait_for_log("Former worker")  # it has exited
 
 
 def assert_alert(alert: str, scrapes: dict[str, str], fires: bool, folder: Path) -> None:
