@@ -164,7 +164,7 @@ class FailTests(TemplateCase):
         self.nodes.restart("n1")
         self.run_for(180.0)
         self.assertIn("server w2", self.file.read_text())
-        self.assertIn("our agent knows no member with role=web", str(template.error))
+        self.assertIn("no web server is alive", str(template.error))
 
     def test_haproxy_loses_a_drained_server_and_keeps_a_sick_one_as_a_backup(self) -> None:
         self.start_example("haproxy.cfg.j2")
@@ -172,6 +172,15 @@ class FailTests(TemplateCase):
         self.nodes.restart("w2", {"role": "web"})
         self.run_for(EVENT_DELAY)
         self.assertEqual(self.servers(), {"w2": "backup"})
+
+    def test_a_failed_and_drained_server_does_not_let_haproxy_lose_its_last_one(self) -> None:
+        self.start_example("haproxy.cfg.j2")
+        self.set_tags("w1", drain="yes")
+        self.nodes.fail("w1")
+        self.run_for(10.0)
+        self.nodes.leave("w2")
+        self.run_for(180.0)
+        self.assertEqual(self.servers(), {"w2": "check"})
 
     def test_haproxy_loses_the_servers_that_leave_except_for_the_last_one(self) -> None:
         self.start_example("haproxy.cfg.j2")
