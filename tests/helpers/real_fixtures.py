@@ -59,7 +59,7 @@ def new_client(clean_reactor: None) -> Iterator[NewClient]:
 
     yield make
     for client in clients:
-        wait_for(client.disconnect().disconnect(wait=True).request())
+        wait_for(client.disconnect())
 
 
 @pytest.fixture

@@ -187,7 +187,11 @@ class OverlapTests(ScriptCase):
         self.assertTrue(self.agent.closed_by_client)
 
     def test_disconnect_in_a_callback_closes_immediately_even_with_a_stop(self) -> None:
-        watch = self.watch(lambda record: self.client.disconnect().stop(Stop=record.seq))
+        def disconnect_and_stop(record: Any) -> None:
+            self.client.disconnect()
+            self.client.stop(Stop=record.seq)
+
+        watch = self.watch(disconnect_and_stop)
         self.send_event()
         self.agent.finish_closing()
         self.failureResultOf(watch, Closed)

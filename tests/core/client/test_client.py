@@ -582,7 +582,12 @@ class WatchTests(ClientCase):
 
     def test_a_stop_after_disconnect_does_not_connect_again(self) -> None:
         client, agent = self.connect_client()
-        client.stream().add_callback(lambda record: client.disconnect().stop(Stop=record.seq))
+
+        def disconnect_and_stop(record: Any) -> None:
+            client.disconnect()
+            client.stop(Stop=record.seq)
+
+        client.stream().add_callback(disconnect_and_stop)
         waiting = client.watch()
         agent.send(header(1), reply(1, user_event()))
         agent.lose()

@@ -123,9 +123,12 @@ class NextHostTests(ClientCase):
         self.assertEqual(self.hosts_tried_next(client), [1])
 
     def test_an_attempt_that_we_interrupt_is_repeated_with_the_same_host(self) -> None:
-        client = self.make_client().connect().disconnect().connect()
+        client = self.make_client().connect()
+        client.disconnect()
+        client.connect()
         self.hosts[0].accept()
-        client.disconnect().connect()
+        client.disconnect()
+        client.connect()
         self.hosts[0].agents[0].finish_closing()
         self.assertEqual([host.attempts for host in self.hosts], [3, 0])
 
@@ -133,7 +136,8 @@ class NextHostTests(ClientCase):
         client = self.make_client().connect()
         frozen = self.hosts[0].accept()
         self.clock.advance(1.25)
-        client.disconnect().connect()
+        client.disconnect()
+        client.connect()
         frozen.finish_closing()
         self.assertEqual([host.attempts for host in self.hosts], [1, 1])
 
@@ -152,7 +156,8 @@ class NextHostTests(ClientCase):
         self.clock.advance(1)
         self.error_of(waiting, RequestTimeout)
         slow.answer_handshake()
-        client.disconnect().connect()
+        client.disconnect()
+        client.connect()
         slow.finish_closing()
         self.assertEqual([host.waiting for host in self.hosts], [1, 0])
 
@@ -160,7 +165,8 @@ class NextHostTests(ClientCase):
         client = self.make_client().connect()
         for host in self.hosts:
             host.refuse()
-        client.disconnect().connect()
+        client.disconnect()
+        client.connect()
         self.assertEqual([host.waiting for host in self.hosts], [1, 0])
 
     def test_a_timeout_names_the_host_that_is_being_tried(self) -> None:
@@ -382,7 +388,8 @@ class DisconnectTests(ClientCase):
     def test_the_next_request_connects_without_backoff(self) -> None:
         client, agent = self.connect_client([self.hosts[0]])
         self.clock.advance(10.0)
-        client.disconnect().members().request()
+        client.disconnect()
+        client.members().request()
         agent.finish_closing()
         self.assertEqual(self.hosts[0].waiting, 1)
 

@@ -10,7 +10,7 @@ import inspect
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from twisted.internet.defer import Deferred, DeferredList
 
@@ -400,22 +400,30 @@ class Client(BaseClient):
         connected = self._session.factory.when_connected().addCallback(lambda _: self)
         return self._session.add_timeout(connected, timeout, "not connected")
 
-    def disconnect(self, wait: bool = False) -> Client:
+    @overload
+    def disconnect(self, wait: Literal[False] = False) -> Deferred[None]: ...
+    @overload
+    def disconnect(self, wait: Literal[True]) -> Client: ...
+    @overload
+    def disconnect(self, wait: bool) -> Deferred[None] | Client: ...
+    def disconnect(self, wait: bool = False) -> Deferred[None] | Client:
         """
-        Close the connection immediately, and return this client, which you cannot await.
+        Close the connection immediately.
 
         Prefer `close`. Without *wait*, this does not wait for :ref:`the agent's scripts
         <agent-handlers>`.
 
         :param wait: whether to call `close` after the next ``request()`` instead. Its Deferred then
             fires when the connection is closed.
+        :returns: a Deferred of None, which fires when all sockets are closed. With *wait*, this
+            client, so that the chain can go on.
         """
         if wait:
             self._close_after = True
-        else:
-            self._discard_queue()
-            self._session.disconnect()
-        return self
+            return self
+
+        self._discard_queue()
+        return self._session.disconnect()
 
     def close(self) -> Deferred[None]:
         """

@@ -411,7 +411,7 @@ class Session(FactoryListener):
         self._waiting = {}
         shared_closed = self.factory.disconnect()
         dedicated_closed = self.dedicated_connections.close()
-        # Cancel the timers now, because `Client.disconnect` returns nothing that a test can await.
+        # Cancel the timers now, because a test may not wait for `Client.disconnect`.
         self.deadlines.close()
         self.script_guard.connection_ended()
 
