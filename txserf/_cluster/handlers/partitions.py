@@ -19,7 +19,7 @@ from collections import deque
 from typing import NamedTuple
 
 from txserf._core.rpc.model import Member, MemberStatus
-from txserf._core.serf.watcher import Resync, Snapshot
+from txserf._core.serf.watcher import Snapshot
 
 #: The number of LTimes whose events an agent keeps (``EventBuffer`` in Serf's ``config.go``).
 EVENT_BUFFER = 512
@@ -42,8 +42,12 @@ class PartitionDetector:
         self._readings: deque[_Reading] = deque()  # those of the last minute, and one before it
         self._failed: dict[str, int] = {}  # for every failed member, the event clock before that
 
-    def update(self, snapshot: Snapshot, now: float, resync: Resync) -> bool:
-        """Return whether a partition has just healed, and may have lost events."""
+    def update(self, snapshot: Snapshot, now: float, jump_counts: bool) -> bool:
+        """
+        Return whether a partition has just healed, and may have lost events.
+
+        :param jump_counts: whether a jump of the event clock since the last snapshot is a sign.
+        """
         event_clock = snapshot.event_clock
         if event_clock is None:
             return False
@@ -52,7 +56,7 @@ class PartitionDetector:
 
         # The event clocks at which a partition that ends now may have begun.
         starts = self._update_failed(snapshot.members)
-        if resync == "auto" or resync <= 1:  # between rarer polls, normal traffic causes a jump
+        if jump_counts:
             starts.append(self._readings[-1].event_clock)
         has_lost_events = any(event_clock - start > EVENT_BUFFER for start in starts)
 

@@ -39,6 +39,10 @@ from txserf.errors import Closed, Disconnected, SerfError
 
 _log = Logger(namespace="txserf.handlers")
 
+# Seconds after ``resumed()`` in which programs may send a burst to catch up. If that burst counted
+# as a loss, it would cause the next ``resumed()``.
+_CATCH_UP_TIME = 60.0
+
 
 class RouterService(Service):
     """Runs the handlers of a router for the events of a cluster. See `Router.bind`."""
@@ -71,6 +75,7 @@ class RouterService(Service):
         self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
         self._connection: OpenConnection | None = None  # of the last snapshot, until stop or error
         self._has_logged_failure = False  # since the service was started or last ready
+        self._resumed_at = -math.inf  # the time of the last ``resumed()``
         self._was_alone = False  # whether the agent knew only itself in the last snapshot
         self._next_snapshot: Waiters[None] = Waiters()
         self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
@@ -139,9 +144,8 @@ class RouterService(Service):
         return self._resync
 
     def _snapshot_received(self, snapshot: Snapshot) -> None:
-        has_lost_events = self._partition_detector.update(
-            snapshot, self._serf.clock.seconds(), self._interval()
-        )
+        now = self._serf.clock.seconds()
+        has_lost_events = self._partition_detector.update(snapshot, now, self._jump_counts(now))
         if snapshot.connection is not self._connection:  # the stream reports its own gap
             self._connection = snapshot.connection
             self._has_logged_failure = False
@@ -162,16 +166,27 @@ class RouterService(Service):
                 self._dispatch(event, is_existing=True)
         self._next_snapshot.fire(None)
 
+    def _jump_counts(self, now: float) -> bool:
+        """Return whether a jump of the event clock would be news."""
+        if now < self._resumed_at + _CATCH_UP_TIME:
+            return False
+        interval = self._interval()
+        return interval == "auto" or interval <= 1  # between rarer polls, normal traffic jumps too
+
+    def _notify_resumed(self) -> None:
+        self._resumed_at = self._serf.clock.seconds()
+        notify(self.observer.resumed)
+
     def _agent_joined(self) -> None:
         """Report that events arrive from now on. A joining agent skips the earlier ones."""
         if self._dispatcher.routes.stream_filter:
-            notify(self.observer.resumed)
+            self._notify_resumed()
             _log.info("the agent has joined a cluster; earlier events may be missing")
 
     def _partition_healed(self) -> None:
         """Report that the agent cannot catch up on all events of a partition."""
         if self._dispatcher.routes.stream_filter:
-            notify(self.observer.resumed)
+            self._notify_resumed()
             _log.warn(
                 "a partition or burst had more than {count} events, which is all that agents keep; "
                 "events may be missing",
@@ -180,7 +195,7 @@ class RouterService(Service):
 
     def _event_received(self, event: Event | Gap) -> None:
         if isinstance(event, Gap):
-            notify(self.observer.resumed)
+            self._notify_resumed()
             _log.warn(
                 "the stream was not open for up to {seconds:.3f} s; events may be missing",
                 seconds=event.resumed_at - event.lost_at,
