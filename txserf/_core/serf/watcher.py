@@ -138,6 +138,7 @@ class MemberWatcher:
         self._oversized = 0  # how many members were left out of the last list
         self._last_early_poll_at = -math.inf
         self._backoff = 0.0  # zero unless the last poll has failed
+        self._has_logged_failure = False  # since the last answer
         self._is_running = False
         self._list_is_due = False
         self._due_timer: IDelayedCall | None = None
@@ -193,6 +194,7 @@ class MemberWatcher:
                 self._reading.addCallback(self._stats_received)
             try:
                 await self._reading
+                self._has_logged_failure = False
             except Exception:
                 if self._is_needed():
                     self._poll_failed(Failure())
@@ -204,6 +206,7 @@ class MemberWatcher:
         self._poll_at(math.inf)
         self._snapshot = None
         self._backoff = 0.0
+        self._has_logged_failure = False
 
     def _is_needed(self) -> bool:
         return bool(self._subscribers) and self._serf.state is not SerfState.CLOSED
@@ -285,7 +288,6 @@ class MemberWatcher:
             self._poll_at(now)  # the new poll waits for the next connection
             return
 
-        is_first_failure = not self._backoff
         limit = _MAX_BACKOFF if state is SerfState.CONNECTED else _MAX_BACKOFF_WITHOUT_CONNECTION
         self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), limit)
         self._poll_at(now + self._backoff)
@@ -294,7 +296,8 @@ class MemberWatcher:
         if not isinstance(reason, SerfError):
             _log.failure("cannot read the members", failure)
         elif state is SerfState.FAILED:
-            if is_first_failure:  # the factory logs every further attempt
+            if not self._has_logged_failure:  # the factory logs every further attempt
+                self._has_logged_failure = True
                 _log.error("cannot follow the members: {reason}", reason=reason_text(reason))
             self._notify(lambda subscriber: subscriber.on_error(reason))
         elif state is SerfState.CONNECTED:  # otherwise, the factory has logged the loss
