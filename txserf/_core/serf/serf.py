@@ -533,8 +533,9 @@ class Serf(Service):
         :param payload: the payload; str is sent as UTF-8.
         :param nodes: the names of the nodes to ask. None asks all; an empty list is refused.
         :param tags: regular expressions by tag, as for `members`. If one of them is not valid, no
-            node answers. Unlike in `members`, a missing tag counts as an empty value, so ``.*``
-            also selects nodes without the tag. An empty pattern is refused.
+            node answers. Unlike in `members`, a missing tag counts as an empty value. So ``.*``
+            also selects nodes without the tag, and is refused as the only filter; use ``.+``. An
+            empty pattern is refused too.
         :param acks: whether nodes confirm that they have received the query.
         :param timeout: seconds for the answers, at least 0.001. The default is the agent's own
             timeout, which grows with the cluster and is about 3 s for up to nine nodes. The time to
@@ -576,6 +577,8 @@ class Serf(Service):
             raise InvalidRequest("query: nodes contains an empty name")
         if "" in tags or "" in tags.values():
             raise InvalidRequest("query: tags contains an empty name or pattern")
+        if nodes is None and set(tags.values()) == {".*"}:
+            raise InvalidRequest("query: '.*' selects all nodes; use '.+' for those with the tag")
 
         filters = []
         if expect == "all":
