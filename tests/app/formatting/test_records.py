@@ -104,7 +104,7 @@ class ColumnTests(SynchronousTestCase):
                 "12:00:00  query          load      LTime 3",
                 "12:00:00  answer         n1        0.31",
                 "12:00:00  gap            2.500 s   events may have been missed",
-                "12:00:00  log            INFO      agent: hello",
+                "00:47:08  log            INFO      agent: hello",
             ],
         )
 

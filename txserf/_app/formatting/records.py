@@ -104,8 +104,12 @@ class ColumnFormatter:
             needed = min(display_width(printable(name)), _MAX_NAME_WIDTH)
             self._name_width = max(self._name_width, needed)
 
+        time = formatTime(self._now(), "%H:%M:%S")
+        if isinstance(record, LogLine) and record.time is not None:
+            time = f"{record.time:%H:%M:%S}"  # an agent begins with old lines
+
         cells = [
-            self._console.styled(formatTime(self._now(), "%H:%M:%S"), "time"),
+            self._console.styled(time, "time"),
             self._console.format_cell(Styled(kind, kind), _KIND_WIDTH),
             self._console.format_cell(name, self._name_width),
         ]
