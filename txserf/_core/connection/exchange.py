@@ -196,8 +196,9 @@ class RawCall(Exchange):
         elif self._was_closed and failure.check(Closed):
             return  # the callback has waited for a call, which our own ``close`` has failed
         else:
-            message = "on_record() failed for a record of {command}"
-            _log.failure(message, failure, command=self.command.name)
+            message = "on_record() failed for a record of {command}({subject!r})"
+            subject = self.values.get("Type") or self.values.get("Name") or ""
+            _log.failure(message, failure, command=self.command.name, subject=subject)
 
     def _log_overflow(self) -> None:
         message = "records of {command} are being discarded, because on_record() is too slow"
