@@ -14,7 +14,9 @@ from twisted.internet.task import deferLater
 
 from tests.cluster.templates.template_case import TemplateCase
 from tests.helpers.view_case import EVENT_DELAY
+from txserf._cluster.templates.runner import _changed_names
 from txserf._cluster.templates.template import Template
+from txserf._core.rpc.model import Member
 
 
 class SchedulingTests(TemplateCase):
@@ -242,6 +244,60 @@ class WriteTests(TemplateCase):
         self.run_for(61.0)
         self.assertEqual(self.file.read_text(), "n1\nn2\nn3\n")
         self.assertEqual(self.pop_commands(), ["reload"])
+
+
+class WriteLogTests(TemplateCase):
+    def logged_writes(self) -> list[str]:
+        prefix = f"{self.file} was "
+        return [text.removeprefix(prefix) for text in self.log.texts if text.startswith(prefix)]
+
+    def test_every_write_but_the_first_names_the_changed_members(self) -> None:
+        self.start_template(settle=2 * EVENT_DELAY)
+        self.nodes.fail("n3")
+        self.nodes.add("w1")
+        self.run_for(4 * EVENT_DELAY)
+        self.assertEqual(self.logged_writes(), ["written", "written; changed members: n3, w1"])
+
+    def test_a_change_that_has_left_the_file_as_it_was_is_not_named_later(self) -> None:
+        self.start_template()
+        self.set_tags("n2", role="db")
+        self.run_for(EVENT_DELAY)
+        self.nodes.fail("n3")
+        self.run_for(2 * EVENT_DELAY)
+        self.assertEqual(self.logged_writes()[1:], ["written; changed members: n3"])
+
+    def test_a_change_whose_check_has_failed_is_named_at_the_retry(self) -> None:
+        self.start_template(check="check %s")
+        self.on_command = self.fail_command
+        self.nodes.fail("n3")
+        self.run_for(2 * EVENT_DELAY)
+        self.on_command = self.pass_command
+        self.run_for(60.0)
+        self.assertEqual(self.logged_writes()[1:], ["written; changed members: n3"])
+
+    def test_a_change_during_the_check_belongs_to_the_next_write(self) -> None:
+        self.start_template(check="check %s")
+        self.on_command = self.hold_command
+        self.nodes.fail("n3")
+        self.run_for(2 * EVENT_DELAY)
+        self.nodes.add("w1")
+        self.run_for(EVENT_DELAY)
+        self.on_command = self.pass_command
+        self.pending_commands[0].callback(b"")
+        self.run_for(1.0)
+        expected = ["written; changed members: n3", "written; changed members: w1"]
+        self.assertEqual(self.logged_writes()[1:], expected)
+
+    def test_the_same_address_in_16_bytes_is_no_change(self) -> None:
+        old, new = Member.new("a", "10.0.0.1"), Member.new("a", "::ffff:10.0.0.1")
+        self.assertEqual(_changed_names({"a": old}, {"a": new}), [])
+
+    def test_at_most_ten_members_are_named(self) -> None:
+        self.start_template(settle=2 * EVENT_DELAY)
+        for number in range(12):
+            self.nodes.add(f"w{number:02}")
+        self.run_for(4 * EVENT_DELAY)
+        self.assertTrue(self.logged_writes()[-1].endswith("w08, w09, 2 more"))
 
 
 class CommandTests(TemplateCase):

@@ -9,9 +9,6 @@ from pathlib import Path
 
 from txserf._support.atomic_file import AtomicWriter
 from txserf._support.files import is_link_of_another_user
-from txserf._support.log import Logger
-
-_log = Logger(namespace="txserf.cluster")
 
 
 class OutputFile:
@@ -34,11 +31,12 @@ class OutputFile:
         self._link_target = os.path.realpath(path)
         self._marker = path.parent / f".{path.name}.txserf-reload"
 
-    async def write(self, content: bytes, validate: Callable[[str], Awaitable[None]]) -> None:
+    async def write(self, content: bytes, validate: Callable[[str], Awaitable[None]]) -> bool:
         """
         Replace the file, unless it already has this content.
 
         :param validate: called with the name of the new file. If it fails, the old file stays.
+        :returns: whether the file was replaced.
         :raises OSError: if the file cannot be written.
         """
         self._check_link()
@@ -46,13 +44,13 @@ class OutputFile:
         try:
             if not writer.differs:
                 writer.apply_mode()
-                return
+                return False
 
             await validate(writer.path)
             self._create_marker()
             writer.replace()
             self.needs_reload = True
-            _log.info("{file} was written", file=str(self.path))
+            return True
         finally:
             writer.discard()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import traceback
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -52,10 +53,11 @@ class TemplateRenderer:
         self._template = _compile(source)
         self._unsafe_names: set[str] = set()
 
-    async def render(self) -> bytes:
+    async def render(self) -> tuple[bytes, Mapping[str, Member]]:
         """
-        Return the content of the file, as soon as the agent has learned its cluster.
+        Render the template, as soon as the agent has learned its cluster.
 
+        :returns: the content of the file, and the members that the template could see.
         :raises RenderError: if the template fails.
         :raises Disconnected: if the agent is unreachable.
         """
@@ -74,7 +76,7 @@ class TemplateRenderer:
             variables["agent"] = agent
 
         try:
-            return codec.as_bytes(self._template.render(variables))
+            return codec.as_bytes(self._template.render(variables)), members
         except Exception as error:  # A template can raise anything.
             reason = self._reason_for(error)
             render_error = RenderError(f"cannot render {self._location_of(error)}: {reason}")

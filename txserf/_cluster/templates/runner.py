@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 import os
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, cast
 from weakref import WeakKeyDictionary
@@ -35,10 +35,12 @@ from txserf._cluster.membership.trust import Trust
 from txserf._cluster.membership.view import ClusterView, trust_of, wait_for_trust
 from txserf._cluster.templates.output import OutputFile
 from txserf._cluster.templates.renderer import RenderError, TemplateRenderer
+from txserf._core.rpc.model import Member
 from txserf._support.log import Logger
 from txserf._support.processes import run_command
 from txserf._support.reactors import IReactor
 from txserf._support.reasons import reason_text
+from txserf._support.text import short_list
 from txserf._support.waiters import shield
 from txserf.errors import Disconnected, SerfError
 
@@ -93,6 +95,7 @@ class TemplateRunner:
         self._last_update: Deferred[None] = succeed(None)
         self._write_lock = DeferredLock()
         self._hold_logged = False
+        self._members_in_file: Mapping[str, Member] | None = None  # None until the first update
 
     def __repr__(self) -> str:
         return f"<Template {self._renderer.source} to {self.output.path}>"
@@ -258,14 +261,26 @@ class TemplateRunner:
     async def _update(self) -> None:
         """Render, check and write the file, and run the reload. Raise if a step fails."""
         async with self._write_lock:
-            content = await self._renderer.render()
+            content, members = await self._renderer.render()
             try:
-                await self.output.write(content, self._validate)
+                was_written = await self.output.write(content, self._validate)
             except OSError as error:
                 raise SerfError(f"cannot write the file: {reason_text(error)}") from None
+            if was_written:
+                self._log_write(members)
+            self._members_in_file = members
 
         if self.reload_command is not None and self.output.needs_reload:
             await self._reload(self.reload_command)
+
+    def _log_write(self, members: Mapping[str, Member]) -> None:
+        file = str(self.output.path)
+        old = self._members_in_file
+        if old is not None and (names := _changed_names(old, members)):
+            message = "{file} was written; changed members: {members}"
+            _log.info(message, file=file, members=short_list(names))
+        else:
+            _log.info("{file} was written", file=file)
 
     async def _validate(self, new_file: str) -> None:
         """Raise `SerfError` if the new file must not replace the old one."""
@@ -300,3 +315,14 @@ class TemplateRunner:
         )
         if problem is not None:
             raise SerfError(f"the {step} failed: {problem}")
+
+
+def _changed_names(old: Mapping[str, Member], new: Mapping[str, Member]) -> list[str]:
+    """Return the sorted names of the members that were added, removed or changed."""
+
+    def differs(a: Member, b: Member) -> bool:
+        # Not only `a != b`, because agents send the same address in 4 or in 16 bytes.
+        return a != b and a.as_dict() != b.as_dict()
+
+    changed = {name for name in old.keys() & new.keys() if differs(old[name], new[name])}
+    return sorted(changed | (old.keys() ^ new.keys()))

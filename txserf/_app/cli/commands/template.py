@@ -99,7 +99,8 @@ async def _print_template(context: CommandContext, source: str) -> None:
     renderer = TemplateRenderer(view, Path(source), Path("-"))
     try:
         await view.when_ready()
-        context.output.write(codec.readable(await renderer.render()))
+        content, _ = await renderer.render()
+        context.output.write(codec.readable(content))
     finally:
         await view.stopService()
 
