@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 _log = Logger(namespace="txserf.cluster")
 
 # Other names, and tags with control characters, could add lines to a configuration file.
-_SAFE_NAME = re.compile("[A-Za-z0-9._-]+")
+# A name of 16,300 characters made HAProxy's metrics hang, so allow no more than DNS does.
+_SAFE_NAME = re.compile("[A-Za-z0-9._-]{1,255}")
 _CONTROL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 
 
