@@ -164,7 +164,7 @@ class FailTests(TemplateCase):
         self.nodes.restart("n1")
         self.run_for(180.0)
         self.assertIn("server w2", self.file.read_text())
-        self.assertIn("no web server is alive", str(template.error))
+        self.assertIn("our agent has not joined its cluster", str(template.error))
 
     def test_haproxy_loses_a_drained_server_and_keeps_a_sick_one_as_a_backup(self) -> None:
         self.start_example("haproxy.cfg.j2")
