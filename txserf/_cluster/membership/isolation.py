@@ -76,6 +76,23 @@ class IsolationPeriod:
     end: float | None = None
 
 
+@attrs.frozen
+class _Listed:
+    """The names that an agent lists as alive, including its own, and as failed."""
+
+    alive: list[str]
+    failed: set[str]
+
+    @property
+    def has_live_peer(self) -> bool:
+        return len(self.alive) > 1
+
+    @property
+    def standalone(self) -> bool:
+        """Whether the agent has no peers, as after a restart without a join."""
+        return len(self.alive) == 1 and not self.failed
+
+
 class IsolationDetector:
     """
     Decides whether the failures that an agent reports are real.
@@ -86,48 +103,27 @@ class IsolationDetector:
     def __init__(self, serf: Serf) -> None:
         self.periods: deque[IsolationPeriod] = deque(maxlen=20)
         self._serf = serf
-        self._parts = parts_of(serf)
-        self._cut_off = False  # whether the agent reaches none of the peers that it lists
-        self._has_forgotten_peers = False  # whether it has not rejoined after a restart
-        self._alive_count = 0  # includes the agent's own node
-        self._joined_connection: OpenConnection | None = None  # the last one that listed a peer
-        self._had_peers = False  # whether that one ended with a peer that may be alive
-        self._failed: set[str] = set()
-        self._predecessors: set[str] = set()  # had failed before the current peers were seen
-        self._unconfirmed: set[str] = set()  # reported as failed during an isolation
-        self._unconfirmed_until = 0.0
         self._connection: OpenConnection | None = None
-        self._pinged_at = -math.inf
-        self._acknowledged_at = -math.inf
-        self._searched_at = -math.inf
-        self._healthy_at = 0.0  # when the agent was last known to reach its cluster
+        self._listed = _Listed(alive=[], failed=set())
+        self._cut_off = False  # whether the agent reaches none of the peers that it lists
+        self._pinger = _Pinger(serf)
+        self._restart = _RestartDetector()
+        self._unconfirmed = _UnconfirmedFailures()
+        self._failover = _Failover(serf)
 
     @property
     def isolated(self) -> bool:
         """Whether the agent reaches none of its peers, or has restarted and not rejoined them."""
-        return self._cut_off or self._has_forgotten_peers
+        return self._cut_off or self._restart.has_forgotten_peers
 
     @property
     def has_unconfirmed_failures(self) -> bool:
         """Whether members are probably listed as failed only because of an isolation."""
-        if self._cut_off and self._alive_count > 1:
+        if self._cut_off and self._listed.has_live_peer:
             return True  # the agent has not failed its last peer yet
-        return bool(self._unconfirmed) and self._serf.clock.seconds() < self._unconfirmed_until
-
-    @property
-    def _standalone(self) -> bool:
-        """Whether the agent has no peers, as after a restart without a join."""
-        return self._alive_count == 1 and not self._failed
-
-    def _reset(self, connection: OpenConnection) -> None:
-        """Forget the previous agent, because there is a new connection."""
-        self._cut_off = False
-        self._connection = connection
-        self._failed = set()
-        self._acknowledged_at = -math.inf
-        self._searched_at = -math.inf
-        self._healthy_at = self._serf.clock.seconds()
-        self._update_periods()
+        if not self._unconfirmed.names:  # every read of a view asks, so avoid the clock
+            return False
+        return self._serf.clock.seconds() < self._unconfirmed.believed_at
 
     async def check(self, snapshot: Snapshot) -> None:
         """
@@ -138,122 +134,48 @@ class IsolationDetector:
         connection, members, stats = snapshot.connection, snapshot.members, snapshot.stats
         if connection is not self._connection:
             self._reset(connection)
-        score = _health_score(stats)
-        if score == 0:
-            self._healthy_at = max(self._healthy_at, self._serf.clock.seconds() - _SCORE_DELAY)
+        self._failover.record_health(stats)
 
         alive = _names_with(MemberStatus.ALIVE, members)
-        alive_count = len(alive)
         failed = set(_names_with(MemberStatus.FAILED, members))
-        newly_failed = failed - self._failed
-        if alive_count <= 1:
-            # One of two nodes cannot tell a cut from a death, and a death is more probable.
-            cut_off = len(failed) > 1
-        elif self._cut_off and self._alive_count <= 1:  # in the previous snapshot
-            cut_off = False  # a peer has returned, but the score needs some time to fall
-        elif (newly_failed or self._cut_off) and score >= _unhealthy_score(alive_count):
-            cut_off = await self._peers_are_silent(stats["agent"]["name"])
-        else:
-            cut_off = False
-
+        old, new = self._listed, _Listed(alive, failed)
+        cut_off = await self._is_cut_off(old, new, stats)
         if cut_off and not self._cut_off:
             _log.warn("the agent reaches no other member; the failures it reports may not be real")
         elif self._cut_off and not cut_off:
             _log.info("the agent is no longer isolated")
 
-        if self._alive_count <= 1 and alive_count > 1:
-            self._peer_joined(failed)
-
+        if new.has_live_peer and not old.has_live_peer:
+            self._unconfirmed.peer_joined(old, new)
         self._cut_off = cut_off
-        self._alive_count = alive_count
-        self._failed = failed
-        self._predecessors &= failed
-        self._update_forgotten_peers(snapshot, alive)
-        self._update_unconfirmed(newly_failed)
+        self._listed = new
+        self._restart.update(snapshot, alive, cut_off)
+        self._unconfirmed.update(old, new, cut_off, now=self._serf.clock.seconds())
         self._update_periods()
-        await self._fail_over(connection)
+
+        await self._failover.try_switch(connection, cut_off, new.standalone)
         if not connection.is_open:
             raise ConnectionLost(f"left {connection.host}", host=connection.host)
 
-    def _update_forgotten_peers(self, snapshot: Snapshot, alive: list[str]) -> None:
-        """
-        Notice an agent that had peers, but has listed only itself since we reconnected.
+    def _reset(self, connection: OpenConnection) -> None:
+        """Forget the previous agent, because there is a new connection."""
+        self._connection = connection
+        self._cut_off = False
+        # The live members stay, because a first peer can also join between two connections.
+        self._listed = _Listed(self._listed.alive, failed=set())
+        self._pinger = _Pinger(self._serf)
+        self._failover = _Failover(self._serf, healthy_at=self._serf.clock.seconds())
+        self._update_periods()
 
-        The members alone cannot show this, because a cluster of one node looks the same.
-        """
-        if len(snapshot.members) > 1:
-            self._joined_connection = snapshot.connection
-        has_joined = snapshot.connection is self._joined_connection
-        if has_joined:
-            own_name = snapshot.stats.get("agent", {}).get("name")
-            # The peers of an agent that is cut off may be alive, although it lists them as failed.
-            self._had_peers = self._cut_off or any(name != own_name for name in alive)
-
-        has_forgotten_peers = self._had_peers and not has_joined
-        if has_forgotten_peers and not self._has_forgotten_peers:
-            _log.warn("the agent has not rejoined its cluster yet, and lists only itself")
-        elif self._has_forgotten_peers and not has_forgotten_peers:
-            _log.info("the agent has rejoined its cluster")
-        self._has_forgotten_peers = has_forgotten_peers
-
-    def _peer_joined(self, failed: set[str]) -> None:
-        """
-        Believe the failure of the agent's last peer, if that peer has now been replaced.
-
-        Suppose that web-1 dies, web-2 takes its place, and dies too. With two failed peers, the
-        agent counts as isolated. If web-3 joins now, or web-1 comes back, that replaces web-2. But
-        if web-1 had failed only after web-2 joined, its return could be the end of a cut.
-        """
-        returned = self._failed - failed
-        cut_may_have_ended = bool(returned - self._predecessors)
-        if len(self._unconfirmed) == 1 and not cut_may_have_ended:
-            self._unconfirmed.clear()
-        self._predecessors = set(failed)
-
-    def _update_unconfirmed(self, newly_failed: set[str]) -> None:
-        # An agent that was restarted during the cut knows nothing about the earlier failures.
-        if not self._standalone:
-            still_failed = self._failed - newly_failed
-            self._unconfirmed &= still_failed
-        if not self._cut_off and not self.has_unconfirmed_failures:
-            self._unconfirmed.clear()  # they are believed by now
-
-        if self._cut_off and newly_failed:
-            self._unconfirmed |= newly_failed
-            self._unconfirmed_until = self._serf.clock.seconds() + _CONFIRMATION_DELAY
-
-    async def _peers_are_silent(self, own_name: str) -> bool:
-        """Return whether the agent reaches none of the peers that it still lists as alive."""
-        now = self._serf.clock.seconds()
-        if now < self._acknowledged_at + _PING_INTERVAL:
-            return False
-        if self._cut_off and now < self._pinged_at + _PING_INTERVAL:
-            return True
-
-        self._pinged_at = now
-        if await self._ping_peers(own_name):
-            self._acknowledged_at = self._serf.clock.seconds()
-            return False
-        return True
-
-    async def _ping_peers(self, own_name: str) -> bool:
-        """Return whether any peer acknowledges the query that ``serf reachability`` sends."""
-        timeout = sum(_PING_PAUSES)
-        pauses = list(_PING_PAUSES)
-        if self._cut_off:
-            pauses = [timeout]  # this only confirms what is known
-
-        nodes: set[str] = set()
-        failures: list[Failure] = []
-        for pause in pauses:
-            ping = self._serf.query("_serf_ping", timeout=timeout)
-            ping.on_item(lambda ack: nodes.add(ack.node))
-            ping.when_done().addErrback(failures.append)  # with a waiter, it logs no failure
-            await deferLater(self._serf.clock, pause)
-            if failures:
-                failures[0].raiseException()
-            if nodes - {own_name}:
-                return True
+    async def _is_cut_off(self, old: _Listed, new: _Listed, stats: Stats) -> bool:
+        if not new.has_live_peer:
+            # One of two nodes cannot tell a cut from a death, and a death is more probable.
+            return len(new.failed) > 1
+        if self._cut_off and not old.has_live_peer:
+            return False  # a peer has returned, but the score needs some time to fall
+        newly_failed = new.failed - old.failed
+        if (newly_failed or self._cut_off) and _is_unhealthy(stats, len(new.alive)):
+            return await self._pinger.peers_are_silent(stats["agent"]["name"], self._cut_off)
         return False
 
     def _update_periods(self) -> None:
@@ -264,52 +186,169 @@ class IsolationDetector:
         elif ongoing and not self.isolated and not self.has_unconfirmed_failures:
             self.periods[-1].end = now
 
-    async def _fail_over(self, connection: OpenConnection) -> None:
-        """Leave an isolated or standalone agent if another one reaches its cluster."""
-        if not self._cut_off and not self._standalone:
+
+@attrs.define
+class _Pinger:
+    """Pings the agent's peers, and remembers the result for a while."""
+
+    _serf: Serf
+    _pinged_at: float = -math.inf
+    _acknowledged_at: float = -math.inf
+
+    async def peers_are_silent(self, own_name: str, was_cut_off: bool) -> bool:
+        """Return whether the agent reaches none of the peers that it still lists as alive."""
+        now = self._serf.clock.seconds()
+        if now < self._acknowledged_at + _PING_INTERVAL:
+            return False
+        if was_cut_off and now < self._pinged_at + _PING_INTERVAL:
+            return True
+
+        self._pinged_at = now
+        # One attempt is enough to confirm what is known.
+        pauses = [sum(_PING_PAUSES)] if was_cut_off else list(_PING_PAUSES)
+        if await self._ping(own_name, pauses):
+            self._acknowledged_at = self._serf.clock.seconds()
+            return False
+        return True
+
+    async def _ping(self, own_name: str, pauses: list[float]) -> bool:
+        """Return whether any peer acknowledges the query that ``serf reachability`` sends."""
+        nodes: set[str] = set()
+        failures: list[Failure] = []
+        for pause in pauses:
+            ping = self._serf.query("_serf_ping", timeout=sum(pauses))
+            ping.on_item(lambda ack: nodes.add(ack.node))
+            ping.when_done().addErrback(failures.append)  # with a waiter, it logs no failure
+            await deferLater(self._serf.clock, pause)
+            if failures:
+                failures[0].raiseException()
+            if nodes - {own_name}:
+                return True
+        return False
+
+
+@attrs.define
+class _RestartDetector:
+    """
+    Notices an agent that had peers, but has listed only itself since we reconnected.
+
+    The members alone cannot show this, because a cluster of one node looks the same.
+    """
+
+    has_forgotten_peers: bool = False
+    _joined_connection: OpenConnection | None = None  # the last one that listed a peer
+    _had_peers: bool = False  # whether that one ended with a peer that may be alive
+
+    def update(self, snapshot: Snapshot, alive: list[str], cut_off: bool) -> None:
+        if len(snapshot.members) > 1:
+            self._joined_connection = snapshot.connection
+        has_joined = snapshot.connection is self._joined_connection
+        if has_joined:
+            own_name = snapshot.stats.get("agent", {}).get("name")
+            # The peers of an agent that is cut off may be alive, although it lists them as failed.
+            self._had_peers = cut_off or any(name != own_name for name in alive)
+
+        has_forgotten_peers = self._had_peers and not has_joined
+        if has_forgotten_peers and not self.has_forgotten_peers:
+            _log.warn("the agent has not rejoined its cluster yet, and lists only itself")
+        elif self.has_forgotten_peers and not has_forgotten_peers:
+            _log.info("the agent has rejoined its cluster")
+        self.has_forgotten_peers = has_forgotten_peers
+
+
+@attrs.define
+class _UnconfirmedFailures:
+    """The members that have failed while the agent was cut off, and that may be alive."""
+
+    names: set[str] = attrs.Factory(set)
+    believed_at: float = 0.0
+    _predecessors: set[str] = attrs.Factory(set)  # had failed before the current peers were seen
+
+    def peer_joined(self, old: _Listed, new: _Listed) -> None:
+        """
+        Believe the failure of the agent's last peer, if that peer has now been replaced.
+
+        Suppose that web-1 dies, web-2 takes its place, and dies too. With two failed peers, the
+        agent counts as isolated. If web-3 joins now, or web-1 comes back, that replaces web-2. But
+        if web-1 had failed only after web-2 joined, its return could be the end of a cut.
+        """
+        returned = old.failed - new.failed
+        cut_may_have_ended = bool(returned - self._predecessors)
+        if len(self.names) == 1 and not cut_may_have_ended:
+            self.names.clear()
+        self._predecessors = set(new.failed)
+
+    def update(self, old: _Listed, new: _Listed, cut_off: bool, now: float) -> None:
+        self._predecessors &= new.failed
+        # An agent that was restarted during the cut knows nothing about the earlier failures.
+        if not new.standalone:
+            self.names &= old.failed & new.failed
+        if not cut_off and now >= self.believed_at:
+            self.names.clear()
+
+        newly_failed = new.failed - old.failed
+        if cut_off and newly_failed:
+            self.names |= newly_failed
+            self.believed_at = now + _CONFIRMATION_DELAY
+
+
+@attrs.define
+class _Failover:
+    """Leaves a cut-off or standalone agent if another one reaches its cluster."""
+
+    _serf: Serf
+    _searched_at: float = -math.inf
+    _healthy_at: float = 0.0  # when the agent was last known to reach its cluster
+
+    def record_health(self, stats: Stats) -> None:
+        if _health_score(stats) == 0:
+            self._healthy_at = max(self._healthy_at, self._serf.clock.seconds() - _SCORE_DELAY)
+
+    async def try_switch(self, connection: OpenConnection, cut_off: bool, standalone: bool) -> None:
+        if not cut_off and not standalone:
             connection.multiplexer.isolated_since = None
             return
         if len(self._serf.hosts) == 1:
             return
 
+        parts = parts_of(self._serf)
         connection.multiplexer.isolated_since = self._healthy_at
-        if self._cut_off and self._parts.pinned_by:
+        if cut_off and parts.pinned_by:
             return  # A stream would lose the events that this agent catches up on later.
         if self._serf.clock.seconds() < self._searched_at + _SEARCH_INTERVAL:
             return
 
-        others = await stats_of_other_agents(self._parts.session)
+        others = await stats_of_other_agents(parts.session)
         self._searched_at = self._serf.clock.seconds()
         better_hosts = [host for host, stats in others if _reaches_cluster(stats)]
         if not better_hosts:
             return
 
-        await self._parts.session.script_guard.when_safe()
-        if self._standalone and connection.is_open:
+        await parts.session.script_guard.when_safe()
+        if standalone and connection.is_open:
             members = await self._serf.members()
             if len(_names_with(MemberStatus.ALIVE, members)) > 1:
                 return  # It has joined. Leaving would lose the events that it now replays.
         if connection.is_open:
             message = f"left {connection.host}, because it reaches no other member"
             reason = ConnectionLost(message, host=connection.host)
-            self._parts.session.factory.switch_to(better_hosts[0], reason)
+            parts.session.factory.switch_to(better_hosts[0], reason)
 
 
 def _reaches_cluster(stats: Stats) -> bool:
     counts = stats["serf"]
     alive_count = int(counts["members"]) - int(counts["failed"]) - int(counts["left"])
-    return alive_count > 1 and _health_score(stats) < _unhealthy_score(alive_count)
+    return alive_count > 1 and not _is_unhealthy(stats, alive_count)
 
 
 def _names_with(status: MemberStatus, members: list[Member]) -> list[str]:
     return [member.name for member in members if member.status is status]
 
 
-def _unhealthy_score(alive_count: int) -> int:
-    """Return the lowest score of an isolated agent that lists this many members as alive."""
-    if alive_count <= 2:
-        return _UNHEALTHY_SCORE_WITH_ONE_PEER
-    return _UNHEALTHY_SCORE
+def _is_unhealthy(stats: Stats, alive_count: int) -> bool:
+    """Return whether an agent with this score and this many live members may be cut off."""
+    threshold = _UNHEALTHY_SCORE_WITH_ONE_PEER if alive_count <= 2 else _UNHEALTHY_SCORE
+    return _health_score(stats) >= threshold
 
 
 def _health_score(stats: Stats) -> int:
