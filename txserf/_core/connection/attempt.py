@@ -15,15 +15,18 @@ class Attempt:
     protocol: SerfProtocol | None = None  # None until the socket is connected
     has_socket: bool = False
     opened_at: float | None = None  # the time of its handshake, known only once it is ready
+    restart: bool = False  # whether ``start`` was called while the connection was still closing
+    is_overdue: bool = False  # whether a call has timed out before the connection was ready
+
+    # How it has ended
     error: BaseException | None = None  # why the attempt has failed, or its connection has ended
     ended_idle: bool = False  # whether it was lost while no call was pending
     ended_in_setup: bool = False  # whether it has ended during ``connectionReady``
     ended_at_exit: bool = False  # whether it has ended because the reactor has stopped
-    restart: bool = False  # whether ``start`` was called while the connection was still closing
-    is_overdue: bool = False  # whether a call has timed out before the connection was ready
 
     def end(self, loss: Loss) -> None:
         """Record the end of the socket."""
+        # Do not keep *loss*: it holds calls, and Twisted logs a failed call only when it is freed.
         self.has_socket = False
         self.error = loss.reason
         self.ended_idle = loss.was_idle
@@ -39,6 +42,11 @@ class Attempt:
     def key_was_refused(self) -> bool:
         """Whether the RPC key is wrong or missing. A missing one only shows after the handshake."""
         return isinstance(self.close_reason, AuthenticationError)
+
+    @property
+    def was_usable(self) -> bool:
+        """Whether the connection became ready, and the RPC key was not refused afterwards."""
+        return self.opened_at is not None and not self.key_was_refused
 
     @property
     def has_failed(self) -> bool:

@@ -364,8 +364,8 @@ class SerfClientFactory(ReconnectingClientFactory):
             self._give_up(reason)
             return
 
-        if delay and self._policy.failed_rounds == 1:  # warn once for every outage
-            reasons = failures_text(self._policy.last_round)
+        if delay and self._policy.outage.failed_rounds == 1:  # warn once for every outage
+            reasons = failures_text(self._policy.outage.last_round)
             message = "cannot connect to {reasons}; trying again in {delay} s"
             _log.warn(message, reasons=reasons, delay=round(delay, 1))
         self._final_error = None
@@ -377,23 +377,22 @@ class SerfClientFactory(ReconnectingClientFactory):
             # The factory had given up, and the program calls `retry`, maybe with a new RPC key.
             return self._policy.delay_after_round()
 
-        if self._attempt.restart and not self._attempt.key_was_refused:
+        attempt = self._attempt
+        if attempt.restart and not attempt.key_was_refused:
             self._policy.reset()
             return 0
 
-        self._report_to_policy(self._attempt)
-        return self._policy.next_delay()
-
-    def _report_to_policy(self, attempt: Attempt) -> None:
         error: Any = attempt.error or ConnectError("the connection failed")
         if isinstance(attempt.close_reason, SetupFailed):
             error = attempt.close_reason  # a subclass's ``connectionLost`` may not have reported it
-        if attempt.opened_at is None or attempt.key_was_refused:
-            host = self._find_route().current_host
-            self._policy.attempt_failed(host, error, in_setup=attempt.ended_in_setup)
-        else:
+
+        if attempt.was_usable:
+            assert attempt.opened_at is not None
             uptime = clock_of(self).seconds() - attempt.opened_at
-            self._policy.connection_lost(error, uptime)
+            return self._policy.delay_after_loss(error, uptime)
+
+        host = self._find_route().current_host
+        return self._policy.delay_after_failure(host, error, in_setup=attempt.ended_in_setup)
 
     def _reconnect(self) -> None:
         self._retry_timer = None
@@ -524,12 +523,12 @@ class SerfClientFactory(ReconnectingClientFactory):
     def _outage_details(self) -> str:
         """Without an open connection: the hosts that have failed, and the one being tried."""
         notes = []
-        # After a good connection, the policy still has the failures from before it, until `retry`.
-        is_outage = self._attempt.opened_at is None or self._attempt.key_was_refused
-        if is_outage and self._policy.failures:
-            notes.append(unreachable_text(self._policy.failures))
+        outage = self._policy.outage
+        # After a usable connection, these failures are still those from before it, until `retry`.
+        if outage.failures and not self._attempt.was_usable:
+            notes.append(unreachable_text(outage.failures))
 
-        if self._keeps_trying and not self._policy.last_round:
+        if self._keeps_trying and not outage.last_round:
             host = self._find_route().current_host
             if self._attempt.protocol is None and needs_lookup(host):
                 notes.append(f"still looking up {host.label}, or connecting to it")

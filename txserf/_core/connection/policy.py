@@ -7,6 +7,8 @@ import random
 import typing
 from collections.abc import Callable, Sequence
 
+import attrs
+
 from txserf._core.connection.connection_setup import SetupFailed
 from txserf._core.connection.hosts import Host, unreachable_text
 from txserf._core.connection.timeouts import is_timeout
@@ -38,6 +40,38 @@ class Settings(typing.Protocol):
     retries: int
 
 
+@attrs.define
+class Outage:
+    """What has failed since the factory was started, or since it lost its latest connection."""
+
+    loss: SerfError | None = None  # what began the outage; None after a start
+    attempt_count: int = 0
+    failed_rounds: int = 0
+    # These two have a pair (host, reason) for every attempt that has failed.
+    current_round: list[tuple[str, BaseException]] = attrs.Factory(list)
+    last_round: tuple[tuple[str, BaseException], ...] = ()  # empty until a round is complete
+    min_delay: float = 0  # after the latest round
+    setup_was_interrupted: bool = False
+
+    def add_failure(self, host: Host, reason: BaseException, *, in_setup: bool) -> None:
+        """Add a failure to the current round. A bad setup sets the `min_delay` of that round."""
+        if not self.current_round:
+            self.min_delay = 0
+        self.current_round.append((host.label, reason))
+
+        # One interruption may be a crash of the agent, but another suggests a mistake in the setup.
+        # For example, an agent closes the connection if ``members`` has an invalid pattern.
+        if isinstance(reason, SetupFailed) or (in_setup and self.setup_was_interrupted):
+            self.min_delay = _DELAY_AFTER_FAILED_SETUP
+        elif in_setup:
+            self.setup_was_interrupted = True
+
+    @property
+    def failures(self) -> tuple[tuple[str, BaseException], ...]:
+        """`last_round`, or the failures so far if the first round has not ended."""
+        return self.last_round or tuple(self.current_round)
+
+
 class FailoverPolicy:
     """
     Tries all hosts without a delay, which is one round, and backs off between rounds.
@@ -46,28 +80,31 @@ class FailoverPolicy:
     Suppose that host a is silent for its part, and b refuses the connection. Host a may only be
     slow, so the round is *inconclusive*: it has not failed, and is repeated with the full time.
 
+    `delay_after_loss`, `delay_after_failure` and `delay_after_round` record what has happened. They
+    return the seconds until the next attempt, or raise the reason to give up.
+
     :param get_hosts: returns the hosts of a round, which may change at any time.
-    :ivar failed_rounds: the number of rounds that have failed in this outage.
-    :ivar last_round: a pair (host, reason) for every host of the last complete round.
+    :ivar outage: the latest outage. It stays during a connection, until the next loss or `reset`.
     """
 
     def __init__(self, settings: Settings, get_hosts: Callable[[], Sequence[Host]]) -> None:
-        self.failed_rounds = 0
-        self.last_round: tuple[tuple[str, BaseException], ...] = ()
+        self.outage = Outage()
         self._settings = settings
         self._get_hosts = get_hosts
         self._next_index = 0  # modulo the number of hosts
-        self._round: list[tuple[str, BaseException]] = []  # the failures of the current round
-        self._loss: SerfError | None = None  # what began this outage
-        self._attempt_count = 0  # in this outage
-        self._setup_was_interrupted = False  # in this outage
-        self._min_delay = 0.0  # after the latest round
         self._flap_count = 0  # consecutive connections that were lost almost immediately
 
     def reset(self) -> None:
         """Forget all failures."""
-        self._begin_outage(None)
+        self.outage = Outage()
         self._reset_delay()
+
+    @property
+    def had_outage(self) -> bool:
+        """Whether a connection was lost, or all hosts have failed, since the last `reset`."""
+        return self.outage.loss is not None or bool(self.outage.last_round)
+
+    # Choosing a host
 
     @property
     def upcoming_hosts(self) -> list[Host]:
@@ -86,80 +123,24 @@ class FailoverPolicy:
         """Return the host for a new attempt."""
         host = self.upcoming_hosts[0]
         self._next_index += 1
-        self._attempt_count += 1
+        self.outage.attempt_count += 1
         return host
 
     @property
     def time_share(self) -> float:
         """The part of ``connect_timeout`` that the latest attempt gets."""
-        return _QUICK_SHARE if 0 < self._attempt_count < len(self._get_hosts()) else 1
+        return _QUICK_SHARE if 0 < self.outage.attempt_count < len(self._get_hosts()) else 1
 
-    def attempt_failed(self, host: Host, reason: BaseException, *, in_setup: bool) -> None:
-        """Record that a host was unreachable, or that the handshake or the setup has failed."""
-        if not self._round:
-            self._min_delay = 0
-        # One interruption may be a crash of the agent, but another suggests a mistake in the setup.
-        # For example, an agent closes the connection if ``members`` has an invalid pattern.
-        if isinstance(reason, SetupFailed) or (in_setup and self._setup_was_interrupted):
-            self._min_delay = _DELAY_AFTER_FAILED_SETUP
-        elif in_setup:
-            self._setup_was_interrupted = True
+    # Choosing a delay
 
-        self._round.append((host.label, reason))
-        if len(self._round) < len(self._get_hosts()):
-            return
-
-        if not self._round_is_inconclusive():
-            self.failed_rounds += 1
-        self.last_round = tuple(self._round)
-        self._round = []
-
-    def _round_is_inconclusive(self) -> bool:
-        """Return whether a host of the complete round has timed out without its full time."""
-        is_quick = not self.last_round
-        return is_quick and any(is_timeout(reason) for _, reason in self._round[:-1])
-
-    @property
-    def failures(self) -> tuple[tuple[str, BaseException], ...]:
-        """`last_round`, or the failures so far if the first round has not ended."""
-        return self.last_round or tuple(self._round)
-
-    @property
-    def had_outage(self) -> bool:
-        """Whether a connection was lost, or all hosts have failed, since the last `reset`."""
-        return self._loss is not None or bool(self.last_round)
-
-    def connection_lost(self, reason: SerfError, uptime: float) -> None:
-        """Record the end of a connection that was open for *uptime* seconds."""
-        self._begin_outage(reason)
+    def delay_after_loss(self, reason: SerfError, uptime: float) -> float:
+        """Begin an outage, because a connection has ended after *uptime* seconds."""
+        self.outage = Outage(loss=reason)
         if uptime < _MIN_UPTIME:
             self._flap_count += 1
         else:
             self._reset_delay()
 
-    def next_delay(self) -> float:
-        """Return the seconds until the next attempt, or raise the reason to give up."""
-        if self._round:
-            return 0  # the round continues
-        if self.last_round and not self.failed_rounds:
-            return self._min_delay  # the only round so far was inconclusive
-        if self._loss is not None and not self.last_round:
-            return self._delay_after_loss(self._loss)
-
-        # Waiting does not correct an RPC key, and does not install a package.
-        reasons = [reason for _, reason in self.last_round]
-        if reasons and all(isinstance(r, (AuthenticationError, ImportError)) for r in reasons):
-            if isinstance(reasons[0], AuthenticationError):
-                raise copy.copy(reasons[0])
-            raise self._connect_error()
-        return self.delay_after_round()
-
-    def delay_after_round(self) -> float:
-        """Return the seconds until another round, or raise `ConnectError` after ``maxRetries``."""
-        self._count_retry(self._connect_error())
-        return max(self._back_off(), self._min_delay)
-
-    def _delay_after_loss(self, reason: SerfError) -> float:
         settings = self._settings
         host_count = len(self._get_hosts())
         self._count_retry(reason)
@@ -169,6 +150,34 @@ class FailoverPolicy:
             spread = min(_RECONNECT_SPREAD, 10 * settings.initialDelay, settings.maxDelay)
             return random.uniform(0, spread)
         return 0
+
+    def delay_after_failure(self, host: Host, reason: BaseException, *, in_setup: bool) -> float:
+        """Record that a host was unreachable, or that the handshake or the setup has failed."""
+        outage = self.outage
+        outage.add_failure(host, reason, in_setup=in_setup)
+        if len(outage.current_round) < len(self._get_hosts()):
+            return 0  # the round continues
+
+        was_quick = not outage.last_round
+        outage.last_round = tuple(outage.current_round)
+        outage.current_round = []
+
+        reasons = [reason for _, reason in outage.last_round]
+        if was_quick and any(map(is_timeout, reasons[:-1])):  # the last host had the full time
+            return outage.min_delay  # the round was inconclusive
+
+        outage.failed_rounds += 1
+        # Waiting does not correct an RPC key, and does not install a package.
+        if all(isinstance(r, (AuthenticationError, ImportError)) for r in reasons):
+            if isinstance(reasons[0], AuthenticationError):
+                raise copy.copy(reasons[0])
+            raise self._connect_error()
+        return self.delay_after_round()
+
+    def delay_after_round(self) -> float:
+        """Back off before another round, or raise `ConnectError` after ``maxRetries``."""
+        self._count_retry(self._connect_error())
+        return max(self._back_off(), self.outage.min_delay)
 
     def _count_retry(self, error: SerfError) -> None:
         """Count a retry, and raise *error* if it is one too many."""
@@ -186,16 +195,8 @@ class FailoverPolicy:
         return min(max(0.0, delay), settings.maxDelay)
 
     def _connect_error(self) -> ConnectError:
-        return ConnectError(unreachable_text(self.last_round), failures=self.last_round)
-
-    def _begin_outage(self, loss: SerfError | None) -> None:
-        self._loss = loss
-        self._attempt_count = 0
-        self._setup_was_interrupted = False
-        self._min_delay = 0
-        self._round = []
-        self.last_round = ()
-        self.failed_rounds = 0
+        failures = self.outage.last_round
+        return ConnectError(unreachable_text(failures), failures=failures)
 
     def _reset_delay(self) -> None:
         self._flap_count = 0
