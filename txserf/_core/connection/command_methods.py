@@ -11,7 +11,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from txserf._core.connection.exchange import RawCall, RawQuery, Reply
+from txserf._core.connection.exchange import Reply
+from txserf._core.connection.raw_calls import RawCall, RawQuery, RawStream
 from txserf._core.connection.tags import RawTagChange
 from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import check_query_filters, timeout_to_nanoseconds
@@ -24,8 +25,6 @@ from txserf.errors import InvalidRequest
 
 #: A function that receives every record, or a chain of them.
 OnRecord = Callback[dict[str, Any]] | Sequence[Callback[dict[str, Any]]]
-
-_CALL_CLASSES: dict[str, type[RawCall]] = {"query": RawQuery, "tags": RawTagChange}
 
 
 class CommandMethods:
@@ -251,8 +250,14 @@ def make_call(
         check_seconds(timeout, "timeout")
     callbacks = _callback_chain(on_record)
     _check_callbacks(command, callbacks)
-    call_class = _CALL_CLASSES.get(name, RawCall)
-    return call_class(command, values, callbacks, on_cancel)
+
+    if command is commands.QUERY:
+        return RawQuery(command, values, callbacks, on_cancel)
+    if command.subscribes:
+        return RawStream(command, values, callbacks, on_cancel)
+    if command is commands.TAGS:
+        return RawTagChange(command, values, on_cancel)
+    return RawCall(command, values, on_cancel)
 
 
 def _find_command(command: str) -> Command:

@@ -14,7 +14,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 
 from txserf import constant
-from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.exchange import Exchange, Reply
+from txserf._core.connection.raw_calls import RawCall
 from txserf._core.rpc import codec, commands
 from txserf._support.reactors import runs_in_another_thread
 from txserf.errors import AuthenticationError, ProtocolError, SerfError

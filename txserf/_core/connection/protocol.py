@@ -42,10 +42,11 @@ from txserf import constant
 from txserf._core.connection.certificates import require_alt_name
 from txserf._core.connection.command_methods import CommandMethods, OnRecord, make_call
 from txserf._core.connection.connection_setup import ConnectionSetup
-from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.exchange import Exchange, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.hosts import Host
 from txserf._core.connection.multiplexer import Multiplexer
+from txserf._core.connection.raw_calls import RawCall, RawStream
 from txserf._core.connection.timeouts import (
     HostTimer,
     check_timeouts,
@@ -153,7 +154,7 @@ class SerfProtocol(CommandMethods, Protocol):
         self._socket_phase = _Phase.NEW
         self._reactor_was_running = False
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
-        self._calls_with_records: WeakSet[RawCall] = WeakSet()  # also after their end
+        self._calls_with_records: WeakSet[RawStream] = WeakSet()  # also after their end
         self._close_waiters: Waiters[SerfError] = Waiters()
         self._socket_timer = HostTimer()  # limits the handshake, and later the closing
 
@@ -374,7 +375,7 @@ class SerfProtocol(CommandMethods, Protocol):
         call = make_call(command, arguments, timeout, on_record, self._cancel_call)
         if call.command is commands.STOP:
             self._discard_records(call.values["Stop"])
-        if not call.command.streams:
+        if not isinstance(call, RawStream):
             return self._send_call(call, timeout)
 
         self._calls_with_records.add(call)

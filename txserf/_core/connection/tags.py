@@ -12,7 +12,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from txserf._core.connection.exchange import Connection, Exchange, RawCall
+from txserf._core.connection.exchange import Connection, Exchange
+from txserf._core.connection.raw_calls import RawCall
 from txserf._core.rpc import commands
 from txserf._core.rpc.tags import BROADCAST_TIMED_OUT, TAGS_TOO_LARGE
 

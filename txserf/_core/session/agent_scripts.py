@@ -32,9 +32,10 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from txserf._core.connection.exchange import Exchange, RawCall, Reply
+from txserf._core.connection.exchange import Exchange, Reply
 from txserf._core.connection.factory import clock_of
 from txserf._core.connection.protocol import CLOSE_TIMEOUT, OpenConnection
+from txserf._core.connection.raw_calls import RawCall
 from txserf._core.connection.timeouts import wait_for_host
 from txserf._core.rpc import commands
 from txserf._core.rpc.filters import EventFilter

@@ -14,9 +14,10 @@ from weakref import WeakValueDictionary
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
-from txserf._core.connection.exchange import Exchange, RawCall
+from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.hosts import UNNAMED_ENDPOINT
 from txserf._core.connection.protocol import OpenConnection
+from txserf._core.connection.raw_calls import RawCall
 from txserf._core.connection.tags import repair_tags_file
 from txserf._core.rpc import codec, commands
 from txserf._core.rpc.tags import TAGS_TOO_LARGE, changed_tags, tags_fit
