@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from operator import attrgetter
 from typing import Any
@@ -166,7 +165,7 @@ class Batch:
     ``tags().event().tags()`` must change only one node, so `Session.pin` is called for every part.
 
     :param queue: the commands, in order.
-    :param timeout: seconds for all answers; None for the default.
+    :param timeout: seconds for all answers. None means the default, or no limit with *watch*.
     :param watch: whether streams continue until they are stopped.
     :param pending_batches: a set that contains this batch until its Deferred fires.
     :ivar result: a Deferred of `Responses`.
@@ -174,6 +173,7 @@ class Batch:
     """
 
     deadline: float  # set by `Deadlines.add`
+    _time_allowed: float  # seconds from the request to the deadline
 
     def __init__(
         self,
@@ -191,15 +191,8 @@ class Batch:
         self._parts = _split_into_parts(queue)  # only the first part has been sent
         self._pending_batches = pending_batches
         self._close_count_at_start = session.close_count
-        self._waits_for_queries = timeout is None or watch
-        self._has_default_timeout = timeout is None and not watch
-        self._slow_time = 0.0  # what slow commands add to the default timeout
-        if self._has_default_timeout:
-            timeout = constant.DEFAULT_TIMEOUT
-            for queued in queue:
-                if queued.command.slow:
-                    self._slow_time += default_timeout(queued.command, queued.values)
-        self._timeout = math.inf if timeout is None else timeout
+        self._timeout = timeout
+        self._slow_time = _time_for_slow_commands(queue)
 
         if len(self._parts) > 1:  # later changes of tags or keys must not overtake ours
             session.command_queues.reserve(queue)
@@ -207,8 +200,9 @@ class Batch:
         for queued in queue:
             queued.batch = self
         session.pin(queue)
-        if timeout is not None:
-            session.deadlines.add(timeout, self)
+        if timeout is not None or not watch:
+            self._time_allowed = constant.DEFAULT_TIMEOUT if timeout is None else timeout
+            session.deadlines.add(self._time_allowed, self)
 
     def send(self) -> None:
         """Send the first of the remaining parts."""
@@ -238,23 +232,51 @@ class Batch:
         return all(sent.done or sent.opened for sent in self._parts[0])
 
     def expired(self) -> None:
-        """Handle the timeout: fail if an answer is missing, and stop collecting records."""
+        """Handle the deadline: fail, wait longer, or stop collecting records."""
         overdue = [queued for queued in self._unfinished if self._is_overdue(queued)]
-        timeout = self._current_timeout()
-        only_misses_records = not overdue and self.session.shared_connection is None
-        if timeout > self._timeout and not only_misses_records:
-            self._extend_timeout(timeout)  # the time to connect does not count
+        elapsed = self._time_allowed
+        record_limit, answer_limit = self._time_limits()
+        if overdue and elapsed >= answer_limit:
+            self.finish(self._timeout_error(overdue, elapsed))
             return
 
-        timeout += self._slow_time
-        if overdue and timeout > self._timeout:
-            self._extend_timeout(timeout)
-        elif overdue:
-            self.finish(self._timeout_error(overdue))
-            return
-        if self.watch:
+        # A missing answer is a reason to wait for a connection, but further records are not.
+        is_connected = self.session.shared_connection is not None
+        if elapsed < record_limit and (overdue or is_connected):
+            self._move_deadline(record_limit)
             return
 
+        if overdue:  # slow commands have time left, but streams do not
+            self._move_deadline(answer_limit)
+        if not self.watch:
+            self._close_streams()
+
+    def _time_limits(self) -> tuple[float, float]:
+        """
+        Return the seconds from the request on, for collecting records and for all answers.
+
+        The default timeout does not count the time to connect. If connecting took 3 s, the limit
+        for records is 5 s. With one slow command, the limit for answers is then 15 s.
+        """
+        if self._timeout is not None:
+            return self._timeout, self._timeout
+
+        connection = self.session.shared_connection
+        # Without a connection, the earliest time for one is now.
+        connected_at = self.session.clock.seconds() if connection is None else connection.opened_at
+        requested_at = self.deadline - self._time_allowed
+        time_to_connect = min(max(0, connected_at - requested_at), constant.SERF_TIMEOUT)
+        record_limit = round(time_to_connect, 1) + constant.DEFAULT_TIMEOUT
+        return record_limit, record_limit + self._slow_time
+
+    def _move_deadline(self, time_allowed: float) -> None:
+        """Expire again, *time_allowed* seconds after the request."""
+        deadline = self.deadline + time_allowed - self._time_allowed
+        self._time_allowed = time_allowed
+        self.session.deadlines.add(deadline - self.session.clock.seconds(), self)
+
+    def _close_streams(self) -> None:
+        """Close the open streams, and finish the batch if it was only waiting for them."""
         # Do not wait for the callbacks of streams, because they may never finish.
         for queued in list(self._unfinished):
             if queued.command.subscribes and queued.opened:
@@ -262,40 +284,24 @@ class Batch:
         if not self._unfinished:
             self.finish()
 
-    def _current_timeout(self) -> float:
-        """Return the seconds from the request on. If connecting took 3 s, the default is 5 s."""
-        if not self._has_default_timeout:
-            return self._timeout
-
-        connection = self.session.shared_connection
-        # Without a connection, the earliest time for one is now.
-        connected_at = self.session.clock.seconds() if connection is None else connection.opened_at
-        requested_at = self.deadline - self._timeout
-        time_to_connect = min(max(0, connected_at - requested_at), constant.SERF_TIMEOUT)
-        return round(time_to_connect, 1) + constant.DEFAULT_TIMEOUT
-
-    def _extend_timeout(self, timeout: float) -> None:
-        deadline = self.deadline + timeout - self._timeout
-        self._timeout = timeout
-        self.session.deadlines.add(deadline - self.session.clock.seconds(), self)
-
     def _is_overdue(self, queued: QueuedCommand) -> bool:
         if self.watch and queued.done:
             return False  # only its callbacks are still running
         if not queued.opened:
             return True
         if queued.command is commands.QUERY:
-            return not self._waits_for_queries
+            # Only the caller's own timeout limits a query that has begun, and not in a watch.
+            return self._timeout is not None and not self.watch
         return not queued.command.subscribes
 
-    def _timeout_error(self, overdue: list[QueuedCommand]) -> RequestTimeout:
+    def _timeout_error(self, overdue: list[QueuedCommand], elapsed: float) -> RequestTimeout:
         unanswered = [queued for queued in overdue if not queued.done]
         if unanswered:
             message = f"no answer to {command_names(unanswered)}"
         else:
             message = f"the callbacks of {command_names(overdue)} did not finish"
 
-        error = self.session.timeout_error(f"{message} within {round(self._timeout, 3)} s")
+        error = self.session.timeout_error(f"{message} within {round(elapsed, 3)} s")
         error.responses = tuple(self.sorted_responses())
         return error
 
@@ -391,6 +397,15 @@ def send_batch(
 def command_names(queue: list[QueuedCommand]) -> str:
     """Return the names of the commands, for a message."""
     return ", ".join(queued.command.name for queued in queue)
+
+
+def _time_for_slow_commands(queue: list[QueuedCommand]) -> float:
+    """Return the seconds that the slow commands add to the default timeout."""
+    seconds = 0.0
+    for queued in queue:
+        if queued.command.slow:
+            seconds += default_timeout(queued.command, queued.values)
+    return seconds
 
 
 def _split_into_parts(queue: list[QueuedCommand]) -> list[list[QueuedCommand]]:
