@@ -1,4 +1,11 @@
-"""The event stream of a long-running service, such as a router."""
+"""
+The event stream of a long-running service, such as a router.
+
+One outage can outlast several streams. Suppose the connection is lost at 10 s, and the agent
+refuses our RPC key at 12 s. The `Serf` gives up, so its stream delivers a gap from 10 to 12 s and
+ends. The outage is not over, so we hold that gap back and carry its start over to the next stream.
+If that stream opens at 20 s, it delivers a gap from 10 to 20 s, which we pass on.
+"""
 
 from __future__ import annotations
 
@@ -53,9 +60,9 @@ class DurableStream:
         self._pins_agent = pins_agent
         self._reports_late_start = reports_late_start
         self._is_starting = False  # whether the next gap is only the wait for the first stream
-        self._lost_at: float | None = None  # the start of the gap that a new stream has to report
+        self._carried_gap_start: float | None = None  # until the next stream takes it over
         self._filter = ""
-        # The open streams, the oldest first, each with the events that another one has delivered.
+        # The open streams, the oldest first, each with the copies that `_is_duplicate` expects.
         self._streams: dict[EventStream, Counter[Hashable]] = {}
         self._replacing: Deferred[None] = succeed(None)
         self._stop_listening: Callable[[], None] = lambda: None
@@ -69,32 +76,35 @@ class DurableStream:
     def lost_at(self) -> float | None:
         """The start of the gap that is under way, or None."""
         if self.current is None or self.current.error is not None:
-            return self._lost_at
+            return self._carried_gap_start
         return self.current._lost_at
 
     def follow(self, event_filter: str) -> None:
         """Receive these events from now on. An empty filter selects none."""
         if not event_filter:
             self.stop()
-        elif event_filter != self._filter:
-            if not self._filter:
-                self._start()
-            self._filter = event_filter
-            if self._serf.state is not SerfState.CLOSED:
-                self._open()
+            return
+        if event_filter == self._filter:
+            return
+
+        if not self._filter:
+            self._start()
+        self._filter = event_filter
+        if self._serf.state is not SerfState.CLOSED:
+            self._open()
 
     def _start(self) -> None:
         self._stop_listening = self._serf.on_state_change(self._state_changed)
         if self._reports_late_start:
             # Assume an outage. `_gap_received` drops this gap if an agent answers immediately.
             self._is_starting = True
-            self._lost_at = self._serf.clock.seconds()
+            self._carried_gap_start = self._serf.clock.seconds()
 
     def stop(self) -> None:
         """Receive no more events."""
         self._filter = ""
         self.current = None
-        self._lost_at = None
+        self._carried_gap_start = None
         self._stop_listening()
         self._stop_old_streams()
 
@@ -103,12 +113,9 @@ class DurableStream:
             self._open()
 
     def _open(self) -> None:
-        stream = self.current = self._serf.stream(self._filter, gaps=True)
-        stream._expected_errors += (AuthenticationError,)  # the next attempt opens a new stream
-        stream._lost_at = self._lost_at
-        self._lost_at = None
-        if not self._pins_agent:
-            parts_of(self._serf).pinned_by.discard(stream)
+        """Open a stream with the current filter. It replaces the open ones after an overlap."""
+        stream = self.current = self._new_stream(self._carried_gap_start)
+        self._carried_gap_start = None
 
         self._replacing.cancel()
         if self._streams:
@@ -118,6 +125,15 @@ class DurableStream:
         self._streams[stream] = Counter()
         stream.add_callback(partial(self._received, stream))
         stream.when_done().addBoth(lambda _: self._ended(stream))
+
+    def _new_stream(self, gap_start: float | None) -> EventStream:
+        """Return a new stream. With *gap_start*, its first item is a `Gap` since that time."""
+        stream = self._serf.stream(self._filter, gaps=True)
+        stream._lost_at = gap_start
+        stream._expected_errors += (AuthenticationError,)  # the next attempt opens a new stream
+        if not self._pins_agent:
+            parts_of(self._serf).pinned_by.discard(stream)  # `Serf.stream` adds every stream
+        return stream
 
     async def _replace_with(self, stream: EventStream) -> None:
         await stream.when_active(math.inf)
@@ -137,28 +153,34 @@ class DurableStream:
         del self._streams[stream]
         if not self._streams:
             self._replacing.cancel()
-            if stream.error is not None and self._lost_at is None:
-                self._lost_at = self._serf.clock.seconds()
+            if stream.error is not None and self._carried_gap_start is None:
+                self._carried_gap_start = self._serf.clock.seconds()
         if isinstance(stream.error, RpcError):
             self._on_refused(stream.error)
 
     def _received(self, stream: EventStream, event: UserEvent | QueryEvent | Gap) -> None:
-        """Pass on an event once, even if it arrives in several streams."""
+        """Pass on an event or a gap once, even if it arrives in several streams."""
         if isinstance(event, Gap):
             self._streams[stream].clear()  # a restarted agent uses the same LTimes again
-            if stream is next(iter(self._streams)):
+            oldest = next(iter(self._streams))
+            if stream is oldest:  # the newer streams report the same outage
                 self._gap_received(event)
-            return
+        elif not self._is_duplicate(stream, event):
+            self._on_event(event)
 
+    def _is_duplicate(self, stream: EventStream, event: UserEvent | QueryEvent) -> bool:
+        """Return whether another stream has delivered this event. If not, expect copies there."""
         # Queries from two nodes can have the same key, so count the events instead of using a set.
         key = (event.type, event.ltime, event.name, event.payload)
-        if self._streams[stream][key]:
-            self._streams[stream][key] -= 1
-            return
-        for other, delivered in self._streams.items():
+        expected_copies = self._streams[stream]
+        if expected_copies[key]:
+            expected_copies[key] -= 1
+            return True
+
+        for other in self._streams:
             if other is not stream:
-                delivered[key] += 1
-        self._on_event(event)
+                self._streams[other][key] += 1
+        return False
 
     def _gap_received(self, gap: Gap) -> None:
         """Pass on a gap if it ends an outage."""
@@ -166,6 +188,6 @@ class DurableStream:
         factory = parts_of(self._serf).session.factory
         if self._serf.state is not SerfState.CONNECTED:
             # A stream also delivers its gap when it fails, as after a refused RPC key.
-            self._lost_at = gap.lost_at
+            self._carried_gap_start = gap.lost_at
         elif not was_starting or factory.has_recovered_since(gap.lost_at):
             self._on_event(gap)
