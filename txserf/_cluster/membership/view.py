@@ -99,8 +99,8 @@ class ClusterView(Service):
 
         self.serf = serf
         self._parts = parts_of(serf)
-        self._stopped = False
-        self._stopped_with_application = False
+        self._stopped = False  # unlike ``not running``, false before the first start
+        self._keeps_members = False  # whether the members stay readable after `stopService`
         self._ready = False  # whether the members were read since the last start or error
         self._predicate_error_logged = False
         self._isolation = enable_isolation_failover(serf)
@@ -123,7 +123,7 @@ class ClusterView(Service):
         if not self._ready and not self.serf.running:
             self.serf.startService()
         self._stopped = False
-        self._stopped_with_application = False
+        self._keeps_members = False
         self._ensure_started()
 
     def stopService(self) -> Deferred[None]:
@@ -142,7 +142,7 @@ class ClusterView(Service):
         if self.parent is None or self.parent.running:
             return self._stop()
         if self.running:  # otherwise, it was closed earlier and has missed changes
-            self._stopped_with_application = not _root_of(self).running
+            self._keeps_members = not _application_of(self).running
         return shield(Deferred.fromCoroutine(self._stop_after_routers(self.parent)))
 
     async def _stop_after_routers(self, parent: Service) -> None:
@@ -163,7 +163,7 @@ class ClusterView(Service):
     def close(self) -> Deferred[None]:
         """Stop like `stopService`, but never keep the members. The `Serf` stays open."""
         stopped = self.stopService()
-        self._stopped_with_application = False
+        self._keeps_members = False  # also if an earlier stop has kept them
         return stopped
 
     async def __aenter__(self) -> ClusterView:
@@ -189,7 +189,7 @@ class ClusterView(Service):
 
         :raises Disconnected: if the view was never started, or is closed.
         """
-        self._check_started()
+        self._check_readable()
         return self._members
 
     def select(
@@ -214,7 +214,7 @@ class ClusterView(Service):
         :raises InvalidRequest: for an invalid argument.
         :raises Disconnected: if the view was never started, or is closed.
         """
-        self._check_started()
+        self._check_readable()
         return self._members.select(MemberMatcher("select", status, tags, more_tags))
 
     def ring(
@@ -235,7 +235,7 @@ class ClusterView(Service):
         :raises InvalidRequest: for an invalid argument.
         :raises Disconnected: if the view was never started, or is closed.
         """
-        self._check_started()
+        self._check_readable()
         return Ring(self._members.select(MemberMatcher("ring", status, tags, more_tags)))
 
     @property
@@ -458,13 +458,15 @@ class ClusterView(Service):
     # Internal state
 
     def _check_open(self) -> None:
+        """Raise if the view was stopped or its `Serf` is closed. A new view is open."""
         if self._stopped:
             raise ViewClosed("this ClusterView is stopped; start it again, or create a new one")
         if self.serf.state is SerfState.CLOSED:
             raise ViewClosed("the Serf of this ClusterView is closed")
 
-    def _check_started(self) -> None:
-        if self._stopped_with_application:
+    def _check_readable(self) -> None:
+        """Raise unless the view is running, or has kept its members."""
+        if self._keeps_members:
             return
         self._check_open()
         if not self.running:
@@ -519,9 +521,9 @@ class ClusterView(Service):
             return False
 
 
-def _root_of(service: Service) -> Service:
+def _application_of(service: Service) -> Service:
     """Return the topmost parent of a service."""
-    return service if service.parent is None else _root_of(service.parent)
+    return service if service.parent is None else _application_of(service.parent)
 
 
 def check_view(view: object, caller: str) -> None:
