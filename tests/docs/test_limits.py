@@ -22,7 +22,7 @@ FIXED_LIMITS = {
     "An event's name and payload": "txserf._core.rpc.decoders.EVENT_SIZE_LIMIT",
     "One answer": "txserf._core.serf.query.ANSWER_SIZE_LIMIT",
     "All answers": "txserf._core.serf.query.ANSWERS_SIZE_LIMIT",
-    "The output of a script": "txserf._support.processes.OUTPUT_LIMIT",
+    "The output of a script": "txserf._support.redacted_output.OUTPUT_LIMIT",
     "Open connections": "txserf._app.web.server.CONNECTIONS_LIMIT",
     "The time that a client has": "txserf._app.web.server.IDLE_TIMEOUT",
     "The body": "txserf._app.web.messages.BODY_LIMIT",

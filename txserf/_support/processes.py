@@ -19,12 +19,10 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 from txserf._support.reactors import IReactor
+from txserf._support.redacted_output import RedactedOutput
 from txserf.errors import InvalidRequest, SerfError
 
-#: How many bytes of a script's output are kept: the last ones.
-OUTPUT_LIMIT = 8192
-
-# How many of these bytes a log line shows.
+# How many bytes of a script's output a log line shows.
 _LOGGED_OUTPUT = 1000
 
 _UTF8_CONTINUATION = re.compile(rb"^[\x80-\xbf]{1,3}")
@@ -39,9 +37,6 @@ _OUTPUT_TIMEOUT = 0.25
 
 # The most bytes that a pipe can hold on Linux.
 _PIPE_SIZE = 1 << 20
-
-# The smallest buffer that programs such as grep fill before they write to a pipe.
-_STDIO_BUFFER_SIZE = 1024
 
 # Seconds between two checks whether a script has exited. A reactor on an event loop or in a thread
 # receives no SIGCHLD.
@@ -136,8 +131,7 @@ def run_shell(
     """
     # The outer shell merges stderr into stdout, even for a syntax error in the command.
     argv = [*_process_group_prefix(), _SHELL, "-c", 'exec "$0" -c "$1" 2>&1', _SHELL, command]
-    secrets = {key.encode("utf-8", "surrogateescape") for key in rpc_keys if key}
-    protocol = _ScriptProtocol(reactor, stdin, background, secrets)
+    protocol = _ScriptProtocol(reactor, stdin, background, RedactedOutput(rpc_keys))
     try:
         reactor.spawnProcess(protocol, argv[0], argv, environment, **_effective_user())
     except OSError as error:
@@ -255,20 +249,25 @@ def _signal_name(number: int) -> str:
 
 
 class _ScriptProtocol(ProcessProtocol):
-    """One running script. `run_shell` describes when its result fires."""
+    """
+    One running script. `run_shell` describes when its result fires.
+
+    After `_exited`, the output is normally closed, and `_ended` fires the result. But a program in
+    the background can keep the output open. Then `_output_is_open` fires the result after a short
+    wait, and `_ended` comes later or never.
+    """
 
     transport: Any
 
     def __init__(
-        self, reactor: IReactor, stdin: bytes, background: _Background, secrets: set[bytes]
+        self, reactor: IReactor, stdin: bytes, background: _Background, output: RedactedOutput
     ) -> None:
         self._reactor = reactor
         self._stdin = stdin
         self._background = background
-        self._secrets = sorted(secrets, key=len, reverse=True)  # one may contain another
+        self._output = output
         self._output_timer: IDelayedCall | None = None  # ends the wait for the remaining output
         self._reap_timer: IDelayedCall  # not a LoopingCall, which would install the global reactor
-        self._output = b""
         self._shutdown_trigger: Any = None
         self.result: Deferred[bytes] = Deferred(self._cancel)
 
@@ -290,19 +289,7 @@ class _ScriptProtocol(ProcessProtocol):
             self.transport.reapProcess()
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
-        output = self._output + data
-        for secret in self._secrets:  # before the cut, which could fall inside a secret
-            output = output.replace(secret, b"***")
-        self._output = output[-OUTPUT_LIMIT:]
-
-    def _interrupted_output(self) -> bytes:
-        """Return the output of an unfinished script, whose last line may end inside a secret."""
-        if not self._secrets:
-            return self._output
-        # Always cut the length of the longest secret. If we cut only a matching beginning, a member
-        # could guess the secret one byte at a time.
-        lines, newline, last_line = self._output.rpartition(b"\n")
-        return lines + newline + last_line[: -len(self._secrets[0])]
+        self._output.append(data)
 
     # The global reactor reaps the children of all reactors, so these two may run in its thread.
 
@@ -322,15 +309,15 @@ class _ScriptProtocol(ProcessProtocol):
         # A busy reactor may not have read everything that the script has written.
         if (pipe := self.transport.pipes.get(1)) is not None:
             with contextlib.suppress(BlockingIOError):
-                self.childDataReceived(1, os.read(pipe.fileno(), _PIPE_SIZE))
+                self._output.append(os.read(pipe.fileno(), _PIPE_SIZE))
         self._finish(reason, is_open=True)
 
     def _ended(self, reason: Failure) -> None:
         if self._output_timer is not None and self._output_timer.active():
             self._output_timer.cancel()
-        self._finish(reason)
+        self._finish(reason, is_open=False)
 
-    def _finish(self, reason: Failure, *, is_open: bool = False) -> None:
+    def _finish(self, reason: Failure, *, is_open: bool) -> None:
         _running_scripts.discard(self)
         with contextlib.suppress(ValueError):  # the reactor is already stopping
             self._reactor.removeSystemEventTrigger(self._shutdown_trigger)
@@ -338,12 +325,7 @@ class _ScriptProtocol(ProcessProtocol):
             return
 
         status: Any = reason.value
-        output = self._output
-        # A filter that has not finished has only written full buffers, which may end in a secret.
-        may_be_cut = (is_open or status.exitCode != 0) and len(output) >= _STDIO_BUFFER_SIZE
-        if may_be_cut or status.signal is not None:
-            output = self._interrupted_output()
-
+        output = self._output.after_exit(status.exitCode, status.signal, is_open=is_open)
         if status.exitCode == 0:
             self.result.callback(output)
         else:
@@ -352,7 +334,7 @@ class _ScriptProtocol(ProcessProtocol):
 
     def _cancel(self, result: Deferred[bytes]) -> None:
         self.kill()
-        result.errback(ScriptCancelled(self._interrupted_output()))
+        result.errback(ScriptCancelled(self._output.after_interruption()))
 
     def kill(self) -> None:
         """Kill the script and its session, unless the shell has exited."""

@@ -333,7 +333,7 @@ async def test_a_late_cancellation_spares_the_server(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(processes, "_OUTPUT_TIMEOUT", 1000)
     running = start("sleep 1000 & echo $!")
     (process,) = processes._running_scripts
-    assert await until(lambda: process.transport.pid is None and bool(process._output))
+    assert await until(lambda: process.transport.pid is None and bool(process._output._data))
 
     killed: list[int] = []
     with monkeypatch.context() as patch:
@@ -490,7 +490,7 @@ async def test_a_killed_script_shows_no_beginning_of_the_rpc_key() -> None:
     assert (await fails(filtered, ScriptFailed)).output.endswith(b"started\n")
 
     running = run_script(reactor, command + "sleep 1000", UserEvent("a"), node)
-    assert await until(lambda: any(script._output for script in processes._running_scripts))
+    assert await until(lambda: any(script._output._data for script in processes._running_scripts))
     running.cancel()
     assert (await fails(running, processes.ScriptCancelled)).output == b"started\n"
 
