@@ -78,7 +78,7 @@ class MakeServiceTests(OptionsCase):
             with case(index):
                 self.assertIsNot(view.serf, children["RouterService"]._serf)
                 self.assertEqual(view._subscriber.resync(), 2)
-        self.assertEqual(children["RouterService"]._resync, 2)
+        self.assertEqual(children["RouterService"]._source._resync, 2)
 
     def test_limits_and_state_reach_the_service(self) -> None:
         limits = "--concurrency 4 --handler-timeout 0 --drain-timeout 2.5 --state s".split()

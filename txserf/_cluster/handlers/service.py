@@ -1,11 +1,9 @@
-"""The service of a `Router`: it subscribes to events, and passes them to the dispatcher."""
+"""The service of a `Router`: it starts and stops the flow of events to the dispatcher."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from pathlib import Path
-from typing import Literal
 
 from twisted.application.service import Service
 from twisted.internet.base import ReactorBase
@@ -16,32 +14,24 @@ from twisted.python.failure import Failure
 from txserf import constant
 from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._cluster.handlers.dispatcher import Dispatcher
+from txserf._cluster.handlers.event_source import EventSource
 from txserf._cluster.handlers.handler import Context
 from txserf._cluster.handlers.observer import Observer, notify
-from txserf._cluster.handlers.partitions import EVENT_BUFFER, PartitionDetector
 from txserf._cluster.handlers.routes import Routes
 from txserf._cluster.handlers.task import CLEANUP_TIMEOUT
-from txserf._cluster.membership.isolation import enable_isolation_failover, is_isolated
-from txserf._cluster.membership.tracker import MemberTracker, member_events
-from txserf._core.connection.protocol import CLOSE_TIMEOUT, OpenConnection
-from txserf._core.rpc.model import Event, Gap
-from txserf._core.serf.durable_stream import DurableStream
+from txserf._core.connection.protocol import CLOSE_TIMEOUT
+from txserf._core.rpc.model import Event
 from txserf._core.serf.serf import Serf, parts_of
-from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
+from txserf._core.serf.watcher import Resync
 from txserf._core.session.state import SerfState
 from txserf._support.callbacks import close_at_exit
 from txserf._support.checks import check_positive_int, check_time_limit
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
-from txserf._support.reasons import reason_text
-from txserf._support.waiters import Waiters, shield
-from txserf.errors import Closed, Disconnected, SerfError
+from txserf._support.waiters import shield
+from txserf.errors import Closed, Disconnected
 
 _log = Logger(namespace="txserf.handlers")
-
-# Seconds after ``resumed()`` in which programs may send a burst to catch up. If that burst counted
-# as a loss, it would cause the next ``resumed()``.
-_CATCH_UP_TIME = 60.0
 
 
 class RouterService(Service):
@@ -58,34 +48,25 @@ class RouterService(Service):
         drain: float,
         buffer: int,
         report_status: bool,
-        resync: float | Literal["auto"],
+        resync: Resync,
         state: Path | None,
         observer: Observer,
     ) -> None:
         self._serf = serf
         self._parts = parts_of(serf)
-        self._on_failure: Callable[[BaseException], object] = lambda reason: None
         self._any_node = any_node
         self._check_routes(routes)
-        self._drain_timeout = drain
-        self._resync = resync
-        self._stream = DurableStream(
-            serf, self._event_received, self._interrupted, pins_agent=True, reports_late_start=True
-        )
-        self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
-        self._connection: OpenConnection | None = None  # of the last snapshot, until stop or error
-        self._has_logged_failure = False  # since the service was started or last ready
-        self._resumed_at = -math.inf  # the time of the last ``resumed()``
-        self._was_alone = False  # whether the agent knew only itself in the last snapshot
-        self._next_snapshot: Waiters[None] = Waiters()
-        self._drained: Deferred[None] = succeed(None)  # pending while a stop waits for handlers
-        self._stopped: Deferred[None] = succeed(None)
-        self._shutdown_trigger = ShutdownTrigger(self._before_shutdown)  # see `stop_at_shutdown`
 
-        self._deduplicator = Deduplicator(serf, state)
-        self._tracker = MemberTracker()
-        self._partition_detector = PartitionDetector()
         self._context = Context(serf)
+        self._deduplicator = Deduplicator(serf, state)
+        self._source = EventSource(
+            routes,
+            context=self._context,
+            deduplicator=self._deduplicator,
+            resync=resync,
+            on_event=self._event_received,
+            on_resumed=lambda: notify(self.observer.resumed),
+        )
         self._dispatcher = Dispatcher(
             routes,
             context=self._context,
@@ -95,13 +76,19 @@ class RouterService(Service):
             buffer=buffer,
             report_status=report_status,
             observer=observer,
-            on_progress=self._check_drained,
+            on_progress=self._end_drain_if_idle,
         )
+
+        self._drain_timeout = drain
+        # The drain is a stop's wait for the handlers. It ends when they are idle, or at a restart.
+        self._drain_ended: Deferred[None] = succeed(None)
+        self._stopped: Deferred[None] = succeed(None)
+        self._shutdown_trigger = ShutdownTrigger(self._before_shutdown)  # see `stop_at_shutdown`
 
     def __repr__(self) -> str:
         return f"<RouterService: {self._dispatcher.routes}>"
 
-    # -- receiving events
+    # -- starting
 
     def startService(self) -> None:
         """
@@ -117,106 +104,16 @@ class RouterService(Service):
         super().startService()
         if self._is_draining:
             # The previous `stopService` no longer has to wait. Queued events are still handled.
-            self._drained.callback(None)
+            self._drain_ended.callback(None)
 
         if not self._serf.running:
             self._serf.startService()
         self._parts.close_hooks.append(self._delay_close)
+        self._source.start()
 
-        enable_isolation_failover(self._serf)
-        self._tracker = MemberTracker()
-        self._has_logged_failure = False
-        self._subscribe()
-
-    def _subscribe(self) -> None:
-        self._stream.follow(self._dispatcher.routes.stream_filter)
-        self._parts.watcher.subscribe(self._subscriber)
-
-    def _interval(self) -> Resync:
-        """Return how often this service needs the members."""
-        routes = self._dispatcher.routes
-        may_fail_over = bool(routes.stream_filter) and len(self._serf.hosts) > 1
-        if not routes.has_event_handlers and not may_fail_over:
-            # Only a later list can show that an isolation has ended.
-            return "auto" if is_isolated(self._serf) else math.inf
-        if self._deduplicator.needs_polling:
-            return "auto"
-        return self._resync
-
-    def _snapshot_received(self, snapshot: Snapshot) -> None:
-        now = self._serf.clock.seconds()
-        has_lost_events = self._partition_detector.update(snapshot, now, self._jump_counts(now))
-        if snapshot.connection is not self._connection:  # the stream reports its own gap
-            self._connection = snapshot.connection
-            self._has_logged_failure = False
-            _log.info("ready: handling events")
-        elif self._was_alone and len(snapshot.members) > 1:
-            self._agent_joined()
-        elif has_lost_events:
-            self._partition_healed()
-        self._was_alone = len(snapshot.members) == 1
-        self._context.local_node_cache.update(snapshot.stats)
-        self._deduplicator.expire(snapshot)
-
-        is_first = not self._tracker.members
-        for event in member_events(self._tracker.update(snapshot)):
-            if not is_first:
-                self._dispatch(event)
-            elif event.kind == "join":
-                self._dispatch(event, is_existing=True)
-        self._next_snapshot.fire(None)
-
-    def _jump_counts(self, now: float) -> bool:
-        """Return whether a jump of the event clock would be news."""
-        if now < self._resumed_at + _CATCH_UP_TIME:
-            return False
-        interval = self._interval()
-        return interval == "auto" or interval <= 1  # between rarer polls, normal traffic jumps too
-
-    def _notify_resumed(self) -> None:
-        self._resumed_at = self._serf.clock.seconds()
-        notify(self.observer.resumed)
-
-    def _agent_joined(self) -> None:
-        """Report that events arrive from now on. A joining agent skips the earlier ones."""
-        if self._dispatcher.routes.stream_filter:
-            self._notify_resumed()
-            _log.info("the agent has joined a cluster; earlier events may be missing")
-
-    def _partition_healed(self) -> None:
-        """Report that the agent cannot catch up on all events of a partition."""
-        if self._dispatcher.routes.stream_filter:
-            self._notify_resumed()
-            _log.warn(
-                "a partition or burst had more than {count} events, which is all that agents keep; "
-                "events may be missing",
-                count=EVENT_BUFFER,
-            )
-
-    def _event_received(self, event: Event | Gap) -> None:
-        if isinstance(event, Gap):
-            self._notify_resumed()
-            _log.warn(
-                "the stream was not open for up to {seconds:.3f} s; events may be missing",
-                seconds=event.resumed_at - event.lost_at,
-            )
-        else:
-            self._dispatch(event)
-
-    def _dispatch(self, event: Event, *, is_existing: bool = False) -> None:
-        if self.running:
+    def _event_received(self, event: Event, is_existing: bool = False) -> None:
+        if self.running:  # a handler may stop the service between two events of one snapshot
             self._dispatcher.dispatch(event, is_existing)
-
-    def _interrupted(self, reason: SerfError) -> None:
-        self._connection = None
-        self._next_snapshot.fail(reason)
-        if isinstance(reason, Closed):
-            return
-
-        if not self._has_logged_failure:  # the factory logs every further attempt
-            self._has_logged_failure = True
-            _log.error("cannot follow the events: {reason}", reason=reason_text(reason))
-        self._on_failure(reason)
 
     # -- stopping
 
@@ -235,19 +132,17 @@ class RouterService(Service):
             if self.in_progress:
                 message = "waiting up to {seconds:g} s for the handlers to finish"
                 _log.info(message, seconds=self._drain_timeout)
-            self._drained = Deferred()
+            self._drain_ended = Deferred()
             self._stopped = Deferred.fromCoroutine(self._drain_and_close())
 
-            self._parts.watcher.unsubscribe(self._subscriber)
-            self._stream.stop()
-            self._interrupted(Closed("the service of the router was stopped"))
-            self._dispatcher.process_queues()
+            self._source.stop()
+            self._dispatcher.process_queues()  # its `on_progress` ends the drain if all are idle
 
         return shield(self._stopped)
 
     async def _drain_and_close(self) -> None:
         timer = self._serf.clock.callLater(self._drain_timeout, self._dispatcher.abort)
-        await self._drained
+        await self._drain_ended
         if timer.active():
             timer.cancel()
 
@@ -260,11 +155,11 @@ class RouterService(Service):
 
     @property
     def _is_draining(self) -> bool:
-        return not self._drained.called
+        return not self._drain_ended.called
 
-    def _check_drained(self) -> None:
+    def _end_drain_if_idle(self) -> None:
         if self._is_draining and not self.in_progress and not self.queued:
-            self._drained.callback(None)
+            self._drain_ended.callback(None)
 
     async def _delay_close(self) -> None:
         """Keep the `Serf` open for the last handlers, if this service is stopped along with it."""
@@ -272,7 +167,7 @@ class RouterService(Service):
             # A MultiService stops all its services in one turn.
             await deferLater(self._serf.clock, 0)
         if self._is_draining:
-            await shield(self._drained)
+            await shield(self._drain_ended)
 
     # -- `Serf.handling`
 
@@ -366,23 +261,14 @@ class RouterService(Service):
     @property
     def unreadable(self) -> int:
         """How many events were skipped because txserf could not read them."""
-        if self._stream.current is None:
-            return 0
-        return self._stream.current.unreadable
+        return self._source.unreadable
 
     @property
     def why_not_ready(self) -> str | None:
         """The reason why events may be missed at the moment, or None."""
         if not self.running:
             return "not running"
-        stream = self._stream.current
-        if stream is not None and stream.error is not None:
-            return reason_text(stream.error)
-        if self._serf.why_disconnected:
-            return self._serf.why_disconnected
-        if not self._stream.is_active or self._connection is None:
-            return "not subscribed"
-        return None
+        return self._source.why_not_ready
 
     def when_active(self, timeout: float | None = None) -> Deferred[None]:
         """
@@ -400,13 +286,7 @@ class RouterService(Service):
         if self._serf.state is SerfState.CLOSED:
             return fail(Closed("the Serf of this router is closed"))
 
-        async def wait() -> None:
-            if self._connection is None or not self._connection.is_open:
-                await self._next_snapshot.wait()
-            if self._stream.current is not None:
-                await self._stream.current.when_active(math.inf)
-
-        waiting = Deferred.fromCoroutine(wait())
+        waiting = Deferred.fromCoroutine(self._source.wait_until_active())
         return self._parts.session.add_timeout(waiting, timeout, f"{self!r}: not subscribed")
 
 
@@ -425,12 +305,10 @@ def replace_routes(service: RouterService, routes: Routes) -> None:
     :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
     """
     service._check_routes(routes)
-    if not service._dispatcher.routes.has_event_handlers:  # so it has not followed the members
-        service._tracker = MemberTracker()
-        service._partition_detector = PartitionDetector()
     service._dispatcher.routes = routes
+    service._source.replace_routes(routes)
     if service.running:
-        service._subscribe()
+        service._source.subscribe()
 
 
 def handler_labels(service: RouterService) -> list[str]:
@@ -444,4 +322,4 @@ def call_on_failure(service: RouterService, function: Callable[[BaseException], 
 
     The service continues if a later connection succeeds.
     """
-    service._on_failure = function
+    service._source.on_failure = function

@@ -1,0 +1,226 @@
+"""
+Receives the events of a router from the agent, and notices when some may be missing.
+
+User events and queries arrive in a stream. Member events are the differences between two snapshots
+of the member list.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from txserf._cluster.handlers.deduplication import Deduplicator
+from txserf._cluster.handlers.handler import Context
+from txserf._cluster.handlers.partitions import EVENT_BUFFER, PartitionDetector
+from txserf._cluster.handlers.routes import Routes
+from txserf._cluster.membership.isolation import enable_isolation_failover, is_isolated
+from txserf._cluster.membership.tracker import MemberTracker, member_events
+from txserf._core.rpc.model import Event, Gap
+from txserf._core.serf.durable_stream import DurableStream
+from txserf._core.serf.serf import parts_of
+from txserf._core.serf.watcher import Resync, Snapshot, Subscriber
+from txserf._support.log import Logger
+from txserf._support.reasons import reason_text
+from txserf._support.waiters import Waiters
+from txserf.errors import Closed, SerfError
+
+_log = Logger(namespace="txserf.handlers")
+
+# Seconds after ``resumed()`` in which programs may send a burst to catch up. If that burst counted
+# as a loss, it would cause the next ``resumed()``.
+_CATCH_UP_TIME = 60.0
+
+
+class EventSource:
+    """
+    The events that some routes need, from `start` until `stop`.
+
+    :param on_event: called with every event, and whether it is the join of the members that exist
+        at the start.
+    :param on_resumed: called if events may be missing: after a gap in the stream, after a lone
+        agent has joined a cluster, and after a partition with too many events.
+    :ivar on_failure: called if all agents refuse the RPC key, or one refuses the stream.
+    """
+
+    def __init__(
+        self,
+        routes: Routes,
+        context: Context,
+        deduplicator: Deduplicator,
+        *,
+        resync: Resync,
+        on_event: Callable[[Event, bool], None],
+        on_resumed: Callable[[], None],
+    ) -> None:
+        self.on_failure: Callable[[BaseException], object] = lambda reason: None
+        self._routes = routes
+        self._serf = context.serf
+        self._local_node_cache = context.local_node_cache
+        self._deduplicator = deduplicator
+        self._resync = resync
+        self._on_event = on_event
+        self._on_resumed = on_resumed
+
+        self._stream = DurableStream(
+            self._serf, self._received, self._interrupted, pins_agent=True, reports_late_start=True
+        )
+        self._subscriber = Subscriber(self._snapshot_received, self._interrupted, self._interval)
+        self._tracker = MemberTracker()
+        self._partition_detector = PartitionDetector()
+
+        self._last_snapshot: Snapshot | None = None  # a stop or an error resets it
+        self._next_snapshot: Waiters[None] = Waiters()
+        self._has_logged_failure = False  # since the source was started or last ready
+        self._resumed_at = -math.inf  # the time of the last ``resumed()``
+
+    # -- subscribing
+
+    def start(self) -> None:
+        """Start to receive events. The first one is the join of the members that exist now."""
+        enable_isolation_failover(self._serf)
+        self._tracker = MemberTracker()
+        self._has_logged_failure = False
+        self.subscribe()
+
+    def subscribe(self) -> None:
+        """Ask the agent for the events of the current routes."""
+        self._stream.follow(self._routes.stream_filter)
+        parts_of(self._serf).watcher.subscribe(self._subscriber)
+
+    def replace_routes(self, routes: Routes) -> None:
+        """Serve other routes. If the source is running, call `subscribe` afterwards."""
+        if not self._routes.has_event_handlers:  # so we have not followed the members
+            self._tracker = MemberTracker()
+            self._partition_detector = PartitionDetector()
+        self._routes = routes
+
+    def stop(self) -> None:
+        """Receive no more events."""
+        parts_of(self._serf).watcher.unsubscribe(self._subscriber)
+        self._stream.stop()
+        self._interrupted(Closed("the service of the router was stopped"))
+
+    def _interval(self) -> Resync:
+        """Return how often this source needs the members."""
+        may_fail_over = bool(self._routes.stream_filter) and len(self._serf.hosts) > 1
+        if not self._routes.has_event_handlers and not may_fail_over:
+            # Only a later list can show that an isolation has ended.
+            return "auto" if is_isolated(self._serf) else math.inf
+        if self._deduplicator.needs_polling:
+            return "auto"
+        return self._resync
+
+    # -- receiving
+
+    def _received(self, event: Event | Gap) -> None:
+        if isinstance(event, Gap):
+            self._report_gap(event)
+        else:
+            self._on_event(event, False)
+
+    def _snapshot_received(self, snapshot: Snapshot) -> None:
+        has_lost_events = self._detect_partition(snapshot)
+        previous, self._last_snapshot = self._last_snapshot, snapshot
+        if previous is None or previous.connection is not snapshot.connection:
+            self._report_ready()  # the stream reports its own gap
+        elif len(previous.members) == 1 and len(snapshot.members) > 1:
+            self._report_join()
+        elif has_lost_events:
+            self._report_partition()
+
+        self._local_node_cache.update(snapshot.stats)
+        self._deduplicator.expire(snapshot)
+        self._deliver_member_events(snapshot)
+        self._next_snapshot.fire(None)
+
+    def _deliver_member_events(self, snapshot: Snapshot) -> None:
+        is_first = not self._tracker.members
+        for event in member_events(self._tracker.update(snapshot)):
+            if not is_first or event.kind == "join":
+                self._on_event(event, is_first)
+
+    def _report_ready(self) -> None:
+        self._has_logged_failure = False
+        _log.info("ready: handling events")
+
+    def _interrupted(self, reason: SerfError) -> None:
+        self._last_snapshot = None
+        self._next_snapshot.fail(reason)
+        if isinstance(reason, Closed):
+            return
+
+        if not self._has_logged_failure:  # the factory logs every further attempt
+            self._has_logged_failure = True
+            _log.error("cannot follow the events: {reason}", reason=reason_text(reason))
+        self.on_failure(reason)
+
+    # -- missing events
+
+    def _detect_partition(self, snapshot: Snapshot) -> bool:
+        """Return whether a partition has just healed, and may have lost events."""
+        now = self._serf.clock.seconds()
+        return self._partition_detector.update(snapshot, now, self._jump_counts(now))
+
+    def _jump_counts(self, now: float) -> bool:
+        """Return whether a jump of the event clock would be news."""
+        if now < self._resumed_at + _CATCH_UP_TIME:
+            return False
+        interval = self._interval()
+        return interval == "auto" or interval <= 1  # between rarer polls, normal traffic jumps too
+
+    def _report_gap(self, gap: Gap) -> None:
+        """Report that the stream is open again."""
+        self._notify_resumed()
+        _log.warn(
+            "the stream was not open for up to {seconds:.3f} s; events may be missing",
+            seconds=gap.resumed_at - gap.lost_at,
+        )
+
+    def _report_join(self) -> None:
+        """Report that events arrive from now on. A joining agent skips the earlier ones."""
+        if self._routes.stream_filter:
+            self._notify_resumed()
+            _log.info("the agent has joined a cluster; earlier events may be missing")
+
+    def _report_partition(self) -> None:
+        """Report that the agent cannot catch up on all events of a partition."""
+        if self._routes.stream_filter:
+            self._notify_resumed()
+            _log.warn(
+                "a partition or burst had more than {count} events, which is all that agents keep; "
+                "events may be missing",
+                count=EVENT_BUFFER,
+            )
+
+    def _notify_resumed(self) -> None:
+        self._resumed_at = self._serf.clock.seconds()
+        self._on_resumed()
+
+    # -- status
+
+    @property
+    def unreadable(self) -> int:
+        """How many events were skipped because txserf could not read them."""
+        if self._stream.current is None:
+            return 0
+        return self._stream.current.unreadable
+
+    @property
+    def why_not_ready(self) -> str | None:
+        """The reason why events may be missed at the moment, or None."""
+        stream = self._stream.current
+        if stream is not None and stream.error is not None:
+            return reason_text(stream.error)
+        if self._serf.why_disconnected:
+            return self._serf.why_disconnected
+        if not self._stream.is_active or self._last_snapshot is None:
+            return "not subscribed"
+        return None
+
+    async def wait_until_active(self) -> None:
+        """Wait for a snapshot from the current connection, and then for the stream."""
+        if self._last_snapshot is None or not self._last_snapshot.connection.is_open:
+            await self._next_snapshot.wait()
+        if self._stream.current is not None:
+            await self._stream.current.when_active(math.inf)
