@@ -15,7 +15,7 @@ from txserf._cluster.handlers.handler import Context, Handler
 from txserf._cluster.handlers.observer import Observer, Outcome, notify
 from txserf._cluster.handlers.responses import ResponseFailed, send_status
 from txserf._cluster.handlers.routes import Routes
-from txserf._cluster.handlers.task import HandlerTask, describe
+from txserf._cluster.handlers.task import HandlerTask, Result, describe
 from txserf._core.connection.protocol import CLOSE_TIMEOUT
 from txserf._core.rpc.model import Event, QueryEvent, UserEvent
 from txserf._support.log import Logger
@@ -157,39 +157,41 @@ class Dispatcher:
         notify(self.observer.arrived, event.type)
         started_at = self._context.clock.seconds()
 
-        result = Outcome.OK
-        tasks = []
-        for handler in handlers:
-            task = HandlerTask(handler, event, self._context, respond=not self._report_status)
-            tasks.append(task)
+        tasks = [
+            HandlerTask(handler, event, self._context, respond=not self._report_status)
+            for handler in handlers
+        ]
+        results = []
+        for task in tasks:
             if isinstance(event, QueryEvent):
-                outcome = await self._run_query_handler(task)
+                result = await self._run_query_handler(task)
             else:
-                outcome = await self._run_handler(task)
-            result = max(result, outcome, key=_OUTCOMES_BY_SEVERITY.index)
-            if outcome is Outcome.CANCELLED:
+                result = await self._run_handler(task)
+            results.append(result)
+            if result.outcome is Outcome.CANCELLED:
                 break
+        worst = max((result.outcome for result in results), key=_OUTCOMES_BY_SEVERITY.index)
 
         if isinstance(event, QueryEvent) and self._report_status:
-            sent = Deferred.fromCoroutine(_report_status(event, tasks))
-            if result is Outcome.CANCELLED:  # `abort` has been called, and will not end this wait
+            sent = Deferred.fromCoroutine(_report_status(event, results))
+            if worst is Outcome.CANCELLED:  # `abort` has been called, and will not end this wait
                 sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
             await self._wait_unless_aborted(sent)
         elif isinstance(event, UserEvent):
             # An interrupted event stays "started": this process skips it, unlike the next one.
-            if result is Outcome.CANCELLED:
+            if worst is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
-            elif not any(task.was_interrupted for task in tasks):
+            elif not any(result.was_interrupted for result in results):
                 self._deduplicator.mark_finished(event)
         _log.info(
             "{event} handled in {duration:.6f} s: {result}",
             event=describe(event),
             type=event.type,
             duration=self._context.clock.seconds() - started_at,
-            result=result.value,
+            result=worst.value,
         )
 
-    async def _run_query_handler(self, task: HandlerTask) -> Outcome:
+    async def _run_query_handler(self, task: HandlerTask) -> Result:
         """Run a handler as soon as it is handling fewer queries than *concurrency*."""
         handler = task.handler
         blocked = self._blocked_queries[handler.key]
@@ -199,19 +201,20 @@ class Dispatcher:
             await self._wait_unless_aborted(slot_is_free)
 
         self._running_queries[handler.key] += 1
-        outcome = await self._run_handler(task)
+        result = await self._run_handler(task)
         self._running_queries[handler.key] -= 1
 
         if blocked:
             blocked.popleft().callback(None)
-        return outcome
+        return result
 
-    async def _run_handler(self, task: HandlerTask) -> Outcome:
+    async def _run_handler(self, task: HandlerTask) -> Result:
         self._tasks.add(task)
-        outcome, duration = await task.run(self.timeout)
+        result = await task.run(self.timeout)
         self._tasks.remove(task)
-        notify(self.observer.ended, task.event.type, task.handler.label, outcome, duration)
-        return outcome
+        label = task.handler.label
+        notify(self.observer.ended, task.event.type, label, result.outcome, result.duration)
+        return result
 
     async def _wait_unless_aborted(self, deferred: Deferred[_T]) -> _T:
         self._waiting.add(deferred)
@@ -221,8 +224,8 @@ class Dispatcher:
             self._waiting.remove(deferred)
 
 
-async def _report_status(query: QueryEvent, tasks: Sequence[HandlerTask]) -> None:
-    statuses = [status for task in tasks if (status := task.status()) is not None]
+async def _report_status(query: QueryEvent, results: list[Result]) -> None:
+    statuses = [result.status for result in results if result.status is not None]
     if not statuses:
         return
     try:

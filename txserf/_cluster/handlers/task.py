@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Generator
 from inspect import iscoroutine
 from typing import Any, cast
 
+import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
@@ -57,32 +58,44 @@ def describe(event: Event) -> str:
     return f"{event.type} {event.name!r} (LTime {event.ltime})"
 
 
+@attrs.frozen
+class Result:
+    """
+    How a handler has ended.
+
+    :ivar duration: in seconds.
+    :ivar status: the answer that reports this result to a query. A function may have none.
+    :ivar was_interrupted: whether Ctrl-C, asyncio or a closed `Serf` has made the handler fail.
+    """
+
+    outcome: Outcome
+    duration: float
+    status: Response | None
+    was_interrupted: bool = False
+
+
 class HandlerTask:
     """
     A handler that runs for an event.
 
-    :param respond: whether to send the answer to a query. If not, the caller sends the `status`.
-    :ivar was_interrupted: whether Ctrl-C, asyncio or a closed `Serf` has made the handler fail.
+    :param respond: whether to send the answer to a query. If not, the caller sends `Result.status`.
     """
 
     def __init__(self, handler: Handler, event: Event, context: Context, *, respond: bool) -> None:
         self.handler = handler
         self.event = event
-        self.was_interrupted = False
         self._context = context
         self._respond = respond
-        self._response: Response | None = None
-        self._failure: Failure | None = None
+        self._call_result: Response | Failure | None = None  # of `_call_handler`
         self._cancel_outcome: Outcome | None = None
         self._finished: Deferred[None] = Deferred()
         self._cleanup_timer: IDelayedCall | None = None
 
-    async def run(self, timeout: float) -> tuple[Outcome, float]:
+    async def run(self, timeout: float) -> Result:
         """
         Run the handler, and log its errors.
 
         :param timeout: cancel the handler after this many seconds, unless it is ``math.inf``.
-        :returns: the result, and the duration in seconds.
         """
         if isinstance(self.handler, ScriptHandler):
             _log.info(
@@ -100,12 +113,10 @@ class HandlerTask:
         duration = clock.seconds() - started_at
 
         if self._cancel_outcome is not None:
-            self._log_cancellation(duration)
-            return self._cancel_outcome, duration
-        if self._failure is not None:
-            self._log_failure(self._failure, duration)
-            return Outcome.FAILED, duration
-        return Outcome.OK, duration
+            return self._cancelled(self._cancel_outcome, duration)
+        if isinstance(self._call_result, Failure):
+            return self._failed(self._call_result, duration)
+        return self._succeeded(self._call_result, duration)
 
     def cancel(self, outcome: Outcome) -> None:
         """Cancel the handler, and give it a moment to clean up. Its result is ignored."""
@@ -126,32 +137,10 @@ class HandlerTask:
         )
         self._finished.callback(None)
 
-    def status(self) -> Response | None:
-        """Return the answer that says how the handler has ended. A function may have none."""
-        if self._cancel_outcome is Outcome.TIMEOUT:
-            return Response.error("handler timeout", self._failed_output)
-        if self._cancel_outcome is not None:
-            return Response.error("cancelled, because txserf is stopping", self._failed_output)
+    # -- calling the handler
 
-        if self._failure is not None:
-            error = self._failure.value
-            if isinstance(error, ScriptFailed | HandlerFailed):
-                return Response.error(str(error), self._failed_output)
-            return Response.error(type(error).__name__)  # the error's text may contain secrets
-
-        if self._response is None and isinstance(self.handler, ScriptHandler):
-            return OK
-        return self._response
-
-    @property
-    def _failed_output(self) -> bytes:
-        """The output of a script that has failed or was killed."""
-        if self._failure and isinstance(self._failure.value, ScriptFailed | ScriptCancelled):
-            return self._failure.value.output
-        return b""
-
-    async def _call_handler(self) -> None:
-        """Call the handler, wait for its result, and answer a query with it."""
+    async def _call_handler(self) -> Response | None:
+        """Call the handler, wait for its result, and answer a query with it. Return the answer."""
         clock = self._context.clock
         started_at = clock.seconds()
         current_serf.set(self._context.serf)
@@ -165,31 +154,26 @@ class HandlerTask:
             result = await deferred
 
         if result is None or self._cancel_outcome is not None:
-            return
+            return None
         if isinstance(self.event, QueryEvent):
-            self._response = _as_response(self.handler, result)
+            response = _as_response(self.handler, result)
             if self._respond:
-                await self._response.send(self.event)
-        elif isinstance(self.handler, ScriptHandler):
+                await response.send(self.event)
+            return response
+
+        if isinstance(self.handler, ScriptHandler):
             self._log_output(cast(bytes, result))
         elif is_generator(result):
             raise HandlerFailed("returned a generator, which did not run; use 'await', not 'yield'")
+        return None
 
-    def _call_ended(self, result: object) -> None:
+    def _call_ended(self, result: Response | Failure | None) -> None:
         if self._finished.called:
             return  # the handler was abandoned, but has continued until now
         if self._cleanup_timer is not None:
             self._cleanup_timer.cancel()
-        if isinstance(result, Failure):
-            self._failure = result
-            self.was_interrupted = self._cancel_outcome is None and self._is_interruption(result)
+        self._call_result = result
         self._finished.callback(None)
-
-    def _is_interruption(self, failure: Failure) -> bool:
-        may_use_serf = not isinstance(self.handler, ScriptHandler)
-        if may_use_serf and self._context.serf.state is SerfState.CLOSED:
-            return True  # the function may have wrapped `Closed` in any other error
-        return isinstance(failure.value, KeyboardInterrupt | asyncio.CancelledError | Closed)
 
     async def _wait(self, timeout: float) -> None:
         if timeout == math.inf:
@@ -201,6 +185,51 @@ class HandlerTask:
         if timer.active():
             timer.cancel()
 
+    # -- the result
+
+    def _succeeded(self, response: Response | None, duration: float) -> Result:
+        if response is None and isinstance(self.handler, ScriptHandler):
+            response = OK
+        return Result(Outcome.OK, duration, response)
+
+    def _cancelled(self, outcome: Outcome, duration: float) -> Result:
+        if outcome is Outcome.TIMEOUT:
+            what = "took too long (see --handler-timeout or handler_timeout=) and was cancelled"
+            status_text = "handler timeout"
+        else:
+            what = "was cancelled"
+            status_text = "cancelled, because txserf is stopping"
+
+        output = b""
+        why = ""
+        if isinstance(self._call_result, Failure):
+            output = _script_output(self._call_result)
+            if reason := with_last_output(safe_str(self._call_result.value), output):
+                why = f": {reason}"
+
+        message = "{event}: {handler} {what} after {duration:.3f} s{why}"
+        _log.error(message, what=what, why=why, **self._log_fields(duration))
+        return Result(outcome, duration, Response.error(status_text, output))
+
+    def _failed(self, failure: Failure, duration: float) -> Result:
+        was_interrupted = self._is_interruption(failure)
+        self._log_failure(failure, duration)
+
+        error = failure.value
+        if isinstance(error, ScriptFailed | HandlerFailed):
+            status = Response.error(str(error), _script_output(failure))
+        else:
+            status = Response.error(type(error).__name__)  # the error's text may contain secrets
+        return Result(Outcome.FAILED, duration, status, was_interrupted)
+
+    def _is_interruption(self, failure: Failure) -> bool:
+        may_use_serf = not isinstance(self.handler, ScriptHandler)
+        if may_use_serf and self._context.serf.state is SerfState.CLOSED:
+            return True  # the function may have wrapped `Closed` in any other error
+        return isinstance(failure.value, KeyboardInterrupt | asyncio.CancelledError | Closed)
+
+    # -- logging
+
     def _log_output(self, output: bytes) -> None:
         if output.strip():
             _log.info(
@@ -210,27 +239,11 @@ class HandlerTask:
                 output=with_last_output("", output),
             )
 
-    def _log_cancellation(self, duration: float) -> None:
-        fields = self._log_fields(duration)
-        if self._cancel_outcome is Outcome.TIMEOUT:
-            what = "took too long (see --handler-timeout or handler_timeout=) and was cancelled"
-        else:
-            what = "was cancelled"
-
-        why = ""
-        if self._failure is not None:
-            reason = with_last_output(safe_str(self._failure.value), self._failed_output)
-            if reason:
-                why = f": {reason}"
-
-        message = "{event}: {handler} {what} after {duration:.3f} s{why}"
-        _log.error(message, what=what, why=why, **fields)
-
     def _log_failure(self, failure: Failure, duration: float) -> None:
         fields = self._log_fields(duration)
         if isinstance(failure.value, ScriptFailed | ResponseFailed):
             # None of the user's Python code has failed, so a traceback would not help.
-            reason = with_last_output(reason_text(failure), self._failed_output)
+            reason = with_last_output(reason_text(failure), _script_output(failure))
             _log.error("{event}: {handler}: {reason}", reason=reason, **fields)
         elif isinstance(failure.value, SerfError):
             fields["reason"] = reason_text(failure)
@@ -253,6 +266,13 @@ def _as_response(handler: Handler, result: object) -> Response:
     if isinstance(handler, ScriptHandler):
         return Response.of_script(as_bytes(result))
     return Response(as_bytes(result))  # not cut, because a partial answer may be invalid JSON
+
+
+def _script_output(failure: Failure) -> bytes:
+    """Return the output of a script that has failed or was killed. Other failures have none."""
+    if isinstance(failure.value, ScriptFailed | ScriptCancelled):
+        return failure.value.output
+    return b""
 
 
 def _warn_if_blocked(handler: Handler, duration: float) -> None:
