@@ -14,10 +14,10 @@ from txserf.blocking._endpoint import Endpoint
 from txserf.blocking._proxy import (
     ForwardedAttribute,
     LazyMapping,
+    PinnedProxy,
     Proxy,
     forward,
     forward_and_wait,
-    proxy_of,
     read_now,
 )
 from txserf.blocking._streams import QueryEvent, wrap_in_worker
@@ -33,7 +33,7 @@ class ListeningPort:
     """A TCP port of an embedded agent. ``getHost().port`` is its number."""
 
     def __init__(self, target: IListeningPort) -> None:
-        self._proxy = proxy_of(target)
+        self._proxy = PinnedProxy(target)
 
     def getHost(self) -> IAddress:
         return self._proxy.call(lambda target: target.getHost())

@@ -25,18 +25,15 @@ class Proxy(Generic[Target]):
 
     :param create: receives the reactor, and returns the object.
     :param finalize: receives the object when this proxy is garbage collected.
-    :param thread: if given, only the process of this thread can use the proxy.
     """
 
     def __init__(
         self,
         create: Callable[[IReactor], Target],
         finalize: Callable[[Target], object] | None = None,
-        thread: ReactorThread | None = None,
     ) -> None:
         self._create = create
         self._finalize = finalize
-        self._thread = thread
         self._targets: dict[ReactorThread, Target] = {}
         self._closed_in: int | None = None  # a process ID
 
@@ -46,24 +43,18 @@ class Proxy(Generic[Target]):
                 thread.submit(self._finalize, target)
 
     @property
-    def is_inherited(self) -> bool:
-        """Whether only a parent process can use this proxy."""
-        return self._thread is not None and self._thread.is_inherited
-
-    @property
     def is_used(self) -> bool:
         """Whether this process has created its Twisted object."""
         return any(not thread.is_inherited for thread in list(self._targets))
 
     @property
     def is_closed_unused(self) -> bool:
-        """Whether this process has called `close_if_unused`, and nothing else."""
+        """Whether this process has called `mark_closed`, and nothing else."""
         return self._closed_in == os.getpid() and not self.is_used
 
-    def close_if_unused(self) -> bool:
-        """Return whether there is no Twisted object. If so, it will be finalized when created."""
-        self._closed_in = os.getpid()  # first, because another thread may be creating the target
-        return not self.is_used
+    def mark_closed(self) -> None:
+        """If this process creates its Twisted object later, finalize the object immediately."""
+        self._closed_in = os.getpid()
 
     def target(self) -> Target:
         """Return the Twisted object. Unless `is_used`, call this only on the reactor."""
@@ -80,15 +71,37 @@ class Proxy(Generic[Target]):
     def call(self, function: Callable[[Target], T], inbox: Inbox | None = None) -> T: ...
     def call(self, function: Callable[[Target], object], inbox: Inbox | None = None) -> Any:
         """Call a function with the Twisted object; see `ReactorThread.call`."""
-        thread = self._thread or reactor_thread()
-        return thread.call(lambda: function(self.target()), inbox)
+        return reactor_thread().call(lambda: function(self.target()), inbox)
 
 
-def proxy_of(target: Target, finalize: Callable[[Target], object] | None = None) -> Proxy[Target]:
-    """Return a proxy of an existing object, such as a stream. A forked child cannot use it."""
-    proxy = Proxy(lambda _: target, finalize, reactor_thread())
-    proxy.target()  # so that the target is finalized even without any call
-    return proxy
+class PinnedProxy(Generic[Target]):
+    """
+    Passes calls to an existing Twisted object, such as a stream. A forked child cannot use it.
+
+    :param finalize: receives the object when this proxy is garbage collected.
+    """
+
+    def __init__(self, target: Target, finalize: Callable[[Target], object] | None = None) -> None:
+        self._target = target
+        self._finalize = finalize
+        self._thread = reactor_thread()
+
+    def __del__(self) -> None:
+        if self._finalize is not None:
+            self._thread.submit(self._finalize, self._target)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether only a parent process can use this proxy."""
+        return self._thread.is_inherited
+
+    @overload
+    def call(self, function: Callable[[Target], Deferred[T]]) -> T: ...
+    @overload
+    def call(self, function: Callable[[Target], T]) -> T: ...
+    def call(self, function: Callable[[Target], object]) -> Any:
+        """Call a function with the Twisted object; see `ReactorThread.call`."""
+        return self._thread.call(lambda: function(self._target))
 
 
 def read_now(argument: T) -> T:

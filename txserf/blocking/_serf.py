@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Literal, overload
+from typing import Any, Literal, TypeVar, overload
 
 from twisted.internet.defer import Deferred
 from typing_extensions import Self
@@ -16,29 +16,31 @@ from txserf._core.connection.hosts import Host, Hosts
 from txserf._core.rpc.model import Gap, MemberEvent, QueryResult, UserEvent
 from txserf._core.serf import advertise, serf
 from txserf._core.session.state import SerfState
-from txserf._support.callback_group import CallbackGroup, in_callback
+from txserf._support.callback_group import in_callback
 from txserf._support.callbacks import Callback
 from txserf._support.tracebacks import hides_arguments
+from txserf.blocking import _twisted
 from txserf.blocking._endpoint import check_hosts
-from txserf.blocking._proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of, read_now
-from txserf.blocking._streams import (
-    EventStream,
-    LogStream,
-    QueryEvent,
-    add_listener,
-    close_after,
-    wrap_in_worker,
+from txserf.blocking._proxy import (
+    ForwardedAttribute,
+    PinnedProxy,
+    Proxy,
+    forward_and_wait,
+    read_now,
 )
+from txserf.blocking._streams import EventStream, LogStream, QueryEvent, wrap_in_worker
 from txserf.blocking._thread import reactor_thread
 from txserf.blocking._workers import WorkerPool
 from txserf.errors import Closed
+
+Target = TypeVar("Target", _twisted.Serf, _twisted.ClusterView)
 
 
 class Advertisement:
     """Tags that the agent's node keeps, with the methods of `txserf.Advertisement`."""
 
     def __init__(self, target: advertise.Advertisement) -> None:
-        self._proxy = proxy_of(target)
+        self._proxy = PinnedProxy(target)
         self.tags = target.tags
 
     is_set = ForwardedAttribute[bool]()
@@ -50,7 +52,7 @@ class RouterService:
     """The running handlers of `Serf.handling`, like `txserf.handlers.RouterService`."""
 
     def __init__(self, target: router_service.RouterService) -> None:
-        self._proxy = proxy_of(target)
+        self._proxy = PinnedProxy(target)
 
     queued = ForwardedAttribute[int]()
     in_progress = ForwardedAttribute[int]()
@@ -102,14 +104,14 @@ class Serf:
         heartbeat: float | None = None,
     ) -> None:
         create = partial(
-            serf.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
+            _twisted.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
         parsed_hosts = create(hosts, auth_key=auth_key).hosts  # this checks all arguments
         check_hosts(parsed_hosts)
         self.hosts = parsed_hosts
-        self._callbacks = Proxy(lambda _: CallbackGroup())
-        self._proxy: Proxy[serf.Serf] = Proxy(
-            lambda reactor: create(parsed_hosts, reactor=reactor), partial(_close, self._callbacks)
+        self._proxy: Proxy[_twisted.Serf] = Proxy(
+            lambda reactor: create(parsed_hosts, reactor=reactor),
+            finalize=_twisted.Serf.close_after_callbacks,
         )
 
     def __repr__(self) -> str:
@@ -130,22 +132,10 @@ class Serf:
         Streams end, and calls raise `Closed` until the next ``with``.
         During `handling`, a call from a handler or callback only starts the closing.
         """
-        if self._proxy.close_if_unused():
-            return
-        wait = not in_callback.get()
-
-        def close(target: serf.Serf) -> object:
-            closed = _close(self._callbacks, target, wait)
-            if not wait and serf.parts_of(target).close_hooks:
-                return None  # the closing may wait for the caller
-            return closed
-
-        self._proxy.call(close)
-
-    def _close_at_exit(self, target: serf.Serf) -> None:
-        """Let callbacks finish and streams end in order, even if the program calls no `close`."""
-        close = partial(_close, self._callbacks, target)
-        reactor_thread().at_exit.setdefault(self._callbacks, close)
+        self._proxy.mark_closed()  # first, because another thread may be creating the target
+        if self._proxy.is_used:
+            wait = not in_callback.get()
+            self._proxy.call(lambda target: target.close_after_callbacks(wait))
 
     def when_connected(self, timeout: float | None = None) -> Self:
         """Connect, and wait until the agent answers; see `txserf.Serf.when_connected`."""
@@ -163,11 +153,7 @@ class Serf:
 
     def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:
         """Report every new `state` in a worker thread; see `txserf.Serf.on_state_change`."""
-
-        def subscribe(callback: Callback[SerfState]) -> Callable[[], None]:
-            return self._proxy.target().on_state_change(callback)
-
-        return add_listener(self, self._callbacks, subscribe, function)
+        return add_listener(self, self._proxy, _twisted.Serf.on_state_change, function)
 
     connected_host = ForwardedAttribute[Host | None](unused=None)
     connections = ForwardedAttribute[int](unused=0)
@@ -206,7 +192,7 @@ class Serf:
         nodes = read_now(nodes)
         tags = read_now(tags)
 
-        def ask(target: serf.Serf) -> Deferred[QueryResult]:
+        def ask(target: _twisted.Serf) -> Deferred[QueryResult]:
             return target.query(
                 name,
                 payload,
@@ -224,10 +210,10 @@ class Serf:
         """Keep tags until `close`, or until this process exits; see `txserf.Serf.advertise`."""
         tags = read_now(tags)
 
-        def start(target: serf.Serf) -> Advertisement:
+        def start(target: _twisted.Serf) -> Advertisement:
             advertisement = Advertisement(target.advertise(tags, any_node=any_node))
-            # This refers to `self`, so that garbage collection does not withdraw the tags.
-            reactor_thread().at_exit[self._callbacks] = lambda: _close(self._callbacks, target)
+            target.close_at_exit()
+            target.keep_alive = self  # so that garbage collection does not withdraw the tags
             return advertisement
 
         return self._proxy.call(start)
@@ -264,10 +250,10 @@ class Serf:
         :param timeout: seconds to wait for each event; see `Feed`.
         """
 
-        def start(target: serf.Serf) -> EventStream:
+        def start(target: _twisted.Serf) -> EventStream:
             events = target.stream(type, buffer=buffer, gaps=gaps)
-            self._close_at_exit(target)
-            return EventStream(self, self._callbacks.target(), events, timeout)
+            target.close_at_exit()
+            return EventStream(self, target.callbacks, events, timeout)
 
         return self._proxy.call(start)
 
@@ -280,10 +266,10 @@ class Serf:
         :param timeout: seconds to wait for each line; see `Feed`.
         """
 
-        def start(target: serf.Serf) -> LogStream:
+        def start(target: _twisted.Serf) -> LogStream:
             lines = target.monitor(level, buffer=buffer)
-            self._close_at_exit(target)
-            return LogStream(self, self._callbacks.target(), lines, timeout)
+            target.close_at_exit()
+            return LogStream(self, target.callbacks, lines, timeout)
 
         return self._proxy.call(start)
 
@@ -303,12 +289,12 @@ class Serf:
         workers = WorkerPool()
         routes = routes_of(router).with_wrapper(partial(wrap_in_worker, workers), self)
 
-        def bind(target: serf.Serf) -> RouterService:
+        def bind(target: _twisted.Serf) -> RouterService:
             if target.state is SerfState.CLOSED:  # starting the service would reopen the Serf
                 raise Closed("this Serf is closed")
             service = router.bind(target, **options)
             router_service.replace_routes(service, routes)
-            self._close_at_exit(target)
+            target.close_at_exit()
             # The handlers run in worker threads, which must not call the Twisted `Serf`.
             attach(router, self)
             return RouterService(service)
@@ -330,11 +316,28 @@ class Serf:
                 service._proxy.call(stop)
 
 
-def _close(callbacks: Proxy[CallbackGroup], target: serf.Serf, wait: bool = True) -> Deferred[None]:
-    """Close a Twisted `Serf` after its callbacks. Call this only on the reactor."""
+def add_listener(
+    owner: object,
+    proxy: Proxy[Target],
+    subscribe: Callable[[Target, Callable[..., object]], Callable[[], None]],
+    function: Callable[..., object],
+) -> Callable[[], None]:
+    """
+    Give a listener of a `Serf` or view its own worker, and return a function that ends the calls.
 
-    def remove_exit_hook(_: None) -> None:
-        if not target.running:  # another thread may have opened the Serf again
-            reactor_thread().at_exit.pop(callbacks, None)
+    :param subscribe: the method of the Twisted object that adds a callback.
+    """
+    workers = WorkerPool(owner)
+    start = wrap_in_worker(workers, function)
 
-    return close_after(callbacks.target(), target.close, wait).addCallback(remove_exit_hook)
+    def add(target: Target) -> Callable[[], None]:
+        unsubscribe = subscribe(target, target.callbacks.track(start))
+        closed = target.callbacks.closed.wait().addBoth(lambda _: workers.close())
+
+        def remove() -> None:
+            unsubscribe()
+            closed.cancel()
+
+        return partial(reactor_thread().call, remove)
+
+    return proxy.call(add)

@@ -18,7 +18,7 @@ from txserf._core.serf import feed, streams
 from txserf._support.callback_group import CallbackGroup, callback_context, in_callback
 from txserf._support.callbacks import Callback
 from txserf._support.checks import check_seconds
-from txserf.blocking._proxy import ForwardedAttribute, Proxy, forward_and_wait, proxy_of
+from txserf.blocking._proxy import ForwardedAttribute, PinnedProxy, forward_and_wait
 from txserf.blocking._thread import reactor_thread
 from txserf.blocking._workers import WorkerPool, check_plain_functions
 from txserf.errors import RequestTimeout
@@ -65,33 +65,6 @@ def wrap_in_worker(
     return wraps(run)(lambda *args: workers.submit(run, *map(make_thread_safe, args)))
 
 
-def add_listener(
-    owner: object,
-    callbacks: Proxy[CallbackGroup],
-    subscribe: Callable[[Callable[..., object]], Callable[[], None]],
-    function: Callable[..., object],
-) -> Callable[[], None]:
-    """
-    Give a listener of a `Serf` or view its own worker, and return a function that ends the calls.
-
-    :param subscribe: runs on the reactor, and adds a callback to the Twisted object.
-    """
-    workers = WorkerPool(owner)
-    start = wrap_in_worker(workers, function)
-
-    def add(group: CallbackGroup) -> Callable[[], None]:
-        unsubscribe = subscribe(group.track(start))
-        closed = group.closed.wait().addBoth(lambda _: workers.close())
-
-        def remove() -> None:
-            unsubscribe()
-            closed.cancel()
-
-        return partial(reactor_thread().call, remove)
-
-    return callbacks.call(add)
-
-
 def close_after(callbacks: CallbackGroup, close: Callable[[], Any], wait: bool) -> Deferred[None]:
     """Close an object after its running callbacks. Call this only on the reactor."""
     return Deferred.fromCoroutine(callbacks.close(close, reactor_thread().reactor, wait))
@@ -122,7 +95,7 @@ class Feed(Generic[T]):
         target: feed.EndlessFeed[Any],
         timeout: float | None,
     ) -> None:
-        self._proxy = proxy_of(target, _stop)
+        self._proxy = PinnedProxy(target, _stop)
         self.timeout = timeout
         self._check_timeout()
         self._owner = owner  # a reference, because garbage collection would close the owner

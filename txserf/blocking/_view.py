@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Literal, cast
 
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.python.failure import Failure
 from typing_extensions import Self
 
-from txserf._cluster.membership import view
 from txserf._cluster.membership.changes import Change
 from txserf._cluster.membership.matching import MemberMatcher, TagMatch
 from txserf._cluster.membership.members import Members
@@ -19,16 +15,15 @@ from txserf._cluster.membership.ring import Ring
 from txserf._cluster.membership.tracker import DEFAULT_GRACE
 from txserf._core.connection.hosts import Host
 from txserf._core.rpc.model import Member
-from txserf._core.serf.serf import Serf as TwistedSerf
-from txserf._core.serf.serf import parts_of
-from txserf._support.callback_group import CallbackGroup, in_callback
+from txserf._support.callback_group import in_callback
 from txserf._support.checks import check_positive_int, check_seconds
+from txserf.blocking import _twisted
 from txserf.blocking._proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
-from txserf.blocking._serf import Serf
-from txserf.blocking._streams import Feed, add_listener, close_after
+from txserf.blocking._serf import Serf, add_listener
+from txserf.blocking._streams import Feed, close_after
 from txserf.blocking._thread import Inbox
 from txserf.blocking._workers import check_plain_functions
-from txserf.errors import InvalidRequest, SerfError
+from txserf.errors import InvalidRequest
 
 
 class _EnoughMembers(Exception):
@@ -67,17 +62,18 @@ class ClusterView:
         if not isinstance(serf, Serf):
             raise InvalidRequest("ClusterView: serf must be a txserf.blocking.Serf")
         tags = read_now(tags)
-        create = partial(view.ClusterView, status=status, tags=tags, resync=resync, grace=grace)
-        create(TwistedSerf(Host()))  # this checks all arguments
+        create = partial(_twisted.ClusterView, status=status, tags=tags, resync=resync, grace=grace)
+        create(_twisted.Serf(Host()))  # this checks all arguments
         self.serf = serf
-        self._callbacks = Proxy(lambda _: CallbackGroup(serf._callbacks.target()))
-        self._proxy = Proxy(lambda _: create(serf._proxy.target()), view.ClusterView.stopService)
+        self._proxy: Proxy[_twisted.ClusterView] = Proxy(
+            lambda _: create(serf._proxy.target()), finalize=_twisted.ClusterView.stopService
+        )
 
     def __repr__(self) -> str:
         return f"<blocking.ClusterView of {self.serf!r}>"
 
     def __enter__(self) -> Self:
-        self._proxy.call(view.ClusterView.startService)  # also after `close`
+        self._proxy.call(_twisted.ClusterView.startService)  # also after `close`
         try:
             return self.when_ready()
         except BaseException:
@@ -89,10 +85,10 @@ class ClusterView:
 
     def close(self) -> None:
         """Let running callbacks finish, and stop in this process. The `Serf` stays open."""
-        if self._proxy.close_if_unused():
-            return
-        wait = not in_callback.get()
-        self._proxy.call(lambda target: close_after(self._callbacks.target(), target.close, wait))
+        self._proxy.mark_closed()  # first, because another thread may be creating the target
+        if self._proxy.is_used:
+            wait = not in_callback.get()
+            self._proxy.call(lambda target: close_after(target.callbacks, target.close, wait))
 
     def when_ready(self, timeout: float | None = None) -> Self:
         """Wait until the members are known; see `txserf.ClusterView.when_ready`."""
@@ -168,30 +164,28 @@ class ClusterView:
         else:
             check_positive_int(count, "wait_for: count")
 
+        if not callable(count) and not matcher.predicates:
+            return self._proxy.call(
+                lambda target: target.wait_for(count, status=status, timeout=timeout, tags=patterns)
+            )
+
+        # Predicates run in the caller's thread, so the reactor passes the candidates to it.
+        inbox = Inbox()
+
         def check(candidates: list[Member]) -> None:
             members = [member for member in candidates if matcher.matches(member)]
             is_enough = count(members) if callable(count) else len(members) >= count
             if is_enough:
                 raise _EnoughMembers(members)
 
-        def pass_to_caller(candidates: list[Member]) -> bool:
+        def pass_to_caller(candidates: list[Member]) -> None:
             inbox.put(partial(check, candidates))
-            return False  # `check` ends the wait
 
-        def wait(target: view.ClusterView) -> Deferred[list[Member]]:
-            wait_for = partial(target.wait_for, status=status, tags=patterns)
-            if not callable(count) and not matcher.predicates:
-                return wait_for(count, timeout=timeout)
-            if timeout is None:
-                return wait_for(pass_to_caller)
-            # The view's own error would also count the members that a predicate has rejected.
-            waiting = wait_for(pass_to_caller, timeout=math.inf)
-            session = parts_of(target.serf).session
-            return session.add_timeout(waiting, timeout, "wait_for: too few members matched")
-
-        inbox = Inbox()
         try:
-            return self._proxy.call(wait, inbox)
+            return self._proxy.call(
+                lambda target: target.report_members(pass_to_caller, status, patterns, timeout),
+                inbox,
+            )
         except _EnoughMembers as enough:
             return enough.members
 
@@ -211,10 +205,10 @@ class ClusterView:
         :param timeout: seconds to wait for each change; see `Feed`.
         """
 
-        def start(target: view.ClusterView) -> Feed[Change]:
+        def start(target: _twisted.ClusterView) -> Feed[Change]:
             changes = target.changes(buffer=buffer)
-            self.serf._close_at_exit(target.serf)
-            return Feed(self, self._callbacks.target(), changes, timeout)
+            target.serf.close_at_exit()
+            return Feed(self, target.callbacks, changes, timeout)
 
         return self._proxy.call(start)
 
@@ -224,25 +218,10 @@ class ClusterView:
 
         :returns: a function that ends the calls.
         """
-
-        def subscribe(callback: Callable[..., object]) -> Callable[[], None]:
-            target = _ensure_started(self._proxy.target())
-            unsubscribe = target.on_change(callback)
-            self.serf._close_at_exit(target.serf)
-            return unsubscribe
-
-        return add_listener(self, self._callbacks, subscribe, function)
+        return add_listener(self, self._proxy, _twisted.ClusterView.start_and_listen, function)
 
 
 def _patterns(tags: Mapping[str, TagMatch] | None, more: Mapping[str, TagMatch]) -> dict[str, str]:
     """Return the tags without the predicates, which may depend on the caller's thread."""
     criteria = {**(tags or {}), **more}
     return {tag: criterion for tag, criterion in criteria.items() if isinstance(criterion, str)}
-
-
-def _ensure_started(target: view.ClusterView) -> view.ClusterView:
-    """Start a view without waiting for it. Unlike ``startService()``, this reopens nothing."""
-    ready = target.when_ready(math.inf)
-    ready.addErrback(Failure.trap, CancelledError, SerfError)
-    ready.cancel()
-    return target
