@@ -15,8 +15,9 @@ from txserf.blocking._client import Client
 from txserf.blocking._embedded import EmbeddedAgent, EmbeddedCluster
 from txserf.blocking._endpoint import Endpoint
 from txserf.blocking._exceptions import ConnectionError
+from txserf.blocking._query_event import QueryEvent
 from txserf.blocking._serf import Advertisement, RouterService, Serf
-from txserf.blocking._streams import EventStream, Feed, LogStream, QueryEvent, Stream
+from txserf.blocking._streams import EventStream, Feed, LogStream, Stream
 from txserf.blocking._view import ClusterView
 from txserf.errors import (
     AuthenticationError,

@@ -20,7 +20,7 @@ from txserf.blocking._proxy import (
     forward_and_wait,
     read_now,
 )
-from txserf.blocking._streams import QueryEvent, wrap_in_worker
+from txserf.blocking._query_event import QueryEvent
 from txserf.blocking._workers import WorkerPool
 from txserf.embedded._failure_detector import DEFAULT_FAILURE_DETECTION
 
@@ -81,7 +81,7 @@ class EmbeddedAgent:
         if function is not None:
             workers = WorkerPool()
             workers.close()  # so that no idle thread outlives the test
-            handler = wrap_in_worker(workers, function)
+            handler = workers.wrap(function)
         self._proxy.call(lambda target: target.handle_query(name, handler))
 
 

@@ -28,7 +28,8 @@ from txserf.blocking._proxy import (
     forward_and_wait,
     read_now,
 )
-from txserf.blocking._streams import EventStream, LogStream, QueryEvent, wrap_in_worker
+from txserf.blocking._query_event import QueryEvent
+from txserf.blocking._streams import EventStream, LogStream
 from txserf.blocking._thread import reactor_thread
 from txserf.blocking._workers import WorkerPool
 from txserf.errors import Closed
@@ -287,7 +288,7 @@ class Serf:
         :raises Closed: after `close`.
         """
         workers = WorkerPool()
-        routes = routes_of(router).with_wrapper(partial(wrap_in_worker, workers), self)
+        routes = routes_of(router).with_wrapper(workers.wrap, self)
 
         def bind(target: _twisted.Serf) -> RouterService:
             if target.state is SerfState.CLOSED:  # starting the service would reopen the Serf
@@ -327,12 +328,13 @@ def add_listener(
 
     :param subscribe: the method of the Twisted object that adds a callback.
     """
-    workers = WorkerPool(owner)
-    start = wrap_in_worker(workers, function)
+    workers = WorkerPool()
+    start = workers.wrap(function)
 
     def add(target: Target) -> Callable[[], None]:
+        workers.keep_alive(owner)  # garbage collection would end the calls
         unsubscribe = subscribe(target, target.callbacks.track(start))
-        closed = target.callbacks.closed.wait().addBoth(lambda _: workers.close())
+        closed = workers.close_when(target.callbacks.closed.wait())
 
         def remove() -> None:
             unsubscribe()

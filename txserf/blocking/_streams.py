@@ -3,71 +3,25 @@
 from __future__ import annotations
 
 import math
-import threading
 from collections import deque
-from collections.abc import Callable
-from functools import partial, wraps
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from twisted.internet.defer import Deferred
 from typing_extensions import Self, TypeVar
 
 from txserf._core.rpc import model
-from txserf._core.rpc.model import with_responder
 from txserf._core.serf import feed, streams
-from txserf._support.callback_group import CallbackGroup, callback_context, in_callback
+from txserf._support.callback_group import CallbackGroup, in_callback
 from txserf._support.callbacks import Callback
 from txserf._support.checks import check_seconds
 from txserf.blocking._proxy import ForwardedAttribute, PinnedProxy, forward_and_wait
+from txserf.blocking._query_event import make_thread_safe
 from txserf.blocking._thread import reactor_thread
-from txserf.blocking._workers import WorkerPool, check_plain_functions
+from txserf.blocking._workers import WorkerPool, close_after
 from txserf.errors import RequestTimeout
 
 T = TypeVar("T", default=Any)
-
-
-class QueryEvent(model.QueryEvent, frozen=True):
-    """A `txserf.QueryEvent` that was received by `txserf.blocking`."""
-
-    def respond(self, payload: bytes | str = b"") -> None:  # type: ignore[override]  # it waits
-        """Answer, and wait until the agent has accepted it; see `txserf.QueryEvent.respond`."""
-        model.send_response(self, payload)
-
-
-def make_thread_safe(item: Any) -> Any:
-    """Return an item that any thread can use. Only a query needs a replacement."""
-    if not isinstance(item, model.QueryEvent):
-        return item
-    thread = reactor_thread()
-    query = QueryEvent(item.id, item.name, item.payload, item.ltime)
-
-    def respond(query_id: int, payload: bytes) -> Any:
-        return thread.call(partial(item.respond, payload))
-
-    return with_responder(query, respond)
-
-
-def wrap_in_worker(
-    workers: WorkerPool, function: Callable[..., object]
-) -> Callable[..., Deferred[Any]]:
-    """Return a callback for the reactor, which runs *function* in the context of the caller."""
-    check_plain_functions(function)
-    context = callback_context()
-    # Every worker keeps its copy, because libraries store their connections in the context.
-    worker = threading.local()
-
-    @wraps(function, updated=())
-    def run(*args: object) -> object:
-        if not hasattr(worker, "context"):
-            worker.context = context.copy()
-        return worker.context.run(function, *args)
-
-    return wraps(run)(lambda *args: workers.submit(run, *map(make_thread_safe, args)))
-
-
-def close_after(callbacks: CallbackGroup, close: Callable[[], Any], wait: bool) -> Deferred[None]:
-    """Close an object after its running callbacks. Call this only on the reactor."""
-    return Deferred.fromCoroutine(callbacks.close(close, reactor_thread().reactor, wait))
 
 
 class Feed(Generic[T]):
@@ -101,9 +55,8 @@ class Feed(Generic[T]):
         self._owner = owner  # a reference, because garbage collection would close the owner
         self._repr = repr(target)
         self._callbacks = CallbackGroup(callbacks, endless=True)
-        workers = self._workers = WorkerPool()
-        # No reference to `self`, so that a feed without a reader is still collected.
-        target.when_done().addBoth(lambda _: workers.close())
+        self._workers = WorkerPool()
+        self._workers.close_when(target.when_done())
         # Items wait here, because Ctrl-C would lose them if they were the result of a call.
         self._received: deque[T] = deque()
 
@@ -162,10 +115,11 @@ class Feed(Generic[T]):
             `StopReceiveData` stops the feed.
         :raises InvalidRequest: for anything but a plain function.
         """
-        starters = [wrap_in_worker(self._workers, function) for function in functions]
+        starters = [self._workers.wrap(function) for function in functions]
 
         def add(target: feed.EndlessFeed[T]) -> None:
-            self._workers.owner = self
+            # Only now, so that a feed without callbacks is still garbage collected.
+            self._workers.keep_alive(self)
             target.add_callback(*map(self._callbacks.track, starters))
 
         self._proxy.call(add)

@@ -19,8 +19,8 @@ from txserf._core.rpc.model import Member
 from txserf._core.serf import serf
 from txserf._core.serf.serf import parts_of
 from txserf._support.callback_group import CallbackGroup
-from txserf.blocking._streams import close_after
 from txserf.blocking._thread import reactor_thread
+from txserf.blocking._workers import close_after
 
 
 class Serf(serf.Serf):

@@ -20,9 +20,9 @@ from txserf._support.checks import check_positive_int, check_seconds
 from txserf.blocking import _twisted
 from txserf.blocking._proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
 from txserf.blocking._serf import Serf, add_listener
-from txserf.blocking._streams import Feed, close_after
+from txserf.blocking._streams import Feed
 from txserf.blocking._thread import Inbox
-from txserf.blocking._workers import check_plain_functions
+from txserf.blocking._workers import check_plain_functions, close_after
 from txserf.errors import InvalidRequest
 
 

@@ -6,12 +6,15 @@ import inspect
 import queue
 import threading
 from collections.abc import Callable
+from functools import wraps
 from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from txserf._support.callback_group import CallbackGroup, callback_context
 from txserf._support.callbacks import check_callables
+from txserf.blocking._query_event import make_thread_safe
 from txserf.blocking._thread import reactor_thread
 from txserf.errors import InvalidRequest
 
@@ -31,22 +34,54 @@ def check_plain_functions(*functions: object) -> None:
             )
 
 
+def close_after(callbacks: CallbackGroup, close: Callable[[], Any], wait: bool) -> Deferred[None]:
+    """Close an object after its running callbacks. Call this only on the reactor."""
+    return Deferred.fromCoroutine(callbacks.close(close, reactor_thread().reactor, wait))
+
+
 class WorkerPool:
     """
-    Runs functions in daemon threads. Use it only on the reactor.
+    Runs functions in daemon threads. Except for `wrap`, use it only on the reactor.
 
     Consecutive functions run in the same thread, and so keep their database connections.
     The caller limits how many run at the same time.
-
-    :param owner: an object to keep alive, because its garbage collection would end the calls.
     """
 
-    def __init__(self, owner: object = None) -> None:
-        self.owner = owner
+    def __init__(self) -> None:
+        self._owner: object = None
         self._idle: list[_JobQueue] = []
         self._closed = False
 
-    def submit(self, function: Callable[..., object], *args: object) -> Deferred[Any]:
+    def wrap(self, function: Callable[..., object]) -> Callable[..., Deferred[Any]]:
+        """Return a callback for the reactor, which runs *function* in the context of the caller."""
+        check_plain_functions(function)
+        context = callback_context()
+        # Every worker keeps its copy, because libraries store their connections in the context.
+        worker = threading.local()
+
+        @wraps(function, updated=())
+        def run(*args: object) -> object:
+            if not hasattr(worker, "context"):
+                worker.context = context.copy()
+            return worker.context.run(function, *args)
+
+        return wraps(run)(lambda *args: self._submit(run, *map(make_thread_safe, args)))
+
+    def keep_alive(self, owner: object) -> None:
+        """Keep an object from garbage collection for as long as this pool may run callbacks."""
+        self._owner = owner
+
+    def close(self) -> None:
+        """End every thread as soon as it has nothing to do."""
+        self._closed = True
+        while self._idle:
+            self._idle.pop().put(None)
+
+    def close_when(self, ended: Deferred[None]) -> Deferred[None]:
+        """Close when a Deferred succeeds, fails or is cancelled. Return that Deferred."""
+        return ended.addBoth(lambda _: self.close())
+
+    def _submit(self, function: Callable[..., object], *args: object) -> Deferred[Any]:
         """Return a Deferred of the function's result. Cancelling it does not stop the function."""
         thread = reactor_thread()
         worker = self._acquire()
@@ -69,12 +104,6 @@ class WorkerPool:
 
         worker.put(job)
         return done
-
-    def close(self) -> None:
-        """End every thread as soon as it has nothing to do."""
-        self._closed = True
-        while self._idle:
-            self._idle.pop().put(None)
 
     def _acquire(self) -> _JobQueue:
         if self._idle:
