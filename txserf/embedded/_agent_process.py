@@ -226,8 +226,8 @@ class AgentProcess(Node, MembershipListener):
 
     def _start_handler(self, query: IncomingQuery) -> None:
         running = Deferred.fromCoroutine(self._handle_query(query))
-        self.network.running_handlers.add(running)
-        running.addCallback(lambda _: self.network.running_handlers.remove(running))
+        self.network.running_handlers[running] = None
+        running.addCallback(lambda _: self.network.running_handlers.pop(running))
 
     async def _handle_query(self, query: IncomingQuery) -> None:
         handler = self.config.query_handlers.get(query.name)

@@ -28,7 +28,7 @@ class Network:
 
     :param rng: the source of all random values of the cluster.
     :ivar default_pool: the gossip pool that new nodes join.
-    :ivar running_handlers: the query handlers that have not returned yet.
+    :ivar running_handlers: the query handlers that have not returned yet, the oldest first.
     """
 
     def __init__(self, scheduler: Scheduler, rng: random.Random) -> None:
@@ -37,7 +37,7 @@ class Network:
         self.topology = Topology()
         self.failure_detector = FailureDetector(scheduler, self.topology)
         self.default_pool = MembershipState()
-        self.running_handlers: set[Deferred[None]] = set()
+        self.running_handlers: dict[Deferred[None], None] = {}
 
     # -- nodes
 

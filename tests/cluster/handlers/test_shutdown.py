@@ -71,8 +71,16 @@ class CleanupTests(RouterCase):
                 self.successResultOf(stopped)
                 self.assertNotIn("second handler", self.received)
 
+    def test_handlers_are_cancelled_in_the_order_of_their_start(self) -> None:
+        self.add_stuck_handler(cleanup=0)
+        service = self.bind(concurrency=10, drain_timeout=1.0)
+
+        self.send(*10 * ["deploy"])
+        service.stopService()
+        self.advance(2.0)
+        self.assertEqual([event.ltime for event in self.received], list(range(1, 11)))
+
     def test_the_cancellation_of_a_handler_may_end_another_one(self) -> None:
-        # The handlers are cancelled in any order, so each of them ends the other.
         waits: list[Deferred[None]] = []
 
         @self.router.user_event()

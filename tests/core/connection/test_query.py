@@ -121,6 +121,15 @@ class QueryTests(ProtocolCase):
         self.assertEqual([callback.call_count for callback in callbacks], [1, 1])
         self.assertEqual([pause.called for pause in pauses], [True, True])
 
+    def test_close_fails_queries_in_the_order_of_their_calls(self) -> None:
+        failed: list[int] = []
+        for seq in range(1, 11):
+            query = self.protocol.query("load", on_record=lambda _: self.running)
+            query.addErrback(lambda _, seq: failed.append(seq), seq)
+            self.agent.send(header(seq), reply(seq, FIRST), reply(seq, DONE))
+        self.protocol.close()
+        self.assertEqual(failed, list(range(1, 11)))
+
     def test_close_does_not_wait_for_a_callback_that_has_received_done(self) -> None:
         query = self.protocol.query("load", on_record=self.slow_callback)
         self.accept(DONE)

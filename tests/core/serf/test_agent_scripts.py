@@ -48,6 +48,16 @@ class WarningTests(SerfCase):
         self.assertEqual(self.expect_request("stop").body, {"Stop": seq})
         self.successResultOf(stopped)
 
+    def test_close_ends_overlapping_streams_in_the_order_of_their_calls(self) -> None:
+        ended: list[int] = []
+        for number in range(10):
+            self.serf.stream(f"user:{number}").when_done().addCallback(
+                lambda _, n: ended.append(n), number
+            )
+            self.accept_stream("user:")
+        self.serf.close()
+        self.assertEqual(ended, list(range(10)))
+
     def test_the_warning_about_a_frozen_agent_does_not_claim_that_it_has_scripts(self) -> None:
         log = Log(self)
         stopped = self.serf.stream("user").stop()

@@ -167,6 +167,16 @@ class DedicatedConnectionTests(SerfCase):
                 self.successResultOf(call)
                 self.assertTrue(agent.closed_by_client)
 
+    def test_after_a_loss_slow_commands_fail_in_the_order_of_their_calls(self) -> None:
+        failed: list[int] = []
+        for number in range(8):
+            self.serf.join([f"n{number}"]).addErrback(lambda _, n: failed.append(n), number)
+            dedicated = self.endpoint.accept_and_handshake()
+            self.patch(dedicated.transport, "abortConnection", dedicated.lose)
+        self.agent.lose()
+        self.clock.advance(0)
+        self.assertEqual(failed, list(range(8)))
+
     def test_only_a_command_with_filters_blames_them_for_a_closed_connection(self) -> None:
         self.patch(commands.STATS, "may_close", lambda values: True)
         call = self.serf.stats()

@@ -63,8 +63,9 @@ class Dispatcher:
         self._running_queries: Counter[Hashable] = Counter()
         self._blocked_queries: dict[Hashable, deque[Deferred[None]]] = defaultdict(deque)
 
-        self._tasks: set[HandlerTask] = set()
-        self._waiting: set[Deferred[Any]] = set()  # the waits that `abort` has to cancel
+        # `abort` cancels these, the oldest first.
+        self._tasks: dict[HandlerTask, None] = {}
+        self._waiting: dict[Deferred[Any], None] = {}
 
     @property
     def _queues(self) -> list[EventQueue]:
@@ -209,19 +210,19 @@ class Dispatcher:
         return result
 
     async def _run_handler(self, task: HandlerTask) -> Result:
-        self._tasks.add(task)
+        self._tasks[task] = None
         result = await task.run(self.timeout)
-        self._tasks.remove(task)
+        del self._tasks[task]
         label = task.handler.label
         notify(self.observer.ended, task.event.type, label, result.outcome, result.duration)
         return result
 
     async def _wait_unless_aborted(self, deferred: Deferred[_T]) -> _T:
-        self._waiting.add(deferred)
+        self._waiting[deferred] = None
         try:
             return await deferred
         finally:
-            self._waiting.remove(deferred)
+            del self._waiting[deferred]
 
 
 async def _report_status(query: QueryEvent, results: list[Result]) -> None:

@@ -22,7 +22,7 @@ import typing
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import attrs
 from twisted.internet import error as network
@@ -154,7 +154,8 @@ class SerfProtocol(CommandMethods, Protocol):
         self._socket_phase = _Phase.NEW
         self._reactor_was_running = False
         self._early_calls: list[Exchange] = []  # these wait for the end of the handshake
-        self._calls_with_records: WeakSet[RawStream] = WeakSet()  # also after their end
+        # These stay after their end, while their callbacks are busy. The oldest comes first.
+        self._calls_with_records: WeakKeyDictionary[RawStream, None] = WeakKeyDictionary()
         self._close_waiters: Waiters[SerfError] = Waiters()
         self._socket_timer = HostTimer()  # limits the handshake, and later the closing
 
@@ -378,7 +379,7 @@ class SerfProtocol(CommandMethods, Protocol):
         if not isinstance(call, RawStream):
             return self._send_call(call, timeout)
 
-        self._calls_with_records.add(call)
+        self._calls_with_records[call] = None
         # Twisted logs a failed Deferred only when it is freed, but this call and its callback chain
         # refer to each other. So return a Deferred that the call does not keep.
         sent = self._send_call(call, timeout)

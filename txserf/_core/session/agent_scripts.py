@@ -169,7 +169,7 @@ class ScriptGuard:
         return list(scripts.values())
 
     def _overlapping_streams(self) -> list[Exchange]:
-        return _open_streams(self._overlapping)
+        return _open_streams(each for each in self._streams.values() if each in self._overlapping)
 
     def _unsafe_streams(self) -> list[Exchange]:
         """Return the streams that must not end now."""

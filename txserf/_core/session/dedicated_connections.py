@@ -59,7 +59,7 @@ class DedicatedConnections:
     def __init__(self, factory: SessionFactory, reactor: ReactorLike | None) -> None:
         self._factory = factory
         self._reactor = reactor
-        self._protocols: set[DedicatedProtocol] = set()  # the connections that are not closed yet
+        self._protocols: dict[DedicatedProtocol, None] = {}  # not closed yet, the oldest first
 
     def open(self) -> Deferred[OpenConnection]:
         """Open a connection to the agent of the shared connection, which has to be open."""
@@ -75,8 +75,8 @@ class DedicatedConnections:
     def open_to(self, host: Host) -> Deferred[OpenConnection]:
         """Open a connection to any host."""
         protocol = DedicatedProtocol(host, self._factory.settings_for(host))
-        self._protocols.add(protocol)
-        protocol.when_closed().addCallback(lambda _: self._protocols.discard(protocol))
+        self._protocols[protocol] = None
+        protocol.when_closed().addCallback(lambda _: self._protocols.pop(protocol))
 
         return Deferred.fromCoroutine(protocol.wait_until_open(self._connect(protocol, host)))
 
