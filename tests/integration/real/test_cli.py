@@ -111,7 +111,7 @@ def test_the_key_comes_from_the_url_or_a_file(auth_agent: Agent, tmp_path: Path)
 
 def test_without_a_key_the_command_names_its_own_ways_to_pass_one(auth_agent: Agent) -> None:
     result = txserf("members", "-a", auth_agent.rpc, exit_code=1)
-    assert "requires an RPC key; use --auth-key-file, $SERF_RPC_AUTH or serf://" in result.stderr
+    assert result.stderr.endswith("requires an RPC key; use --auth-key-file or $SERF_RPC_AUTH\n")
 
 
 def test_a_wrong_key_in_the_environment_ends_a_wait_with_one_line(auth_agent: Agent) -> None:

@@ -30,7 +30,7 @@ _log = Logger(namespace="txserf.service")
 MAX_KEY_SIZE = 1 << 16
 
 #: What the command and the service advise if an agent requires an RPC key, and there is none.
-KEY_ADVICE = "use --auth-key-file, $SERF_RPC_AUTH or serf://HOST:PORT?AuthKey=KEY"
+KEY_ADVICE = "use --auth-key-file or $SERF_RPC_AUTH"
 
 # The endpoints that are part of Twisted. All others are plugins.
 _BUILT_IN_ENDPOINTS = ("tcp", "ssl", "unix")
