@@ -172,6 +172,33 @@ class QueryTests(CliCase):
         self.assertEqual(command.exit_code(within=10), 3)
         self.assertIn("n3 (the member has failed); no answer from n2 (ack", command.errors)
 
+    def test_a_member_that_is_down_is_also_reported_as_failed_if_only_it_is_named(self) -> None:
+        self.cluster.add("web1.example.org")
+        self.advance(3)
+        self.cluster.fail("web1.example.org")
+        self.advance(15)
+        for options in ([], ["--batch", "1"]):
+            with case(options):
+                command = self.start("query", "load", "web1.example.org", *options)
+                self.assertEqual(command.exit_code(within=0.5), 3)
+                self.assertIn("from web1.example.org (the member has failed)\n", command.errors)
+
+    def test_a_member_whose_name_is_a_status_is_not_named_by_that_status(self) -> None:
+        self.cluster.add("failed")
+        self.advance(3)
+        self.cluster.fail("failed")
+        self.advance(15)
+        command = self.start("query", "load", "failed")
+        self.assertEqual(command.exit_code(within=0.5), 3)
+        self.assertIn("no member matches failed", command.errors)
+
+    def test_a_refusal_shows_a_name_as_it_was_typed(self) -> None:
+        self.cluster.add("web1.example.org")
+        self.advance(3)
+        command = self.start("query", "load", "web1.example.org", "role=db")
+        self.assertEqual(command.exit_code(within=0.5), 3)
+        self.assertIn("no member matches alive web1.example.org role=db (", command.errors)
+
     def test_a_reported_failure_does_not_count_as_an_answer(self) -> None:
         self.cluster.agents["n1"].handle_query("load", lambda query: b"txserf-error: \x1b[2J")
         self.add_handlers("n2", "n3")

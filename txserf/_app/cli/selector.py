@@ -32,6 +32,7 @@ class Selector:
         An exclusion also applies to its exact text, as in ``ver!=1.2+b3``.
     :param default_status: the status to select if *words* contains none. None means any status.
     :raises click.UsageError: for an empty or invalid word, and for a mistake in an exclusion.
+    :ivar names: the words that select by name.
     """
 
     def __init__(self, words: Sequence[str], default_status: str | None = None) -> None:
@@ -59,7 +60,7 @@ class Selector:
             statuses = [default_status]
             words = [default_status, *words]
 
-        self._names = names
+        self.names = names
         self._name = _compile("|".join(names) or ".*")
         self._status = "|".join(statuses) or None
         self._required = {tag: "|".join(patterns) for tag, patterns in required.items()}
@@ -89,7 +90,7 @@ class Selector:
         patterns = [_compile(pattern) for pattern in self._required.values()]
         patterns += self._excluded.values()
         matches_empty_tag = any(pattern.fullmatch("") for pattern in patterns)
-        if self._names or matches_empty_tag or "name" in self._excluded:
+        if self.names or matches_empty_tag or "name" in self._excluded:
             return names, self._required
 
         # Their patterns have no negation either, so list the values that are not excluded.
@@ -111,7 +112,7 @@ class Selector:
         """Return the names among the words that match none of these members."""
         return [
             name
-            for name in self._names
+            for name in self.names
             if not any(_compile(name).fullmatch(member.name) for member in members)
         ]
 
@@ -132,7 +133,7 @@ class Selector:
         for tag in self._required | self._excluded:
             if tag in self._required or tag not in _ATTRIBUTES:
                 hints.append(_describe_tag(tag, members))
-        if self._names or "name" in self._excluded:
+        if self.names or "name" in self._excluded:
             names = _list_values(member.name for member in members)
             hints.append(f"names are: {names}")
         description = printable(" ".join(self._words))

@@ -102,19 +102,27 @@ async def _choose_recipients(
     """
     Return the selector, the members to ask, and the names of those that are skipped as down.
 
-    :raises IncompleteResult: if no selected member is alive, or if a name matches no member.
+    :raises IncompleteResult: if there is nobody to ask, or if a name matches no member.
     """
     from txserf._app.cli.selector import Selector, escape_names, suggest_escaping
 
-    Selector(select)  # reports a mistake before the agent is asked
+    as_typed = Selector(select, default_status="alive")  # reports a mistake before we connect
     members = await context.serf.members()
-    alive = [member for member in members if member.status == "alive"]
+    selector = Selector(escape_names(select, members))
 
-    words = escape_names(select, members)
-    selector = Selector(words, default_status="alive")
+    recipients = []
+    skipped = []
+    for member in selector.filter(members):
+        # A member that the user has named counts as missing if it is down.
+        if member.status == "alive" or member.name in as_typed.names:
+            recipients.append(member)
+        else:
+            skipped.append(member.name)
+
     unknown_names = selector.unknown_names(members)
-    if not selector.filter(alive):
-        message = f"query {name}: {selector.explain_no_match(alive)}"
+    if not recipients:
+        alive = [member for member in members if member.status == "alive"]
+        message = f"query {name}: {as_typed.explain_no_match(alive)}"
         if unknown_names:
             message += "; use --payload to send data"
         raise IncompleteResult(message)
@@ -124,15 +132,6 @@ async def _choose_recipients(
         names = printable(short_list(mistakes))
         message = f"query {name}: no member is named {names}; nothing was sent"
         raise IncompleteResult(message + suggest_escaping(mistakes, members))
-
-    recipients = []
-    skipped = []
-    for member in Selector(words).filter(members):
-        # A member that the user has named counts as missing if it is down.
-        if member.status == "alive" or member.name in select:
-            recipients.append(member)
-        else:
-            skipped.append(member.name)
     return selector, recipients, skipped
 
 
