@@ -223,6 +223,20 @@ class UnsafeMemberTests(TemplateCase):
             r"'w2\n    server evil 10.0.0.1:80', 'w3 weight 0', 'w4\xa0', 'w5', 'w6'", line
         )
 
+    def test_a_long_name_is_left_out_and_shortened_in_its_own_warning(self) -> None:
+        self.nodes.add("a" * 255)
+        self.nodes.add("b" * 256)
+        self.source.write_text("{{ members | map('length') | max }}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "255")
+        self.assertEqual(
+            [text for text in self.log.texts if "bbb" in text],
+            [
+                f"{self.file}: left out members with a name of more than 255 characters: "
+                f"'{'b' * 40}...'"
+            ],
+        )
+
     def test_an_unsafe_tag_name_hides_even_the_local_node(self) -> None:
         self.serf.set_tags({"a\nb": "1"})
         self.run_for(EVENT_DELAY)

@@ -24,9 +24,11 @@ if TYPE_CHECKING:
 _log = Logger(namespace="txserf.cluster")
 
 # Other names, and tags with control characters, could add lines to a configuration file.
-# A name of 16,300 characters made HAProxy's metrics hang, so allow no more than DNS does.
-_SAFE_NAME = re.compile("[A-Za-z0-9._-]{1,255}")
+_SAFE_NAME = re.compile("[A-Za-z0-9._-]+")
 _CONTROL_CHARACTER = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029]")
+
+# A name of 16,300 characters made HAProxy's metrics hang, so allow no more than DNS does.
+_MAX_NAME_LENGTH = 255
 
 
 class RenderError(SerfError):
@@ -92,13 +94,21 @@ class TemplateRenderer:
         unsafe_names = set(self._view.members) - set(members)
         newly_unsafe = sorted(unsafe_names - self._unsafe_names)
         self._unsafe_names = unsafe_names
-        if newly_unsafe:
-            _log.warn(
-                "{file}: left out members with unsafe characters in their name or tags: {names}",
-                file=str(self._destination),
-                names=", ".join(ascii(name) for name in newly_unsafe),
-            )
+
+        too_long = [name[:40] + "..." for name in newly_unsafe if len(name) > _MAX_NAME_LENGTH]
+        others = [name for name in newly_unsafe if len(name) <= _MAX_NAME_LENGTH]
+        self._log_left_out(too_long, f"a name of more than {_MAX_NAME_LENGTH} characters")
+        self._log_left_out(others, "unsafe characters in their name or tags")
         return members
+
+    def _log_left_out(self, names: list[str], reason: str) -> None:
+        if names:
+            _log.warn(
+                "{file}: left out members with {reason}: {names}",
+                file=str(self._destination),
+                reason=reason,
+                names=", ".join(ascii(name) for name in names),
+            )
 
     def _location_of(self, error: Exception) -> str:
         """Return the file and line of an error, which may be in an included template."""
@@ -130,7 +140,7 @@ def _environment() -> dict[str, str]:
 
 
 def _is_safe(member: Member) -> bool:
-    if not _SAFE_NAME.fullmatch(member.name):
+    if len(member.name) > _MAX_NAME_LENGTH or not _SAFE_NAME.fullmatch(member.name):
         return False
     tags = unsorted_tags(member)
     return not _CONTROL_CHARACTER.search("".join([*tags, *tags.values()]))

@@ -42,7 +42,8 @@ class Template(Service):
     Those with the same *reload* are always rendered together, after the shortest *settle*.
 
     Templates do not see members whose name contains anything other than ASCII letters, digits,
-    ``-``, ``.`` and ``_``, or whose tags contain control characters. The log names them.
+    ``-``, ``.`` and ``_``, or is longer than 255 characters, or whose tags contain control
+    characters. The log names them.
 
     :param view: the view that contains the members.
     :param source: the file name of a Jinja2 template in UTF-8. The template can use ``members``
