@@ -298,6 +298,20 @@ class CallTests(ProtocolCase):
         self.assertEqual(on_record.call_count, 2)
         self.assertEqual(len(self.flushLoggedErrors(SystemExit)), 2)
 
+    def test_an_error_in_on_record_names_its_call_without_the_payload(self) -> None:
+        for command, arguments, label in (
+            ("stream", {"Type": "user:deploy"}, "stream('user:deploy')"),
+            ("monitor", {"LogLevel": "INFO"}, "monitor('INFO')"),
+            ("query", {"Payload": "s3cret", "Name": "load"}, "query('load')"),
+        ):
+            with case(command):
+                protocol, agent = self.connect()
+                log = Log(self)
+                protocol.call(command, arguments, on_record=lambda _: 1 / 0)
+                agent.send(header(1), reply(1, {"Type": "ack", "From": "n1"}))
+                self.flushLoggedErrors(ZeroDivisionError)
+                self.assertEqual(log.texts, [f"on_record() failed for a record of {label}"])
+
     def test_stop_receive_data_stops_a_stream_at_the_agent(self) -> None:
         on_record = mock.Mock(side_effect=StopReceiveData)
         self.protocol.call("stream", on_record=on_record)
@@ -394,6 +408,7 @@ class CallTests(ProtocolCase):
         running["a"].callback(None)
         self.assertEqual(list(running), ["a", "c"])
         self.assertIn("on_record() is too slow", log.everything)
+        self.assertIn("records of stream('*')", log.texts[0])
 
     def test_the_repr_of_a_reply_hides_keys(self) -> None:
         deferred = self.protocol.call("list-keys")

@@ -110,13 +110,17 @@ class RawStream(RawCall):
         elif self._was_closed and failure.check(Closed):
             return  # the callback has waited for a call, which our own ``close`` has failed
         else:
-            message = "on_record() failed for a record of {command}({subject!r})"
-            subject = self.values.get("Type") or self.values.get("Name") or ""
-            _log.failure(message, failure, command=self.command.name, subject=subject)
+            _log.failure("on_record() failed for a record of {call}", failure, call=self._label)
 
     def _log_overflow(self) -> None:
-        message = "records of {command} are being discarded, because on_record() is too slow"
-        _log.warn(message, command=self.command.name)
+        message = "records of {call} are being discarded, because on_record() is too slow"
+        _log.warn(message, call=self._label)
+
+    @property
+    def _label(self) -> str:
+        """The command with its filter, name or log level, as in ``stream('user:deploy')``."""
+        first_argument = self.command.args[0].name
+        return f"{self.command.name}({self.values[first_argument]!r})"
 
     def stopped(self) -> None:
         self._records.close()
