@@ -337,6 +337,15 @@ class DisconnectTests(ClientCase):
         agent.finish_closing()
         self.assertIsNone(self.successResultOf(closed))
 
+    def test_disconnect_fires_when_the_socket_is_closed(self) -> None:
+        client, agent = self.connect_client()
+        closed = client.disconnect()
+        self.clock.advance(0)
+        self.assertNoResult(closed)
+
+        agent.finish_closing()
+        self.assertIsNone(self.successResultOf(closed))
+
     def test_no_timer_is_left_for_trial_to_find(self) -> None:
         client, agent = self.connect_client()
         client.members().request()

@@ -416,7 +416,7 @@ class Client(BaseClient):
         :param wait: whether to call `close` after the next ``request()`` instead. Its Deferred then
             fires when the connection is closed.
         :returns: a Deferred of None, which fires when all sockets are closed. With *wait*, this
-            client, so that the chain can go on.
+            client, so that the chain can continue.
         """
         if wait:
             self._close_after = True
