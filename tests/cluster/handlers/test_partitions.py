@@ -73,6 +73,34 @@ class PartitionTests(RouterCase):
         self.partition_with(600)
         self.assert_resumed(1, 0)
 
+    def test_for_a_minute_after_resumed_a_jump_alone_is_not_reported(self) -> None:
+        self.cluster.failure_detection = 1000
+        self.start_routers()
+        self.partition_with(600)
+        self.advance(25.0)
+        self.partition_with(600)  # it heals 55 s after the first one
+        self.assert_resumed(1, 0)
+
+        self.partition_with(600)
+        self.assert_resumed(2, 0)
+
+    def test_a_member_that_returns_is_also_reported_in_that_minute(self) -> None:
+        self.start_routers()
+        self.partition_with(600)
+        self.partition_with(600)
+        self.assert_resumed(2, 2)
+
+    def test_a_burst_that_is_sent_in_resumed_does_not_cause_another_call(self) -> None:
+        def catch_up() -> None:
+            for number in range(600):
+                self.serf.event("key", str(number))
+
+        self.start_routers()
+        self.observers[0].resumed.side_effect = catch_up
+        self.cluster.agents["n1"].drop_connections()
+        self.advance(5.0)
+        self.observers[0].resumed.assert_called_once()
+
     def test_events_before_the_failure_is_detected_count_however_often_the_router_polls(
         self,
     ) -> None:

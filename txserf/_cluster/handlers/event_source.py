@@ -163,7 +163,7 @@ class EventSource:
         return self._partition_detector.update(snapshot, now, self._jump_counts(now))
 
     def _jump_counts(self, now: float) -> bool:
-        """Return whether a jump of the event clock would be news."""
+        """Return whether a jump of the event clock would be a sign of lost events."""
         if now < self._resumed_at + _CATCH_UP_TIME:
             return False
         interval = self._interval()

@@ -46,10 +46,13 @@ class Observer:
         """
         Called when events arrive again, and earlier ones may be missing.
 
-        This happens after an outage, and after a start without an agent. With handlers for user
-        events, it also happens when an agent that knew only itself joins a cluster. So one restart
-        of an agent can cause two calls. Finally, it happens when a partition with more than 512
-        events :ref:`has healed <events-in-partitions>`.
+        This happens after an outage, and after a start without an agent. It also happens when an
+        agent that knew only itself joins a cluster, so one restart can cause two calls. A router
+        with only query handlers can miss that join, unless it has seen the agent with peers before.
+        With handlers for user events, it also happens when a partition with more than 512 events
+        :ref:`has healed <events-in-partitions>`.
+
+        You can send many events here to catch up. For a minute, such a burst causes no new call.
         """
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:

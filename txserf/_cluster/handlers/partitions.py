@@ -46,7 +46,7 @@ class PartitionDetector:
         """
         Return whether a partition has just healed, and may have lost events.
 
-        :param jump_counts: whether a jump of the event clock since the last snapshot is a sign.
+        :param jump_counts: whether to report a jump of the event clock since the last snapshot.
         """
         event_clock = snapshot.event_clock
         if event_clock is None:
