@@ -66,6 +66,21 @@ class QueryTests(QueryCase):
         self.assertRaises(InvalidRequest, self.serf.members, status="")
         self.assertRaises(InvalidRequest, self.serf.stream, "")
 
+    def test_a_pattern_for_any_value_is_refused_as_the_only_filter(self) -> None:
+        for tags in ({"canary": ".*"}, {"canary": ".*", "zone": ".*"}):
+            with case(tags), self.assertRaisesRegex(InvalidRequest, r"use '\.\+'"):
+                self.serf.query("restart", tags=tags)
+
+    def test_a_pattern_for_any_value_is_sent_beside_another_filter(self) -> None:
+        filters: dict[str, Any]
+        for filters in (
+            {"tags": {"role": "web", "zone": ".*"}},
+            {"tags": {"zone": ".*"}, "nodes": ["n1"]},
+        ):
+            with case(filters):
+                self.serf.query("restart", **filters).cancel()
+                self.expect_request("query")
+
     def test_the_request_uses_wire_names_and_nanoseconds(self) -> None:
         query = self.serf.query(
             "load",
