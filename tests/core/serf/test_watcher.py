@@ -151,6 +151,19 @@ class SharedPollTests(SynchronousTestCase):
                 self.requests_within(seconds=41)
                 self.assertEqual(len(log.texts), 4 * lines_per_attempt, log.texts)
 
+    def test_a_view_logs_one_error_for_every_refused_key_even_after_an_outage(self) -> None:
+        log = Log(self)
+        ClusterView(self.serf).startService()
+        for count in (1, 2):
+            self.reconnect_with("right")
+            self.requests_within(seconds=12)
+            self.cluster.fail("n1")
+            self.requests_within(seconds=15)
+            self.reconnect_with("wrong")
+            self.cluster.recover("n1")
+            self.requests_within(seconds=30)
+            self.assertEqual(" ".join(log.texts).count("cannot follow the members"), count)
+
     def test_a_view_whose_factory_does_not_retry_logs_one_error_for_an_outage(self) -> None:
         log = Log(self)
         self.serf.factory.maxRetries = 0  # the factory then logs no warning
