@@ -104,9 +104,10 @@ class ColumnFormatter:
             needed = min(display_width(printable(name)), _MAX_NAME_WIDTH)
             self._name_width = max(self._name_width, needed)
 
-        time = formatTime(self._now(), "%H:%M:%S")
         if isinstance(record, LogLine) and record.time is not None:
-            time = f"{record.time:%H:%M:%S}"  # an agent begins with old lines
+            time = f"{record.time:%H:%M:%S}"  # a monitor begins with old lines
+        else:
+            time = formatTime(self._now(), "%H:%M:%S")
 
         cells = [
             self._console.styled(time, "time"),
