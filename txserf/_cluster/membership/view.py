@@ -142,7 +142,7 @@ class ClusterView(Service):
         if self.parent is None or self.parent.running:
             return self._stop()
         if self.running:  # otherwise, it was closed earlier and has missed changes
-            self._keeps_members = not _application_of(self).running
+            self._keeps_members = not _root_of(self).running
         return shield(Deferred.fromCoroutine(self._stop_after_routers(self.parent)))
 
     async def _stop_after_routers(self, parent: Service) -> None:
@@ -521,9 +521,9 @@ class ClusterView(Service):
             return False
 
 
-def _application_of(service: Service) -> Service:
+def _root_of(service: Service) -> Service:
     """Return the topmost parent of a service."""
-    return service if service.parent is None else _application_of(service.parent)
+    return service if service.parent is None else _root_of(service.parent)
 
 
 def check_view(view: object, caller: str) -> None:
