@@ -145,8 +145,6 @@ class IsolationDetector:
         elif self._cut_off and not cut_off:
             _log.info("the agent is no longer isolated")
 
-        if new.has_live_peer and not old.has_live_peer:
-            self._unconfirmed.peer_joined(old, new)
         self._cut_off = cut_off
         self._listed = new
         self._restart.update(snapshot, alive, cut_off)
@@ -264,7 +262,23 @@ class _UnconfirmedFailures:
     believed_at: float = 0.0
     _predecessors: set[str] = attrs.Factory(set)  # had failed before the current peers were seen
 
-    def peer_joined(self, old: _Listed, new: _Listed) -> None:
+    def update(self, old: _Listed, new: _Listed, cut_off: bool, now: float) -> None:
+        if new.has_live_peer and not old.has_live_peer:
+            self._peer_joined(old, new)
+
+        self._predecessors &= new.failed
+        # An agent that was restarted during the cut knows nothing about the earlier failures.
+        if not new.standalone:
+            self.names &= old.failed & new.failed
+        if not cut_off and now >= self.believed_at:
+            self.names.clear()
+
+        newly_failed = new.failed - old.failed
+        if cut_off and newly_failed:
+            self.names |= newly_failed
+            self.believed_at = now + _CONFIRMATION_DELAY
+
+    def _peer_joined(self, old: _Listed, new: _Listed) -> None:
         """
         Believe the failure of the agent's last peer, if that peer has now been replaced.
 
@@ -277,19 +291,6 @@ class _UnconfirmedFailures:
         if len(self.names) == 1 and not cut_may_have_ended:
             self.names.clear()
         self._predecessors = set(new.failed)
-
-    def update(self, old: _Listed, new: _Listed, cut_off: bool, now: float) -> None:
-        self._predecessors &= new.failed
-        # An agent that was restarted during the cut knows nothing about the earlier failures.
-        if not new.standalone:
-            self.names &= old.failed & new.failed
-        if not cut_off and now >= self.believed_at:
-            self.names.clear()
-
-        newly_failed = new.failed - old.failed
-        if cut_off and newly_failed:
-            self.names |= newly_failed
-            self.believed_at = now + _CONFIRMATION_DELAY
 
 
 @attrs.define
