@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from operator import attrgetter
 from typing import Any
@@ -173,7 +174,6 @@ class Batch:
     """
 
     deadline: float  # set by `Deadlines.add`
-    _time_allowed: float  # seconds from the request to the deadline
 
     def __init__(
         self,
@@ -192,6 +192,9 @@ class Batch:
         self._pending_batches = pending_batches
         self._close_count_at_start = session.close_count
         self._timeout = timeout
+        default = math.inf if watch else constant.DEFAULT_TIMEOUT
+        # Seconds from the request to the deadline, which `_move_deadline` can extend.
+        self._time_allowed = default if timeout is None else timeout
         self._slow_time = _time_for_slow_commands(queue)
 
         if len(self._parts) > 1:  # later changes of tags or keys must not overtake ours
@@ -200,8 +203,7 @@ class Batch:
         for queued in queue:
             queued.batch = self
         session.pin(queue)
-        if timeout is not None or not watch:
-            self._time_allowed = constant.DEFAULT_TIMEOUT if timeout is None else timeout
+        if self._time_allowed != math.inf:
             session.deadlines.add(self._time_allowed, self)
 
     def send(self) -> None:
