@@ -36,6 +36,7 @@ class EventSource:
     """
     The events that some routes need, from `start` until `stop`.
 
+    :param get_routes: returns the current routes, which belong to the dispatcher.
     :param on_event: called with every event, and whether it is the join of the members that exist
         at the start.
     :param on_resumed: called if events may be missing: after a gap in the stream, after a lone
@@ -45,7 +46,7 @@ class EventSource:
 
     def __init__(
         self,
-        routes: Routes,
+        get_routes: Callable[[], Routes],
         context: Context,
         deduplicator: Deduplicator,
         *,
@@ -54,7 +55,7 @@ class EventSource:
         on_resumed: Callable[[], None],
     ) -> None:
         self.on_failure: Callable[[BaseException], object] = lambda reason: None
-        self._routes = routes
+        self._get_routes = get_routes
         self._serf = context.serf
         self._local_node_cache = context.local_node_cache
         self._deduplicator = deduplicator
@@ -81,19 +82,18 @@ class EventSource:
         enable_isolation_failover(self._serf)
         self._tracker = MemberTracker()
         self._has_logged_failure = False
-        self.subscribe()
+        self._subscribe()
 
-    def subscribe(self) -> None:
-        """Ask the agent for the events of the current routes."""
-        self._stream.follow(self._routes.stream_filter)
-        parts_of(self._serf).watcher.subscribe(self._subscriber)
-
-    def replace_routes(self, routes: Routes) -> None:
-        """Serve other routes. If the source is running, call `subscribe` afterwards."""
-        if not self._routes.has_event_handlers:  # so we have not followed the members
+    def routes_replaced(self, old: Routes) -> None:
+        """Switch a running source from the events of the *old* routes to those of the new ones."""
+        if not old.has_event_handlers:  # so we have not followed the members
             self._tracker = MemberTracker()
             self._partition_detector = PartitionDetector()
-        self._routes = routes
+        self._subscribe()
+
+    def _subscribe(self) -> None:
+        self._stream.follow(self._get_routes().stream_filter)
+        parts_of(self._serf).watcher.subscribe(self._subscriber)
 
     def stop(self) -> None:
         """Receive no more events."""
@@ -103,8 +103,9 @@ class EventSource:
 
     def _interval(self) -> Resync:
         """Return how often this source needs the members."""
-        may_fail_over = bool(self._routes.stream_filter) and len(self._serf.hosts) > 1
-        if not self._routes.has_event_handlers and not may_fail_over:
+        routes = self._get_routes()
+        may_fail_over = bool(routes.stream_filter) and len(self._serf.hosts) > 1
+        if not routes.has_event_handlers and not may_fail_over:
             # Only a later list can show that an isolation has ended.
             return "auto" if is_isolated(self._serf) else math.inf
         if self._deduplicator.needs_polling:
@@ -179,13 +180,13 @@ class EventSource:
 
     def _report_join(self) -> None:
         """Report that events arrive from now on. A joining agent skips the earlier ones."""
-        if self._routes.stream_filter:
+        if self._get_routes().stream_filter:
             self._notify_resumed()
             _log.info("the agent has joined a cluster; earlier events may be missing")
 
     def _report_partition(self) -> None:
         """Report that the agent cannot catch up on all events of a partition."""
-        if self._routes.stream_filter:
+        if self._get_routes().stream_filter:
             self._notify_resumed()
             _log.warn(
                 "a partition or burst had more than {count} events, which is all that agents keep; "

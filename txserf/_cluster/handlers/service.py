@@ -59,14 +59,6 @@ class RouterService(Service):
 
         self._context = Context(serf)
         self._deduplicator = Deduplicator(serf, state)
-        self._source = EventSource(
-            routes,
-            context=self._context,
-            deduplicator=self._deduplicator,
-            resync=resync,
-            on_event=self._event_received,
-            on_resumed=lambda: notify(self.observer.resumed),
-        )
         self._dispatcher = Dispatcher(
             routes,
             context=self._context,
@@ -77,6 +69,14 @@ class RouterService(Service):
             report_status=report_status,
             observer=observer,
             on_progress=self._end_drain_if_idle,
+        )
+        self._source = EventSource(
+            get_routes=lambda: self._dispatcher.routes,
+            context=self._context,
+            deduplicator=self._deduplicator,
+            resync=resync,
+            on_event=self._event_received,
+            on_resumed=lambda: notify(self.observer.resumed),
         )
 
         self._drain_timeout = drain
@@ -305,10 +305,10 @@ def replace_routes(service: RouterService, routes: Routes) -> None:
     :raises InvalidRequest: if they need *any_node*. The old handlers then stay in use.
     """
     service._check_routes(routes)
+    old = service._dispatcher.routes
     service._dispatcher.routes = routes
-    service._source.replace_routes(routes)
     if service.running:
-        service._source.subscribe()
+        service._source.routes_replaced(old)
 
 
 def handler_labels(service: RouterService) -> list[str]:
