@@ -19,7 +19,6 @@ from txserf._core.session.state import SerfState
 from txserf._support.callback_group import in_callback
 from txserf._support.callbacks import Callback
 from txserf._support.tracebacks import hides_arguments
-from txserf.blocking import _twisted
 from txserf.blocking._endpoint import check_hosts
 from txserf.blocking._proxy import (
     ForwardedAttribute,
@@ -31,10 +30,11 @@ from txserf.blocking._proxy import (
 from txserf.blocking._query_event import QueryEvent
 from txserf.blocking._streams import EventStream, LogStream
 from txserf.blocking._thread import reactor_thread
+from txserf.blocking._twisted import SerfWithWorkers, ViewWithWorkers
 from txserf.blocking._workers import WorkerPool
 from txserf.errors import Closed
 
-Target = TypeVar("Target", _twisted.Serf, _twisted.ClusterView)
+Target = TypeVar("Target", SerfWithWorkers, ViewWithWorkers)
 
 
 class Advertisement:
@@ -105,14 +105,14 @@ class Serf:
         heartbeat: float | None = None,
     ) -> None:
         create = partial(
-            _twisted.Serf, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
+            SerfWithWorkers, timeout=timeout, connect_timeout=connect_timeout, heartbeat=heartbeat
         )
         parsed_hosts = create(hosts, auth_key=auth_key).hosts  # this checks all arguments
         check_hosts(parsed_hosts)
         self.hosts = parsed_hosts
-        self._proxy: Proxy[_twisted.Serf] = Proxy(
+        self._proxy: Proxy[SerfWithWorkers] = Proxy(
             lambda reactor: create(parsed_hosts, reactor=reactor),
-            finalize=_twisted.Serf.close_after_callbacks,
+            finalize=SerfWithWorkers.close_after_callbacks,
         )
 
     def __repr__(self) -> str:
@@ -154,7 +154,7 @@ class Serf:
 
     def on_state_change(self, function: Callback[SerfState]) -> Callable[[], None]:
         """Report every new `state` in a worker thread; see `txserf.Serf.on_state_change`."""
-        return add_listener(self, self._proxy, _twisted.Serf.on_state_change, function)
+        return add_listener(self, self._proxy, SerfWithWorkers.on_state_change, function)
 
     connected_host = ForwardedAttribute[Host | None](unused=None)
     connections = ForwardedAttribute[int](unused=0)
@@ -193,7 +193,7 @@ class Serf:
         nodes = read_now(nodes)
         tags = read_now(tags)
 
-        def ask(target: _twisted.Serf) -> Deferred[QueryResult]:
+        def ask(target: SerfWithWorkers) -> Deferred[QueryResult]:
             return target.query(
                 name,
                 payload,
@@ -211,7 +211,7 @@ class Serf:
         """Keep tags until `close`, or until this process exits; see `txserf.Serf.advertise`."""
         tags = read_now(tags)
 
-        def start(target: _twisted.Serf) -> Advertisement:
+        def start(target: SerfWithWorkers) -> Advertisement:
             advertisement = Advertisement(target.advertise(tags, any_node=any_node))
             target.close_at_exit()
             target.keep_alive = self  # so that garbage collection does not withdraw the tags
@@ -251,7 +251,7 @@ class Serf:
         :param timeout: seconds to wait for each event; see `Feed`.
         """
 
-        def start(target: _twisted.Serf) -> EventStream:
+        def start(target: SerfWithWorkers) -> EventStream:
             events = target.stream(type, buffer=buffer, gaps=gaps)
             target.close_at_exit()
             return EventStream(self, target.callbacks, events, timeout)
@@ -267,7 +267,7 @@ class Serf:
         :param timeout: seconds to wait for each line; see `Feed`.
         """
 
-        def start(target: _twisted.Serf) -> LogStream:
+        def start(target: SerfWithWorkers) -> LogStream:
             lines = target.monitor(level, buffer=buffer)
             target.close_at_exit()
             return LogStream(self, target.callbacks, lines, timeout)
@@ -290,7 +290,7 @@ class Serf:
         workers = WorkerPool()
         routes = routes_of(router).with_wrapper(workers.wrap, self)
 
-        def bind(target: _twisted.Serf) -> RouterService:
+        def bind(target: SerfWithWorkers) -> RouterService:
             if target.state is SerfState.CLOSED:  # starting the service would reopen the Serf
                 raise Closed("this Serf is closed")
             service = router.bind(target, **options)

@@ -1,7 +1,7 @@
 """
 The Twisted objects behind a blocking `Serf` or `ClusterView`. Every process has its own.
 
-Call their methods only on the reactor. The classes keep their usual names, which errors may show.
+Call their methods only on the reactor.
 """
 
 from __future__ import annotations
@@ -12,18 +12,17 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from txserf._cluster.membership import view
 from txserf._cluster.membership.changes import Change
+from txserf._cluster.membership.view import ClusterView, ensure_started
 from txserf._core.connection.hosts import Hosts
 from txserf._core.rpc.model import Member
-from txserf._core.serf import serf
-from txserf._core.serf.serf import parts_of
+from txserf._core.serf.serf import Serf, parts_of
 from txserf._support.callback_group import CallbackGroup
 from txserf.blocking._thread import reactor_thread
 from txserf.blocking._workers import close_after
 
 
-class Serf(serf.Serf):
+class SerfWithWorkers(Serf):
     """
     A `txserf.Serf` whose callbacks run in worker threads.
 
@@ -58,22 +57,22 @@ class Serf(serf.Serf):
         return closed
 
 
-class ClusterView(view.ClusterView):
+class ViewWithWorkers(ClusterView):
     """
     A `txserf.ClusterView` whose callbacks run in worker threads.
 
     :ivar callbacks: the running callbacks, including those of its feeds.
     """
 
-    serf: Serf
+    serf: SerfWithWorkers
 
-    def __init__(self, serf: Serf, **options: Any) -> None:
+    def __init__(self, serf: SerfWithWorkers, **options: Any) -> None:
         super().__init__(serf, **options)
         self.callbacks = CallbackGroup(serf.callbacks)
 
     def start_and_listen(self, function: Callable[[Change], object]) -> Callable[[], None]:
         """Like `on_change`, but also start the view without waiting for it."""
-        self._ensure_started()  # `startService` would reopen a closed view
+        ensure_started(self)
         unsubscribe = self.on_change(function)
         self.serf.close_at_exit()
         return unsubscribe

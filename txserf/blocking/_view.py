@@ -17,11 +17,11 @@ from txserf._core.connection.hosts import Host
 from txserf._core.rpc.model import Member
 from txserf._support.callback_group import in_callback
 from txserf._support.checks import check_positive_int, check_seconds
-from txserf.blocking import _twisted
 from txserf.blocking._proxy import ForwardedAttribute, LazyMapping, Proxy, read_now
 from txserf.blocking._serf import Serf, add_listener
 from txserf.blocking._streams import Feed
 from txserf.blocking._thread import Inbox
+from txserf.blocking._twisted import SerfWithWorkers, ViewWithWorkers
 from txserf.blocking._workers import check_plain_functions, close_after
 from txserf.errors import InvalidRequest
 
@@ -62,18 +62,18 @@ class ClusterView:
         if not isinstance(serf, Serf):
             raise InvalidRequest("ClusterView: serf must be a txserf.blocking.Serf")
         tags = read_now(tags)
-        create = partial(_twisted.ClusterView, status=status, tags=tags, resync=resync, grace=grace)
-        create(_twisted.Serf(Host()))  # this checks all arguments
+        create = partial(ViewWithWorkers, status=status, tags=tags, resync=resync, grace=grace)
+        create(SerfWithWorkers(Host()))  # this checks all arguments
         self.serf = serf
-        self._proxy: Proxy[_twisted.ClusterView] = Proxy(
-            lambda _: create(serf._proxy.target()), finalize=_twisted.ClusterView.stopService
+        self._proxy: Proxy[ViewWithWorkers] = Proxy(
+            lambda _: create(serf._proxy.target()), finalize=ViewWithWorkers.stopService
         )
 
     def __repr__(self) -> str:
         return f"<blocking.ClusterView of {self.serf!r}>"
 
     def __enter__(self) -> Self:
-        self._proxy.call(_twisted.ClusterView.startService)  # also after `close`
+        self._proxy.call(ViewWithWorkers.startService)  # also after `close`
         try:
             return self.when_ready()
         except BaseException:
@@ -205,7 +205,7 @@ class ClusterView:
         :param timeout: seconds to wait for each change; see `Feed`.
         """
 
-        def start(target: _twisted.ClusterView) -> Feed[Change]:
+        def start(target: ViewWithWorkers) -> Feed[Change]:
             changes = target.changes(buffer=buffer)
             target.serf.close_at_exit()
             return Feed(self, target.callbacks, changes, timeout)
@@ -218,7 +218,7 @@ class ClusterView:
 
         :returns: a function that ends the calls.
         """
-        return add_listener(self, self._proxy, _twisted.ClusterView.start_and_listen, function)
+        return add_listener(self, self._proxy, ViewWithWorkers.start_and_listen, function)
 
 
 def _patterns(tags: Mapping[str, TagMatch] | None, more: Mapping[str, TagMatch]) -> dict[str, str]:

@@ -533,6 +533,11 @@ def check_view(view: object, caller: str) -> None:
         raise InvalidRequest(f"{caller}: view must be a txserf.ClusterView; {advice}")
 
 
+def ensure_started(view: ClusterView) -> None:
+    """Start a view. Unlike ``startService``, this never reopens a closed view or `Serf`."""
+    view._ensure_started()
+
+
 def trust_of(view: ClusterView) -> Trust:
     """Return how far the members of a view can be trusted now."""
     if not view._ready:
