@@ -126,6 +126,12 @@ class SerfProtocol(CommandMethods, Protocol):
     transport: Any
     factory: Any = None
 
+    # `makeConnection` creates these parts, because they need the transport and the settings.
+    _time_source: IReactorTime
+    _multiplexer: Multiplexer
+    _agent_heartbeat: Heartbeat
+    _connection_setup: ConnectionSetup
+
     @hides_arguments
     def __init__(
         self,
@@ -175,14 +181,14 @@ class SerfProtocol(CommandMethods, Protocol):
 
         self.transport = transport
         self._find_owner()
-        self._time_source: IReactorTime = time_source(self._reactor)
+        self._time_source = time_source(self._reactor)
         if self.close_reason is not None:  # `close` was called while we were still connecting
             self._socket_phase = _Phase.CLOSED
             self._abort_transport()
             self._report_closed(Loss(self.close_reason))
             return
 
-        self._attach_multiplexer()
+        self._create_parts()
         self._socket_phase = _Phase.HANDSHAKE
         if ITCPTransport.providedBy(transport):
             transport.setTcpNoDelay(True)
@@ -222,7 +228,7 @@ class SerfProtocol(CommandMethods, Protocol):
         if self._heartbeat_interval is None:
             self._heartbeat_interval = settings.heartbeat
 
-    def _attach_multiplexer(self) -> None:
+    def _create_parts(self) -> None:
         next_seq = self._owner_settings.next_seq
         self._multiplexer = Multiplexer(self.transport, self.host, self._time_source, next_seq)
         self._agent_heartbeat = Heartbeat(
