@@ -28,6 +28,8 @@ def test_the_architecture_only_uses_existing_names() -> None:
     methods: dict[str, set[str]] = defaultdict(set)
     for path in ROOT.glob("txserf/**/*.js"):
         known.update(re.findall(r"#?\w+(?=\()", path.read_text()))
+    for path in ROOT.glob("tests/**/test_*.py"):
+        known.update(re.findall(r"def (test_\w+)", path.read_text()))
     for path in ROOT.glob("txserf/**/*.py"):
         tree = ast.parse(path.read_text())
         known |= names_in(tree)
