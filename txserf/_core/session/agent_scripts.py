@@ -25,7 +25,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -108,7 +108,7 @@ class ScriptGuard:
         self._cautious = cautious
         # By Seq, until their ``stop`` is sent.
         self._streams: WeakValueDictionary[int | None, Exchange] = WeakValueDictionary()
-        self._overlapping: WeakSet[Exchange] = WeakSet()
+        self._overlapping: WeakKeyDictionary[Exchange, None] = WeakKeyDictionary()  # ordered
         self._last_event_at = -math.inf  # when our last event or query was sent or accepted
         self._waiting: Deferred[None] = succeed(None)  # all streams share one wait
         self._caller_gave_up = False
@@ -129,7 +129,7 @@ class ScriptGuard:
         """Guard a stream that is being sent, and return the ``stats`` that has to precede it."""
         self._streams[stream.seq] = stream
         if self._cautious:
-            self._overlapping.add(stream)
+            self._overlapping[stream] = None
         assert stream.seq is not None
         stats = RawCall(commands.STATS, {})
         stats.seq = _STATS_SEQ_OFFSET + stream.seq
@@ -159,9 +159,9 @@ class ScriptGuard:
             wanted = _filters([stream])
             overlaps = [key for key, script in scripts.items() if any(map(script.overlaps, wanted))]
             if not overlaps:
-                self._overlapping.discard(stream)
+                self._overlapping.pop(stream, None)
                 continue
-            self._overlapping.add(stream)
+            self._overlapping[stream] = None
             if not self._has_warned:
                 self._has_warned = True
                 assert stream.connection is not None
@@ -169,7 +169,7 @@ class ScriptGuard:
         return list(scripts.values())
 
     def _overlapping_streams(self) -> list[Exchange]:
-        return _open_streams(each for each in self._streams.values() if each in self._overlapping)
+        return _open_streams(self._overlapping)
 
     def _unsafe_streams(self) -> list[Exchange]:
         """Return the streams that must not end now."""
@@ -245,7 +245,7 @@ class ScriptGuard:
 
     def _forget(self, stream: Exchange) -> None:
         self._streams.pop(stream.seq, None)
-        self._overlapping.discard(stream)
+        self._overlapping.pop(stream, None)
 
     def _send_stop(self, stream: Exchange) -> Deferred[None]:
         self._forget(stream)
