@@ -93,6 +93,12 @@ def test_a_with_block_does_not_begin_before_its_stream_is_open(
             pass
 
 
+def test_the_end_of_a_with_block_ends_the_iteration(blocking_serf: Serf) -> None:
+    with blocking_serf.stream("user", timeout=0) as stream:
+        assert stream.is_active
+    assert list(stream) == []
+
+
 def test_closing_ends_the_iteration_of_another_thread(blocking_serf: Serf) -> None:
     with ThreadPoolExecutor() as pool:
         stream = blocking_serf.stream("user")
