@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
-from twisted.internet.task import Clock
 
 from tests.helpers.code_blocks import blocks
 from tests.helpers.documented_errors import MESSAGES
+from tests.helpers.fakes import LateClock
 from tests.helpers.log import Log
 from tests.helpers.options_case import OptionsCase
 from txserf import aio
@@ -38,7 +38,7 @@ class MistakeCase(OptionsCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.clock = Clock()
+        self.clock = LateClock()
         self.cluster: Any = EmbeddedCluster(self.clock, nodes=1, auth_key=self.auth_key, seed=1)
 
     def make_serf(self, **settings: Any) -> Serf:

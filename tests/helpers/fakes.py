@@ -327,6 +327,12 @@ class Connector(BaseConnector):
         self.connectionFailed(Failure(error.ConnectionRefusedError()))
 
 
+class LateClock(Clock):
+    """A clock that does not begin at 0, where ``now + start`` is the same as ``now - start``."""
+
+    rightNow = 1000.0
+
+
 class Reactor(Clock):
     """A clock that also has ``connectTCP``."""
 

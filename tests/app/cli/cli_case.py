@@ -10,9 +10,9 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IStreamClientEndpoint
-from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.helpers.fakes import LateClock
 from txserf._app.cli import runner
 from txserf._app.cli.context import Command, CommandContext
 from txserf._app.cli.main import main
@@ -80,7 +80,7 @@ class CliCase(SynchronousTestCase):
     hosts: Sequence[IStreamClientEndpoint]
 
     def setUp(self) -> None:
-        self.clock = Clock()
+        self.clock = LateClock()
         self.cluster = EmbeddedCluster(self.clock, nodes=3, seed=1)
         self.hosts = self.cluster.endpoints()
         self.addCleanup(self._close)

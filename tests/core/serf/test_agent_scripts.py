@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from tests.helpers.fakes import StoppableClock, user_event
+from tests.helpers.fakes import LateClock, StoppableClock, user_event
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
 from tests.helpers.serf_case import SerfCase
@@ -154,6 +154,8 @@ class OwnEventTests(SerfCase):
 
 
 class WaitTests(SerfCase):
+    clock_class = LateClock
+
     def setUp(self) -> None:
         super().setUp()
         self.stream = self.serf.stream("user")

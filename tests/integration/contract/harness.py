@@ -21,10 +21,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
-from twisted.internet.task import Clock, deferLater
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from tests.helpers import agents
+from tests.helpers.fakes import LateClock
 from tests.helpers.in_reactor import TEST_TIMEOUT, reactor, wait_for
 from tests.helpers.in_reactor import UNUSED_SEQ as UNUSED_SEQ
 from txserf import constant
@@ -260,7 +261,7 @@ class EmbeddedBackend:
 
     def __init__(self, tags: Sequence[Mapping[str, str]], **options: Any) -> None:
         options.pop("profile", None)  # embedded agents always have the times of "local"
-        self.clock = Clock()
+        self.clock = LateClock()
         self._cluster = EmbeddedCluster(self.clock, nodes=0, **options)
         self.agents = []
         for number, agent_tags in enumerate(tags, start=1):
