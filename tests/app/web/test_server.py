@@ -64,6 +64,12 @@ class InputTests(ActionCase):
                     self.run_for(1.0)
                 self.assertTrue(client.transport.aborted)
 
+    def test_an_idle_connection_stays_open_until_its_timeout(self) -> None:
+        self.run_for(server.IDLE_TIMEOUT)  # so that the timeout does not count from 0
+        client = self.new_client()
+        self.run_for(server.IDLE_TIMEOUT - 1)
+        self.assertFalse(client.transport.disconnecting)
+
     def test_a_body_without_the_token_takes_no_file_and_no_memory(self) -> None:
         client = self.new_client()
         client.send("POST /event HTTP/1.1\r\nContent-Length: 1000000\r\n\r\nxxx")

@@ -59,6 +59,11 @@ class JoiningTests(LargeAgentCase):
         self.requests_within(61)
         self.assertEqual(self.contents_while_growing(2, 300, 300, 300), {"1", "300"})
 
+    def test_a_short_resync_does_not_take_a_pause_for_the_end_of_the_join(self) -> None:
+        self.new_template(resync=0.25).startService()
+        self.requests_within(2)
+        self.assertEqual(self.contents_while_growing(2, 100, 300, 300, 300), {"old", "300"})
+
     def test_a_missing_file_also_waits(self) -> None:
         self.file.unlink()
         self.added_per_answer = 10

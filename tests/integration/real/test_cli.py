@@ -267,6 +267,22 @@ def test_ctrl_c_ends_a_script_at_any_moment(shared_cluster: list[Agent], moment:
     assert (result.returncode, result.stderr) == (-signal.SIGINT, b"")
 
 
+def test_a_signal_that_arrives_twice_skips_no_cleanup(shared_cluster: list[Agent]) -> None:
+    program = [
+        "import signal",
+        "from twisted.internet import reactor",
+        "from txserf._app.cli import runner",
+        "runner._DEBOUNCE_INTERVAL = 1000",
+        "for _ in range(2):  # as timeout(1) does",
+        "    reactor.callLater(0, signal.raise_signal, signal.SIGTERM)",
+        "reactor.addSystemEventTrigger('during', 'shutdown', print, 'cleaned up', flush=True)",
+        TXSERF,
+    ]
+    command = [sys.executable, "-c", "\n".join(program), "events", "-a", shared_cluster[0].rpc]
+    result = subprocess.run(command, capture_output=True, timeout=HANG_TIMEOUT)
+    assert (result.returncode, result.stdout) == (143, b"cleaned up\n")
+
+
 @pytest.mark.parametrize("argv", [["query", "half", "--payload", "-"], ["event", "half", "-"]])
 def test_ctrl_c_that_also_ends_the_input_sends_nothing(agent: Agent, argv: list[str]) -> None:
     program = [
