@@ -13,6 +13,7 @@ OTHER_NAMES = {
     *("REQUIRED", "TableTests", "install_requires"),  # in the tests and in setup.cfg
     *("_RECORDS", "_REPLIES", "_REQUESTS"),  # in the fuzzers
     *("_verifyCB", "isInIOThread", "twist"),  # in Twisted
+    *("gc", "disable"),  # in Python
     "do_",  # a prefix
 }
 

@@ -74,7 +74,8 @@ class ImportTests(SynchronousTestCase):
         self.assertEqual(upper, set())
 
     def test_closing_an_unused_client_or_serf_installs_no_reactor(self) -> None:
-        loaded = modules_after("import txserf; txserf.Client().disconnect(); txserf.Serf().close()")
+        closing = "txserf.Client().disconnect(); txserf.Client().close(); txserf.Serf().close()"
+        loaded = modules_after(f"import txserf; {closing}")
         self.assertNotIn("twisted.internet.reactor", loaded)
 
     def test_the_embedded_cluster_is_loaded_at_its_first_use(self) -> None:
