@@ -253,7 +253,7 @@ class _ScriptProtocol(ProcessProtocol):
     One running script. `run_shell` describes when its result fires.
 
     After `_exited`, the output is normally closed, and `_ended` fires the result. But a program in
-    the background can keep the output open. Then `_output_is_open` fires the result after a short
+    the background can keep the output open. Then `_stop_waiting` fires the result after a short
     wait, and `_ended` comes later or never.
     """
 
@@ -303,9 +303,9 @@ class _ScriptProtocol(ProcessProtocol):
         self._reap_timer.cancel()
         if self._background == "kill":
             _kill_session(self._pid)
-        self._output_timer = self._reactor.callLater(_OUTPUT_TIMEOUT, self._output_is_open, reason)
+        self._output_timer = self._reactor.callLater(_OUTPUT_TIMEOUT, self._stop_waiting, reason)
 
-    def _output_is_open(self, reason: Failure) -> None:
+    def _stop_waiting(self, reason: Failure) -> None:
         # A busy reactor may not have read everything that the script has written.
         if (pipe := self.transport.pipes.get(1)) is not None:
             with contextlib.suppress(BlockingIOError):

@@ -213,7 +213,7 @@ class Serf:
 
         def start(target: SerfWithWorkers) -> Advertisement:
             advertisement = Advertisement(target.advertise(tags, any_node=any_node))
-            target.close_at_exit()
+            target.close_at_process_exit()
             target.keep_alive = self  # so that garbage collection does not withdraw the tags
             return advertisement
 
@@ -253,7 +253,7 @@ class Serf:
 
         def start(target: SerfWithWorkers) -> EventStream:
             events = target.stream(type, buffer=buffer, gaps=gaps)
-            target.close_at_exit()
+            target.close_at_process_exit()
             return EventStream(self, target.callbacks, events, timeout)
 
         return self._proxy.call(start)
@@ -269,7 +269,7 @@ class Serf:
 
         def start(target: SerfWithWorkers) -> LogStream:
             lines = target.monitor(level, buffer=buffer)
-            target.close_at_exit()
+            target.close_at_process_exit()
             return LogStream(self, target.callbacks, lines, timeout)
 
         return self._proxy.call(start)
@@ -295,7 +295,7 @@ class Serf:
                 raise Closed("this Serf is closed")
             service = router.bind(target, **options)
             router_service.replace_routes(service, routes)
-            target.close_at_exit()
+            target.close_at_process_exit()
             # The handlers run in worker threads, which must not call the Twisted `Serf`.
             attach(router, self)
             return RouterService(service)

@@ -35,7 +35,7 @@ class SerfWithWorkers(Serf):
         self.callbacks = CallbackGroup()
         self.keep_alive: object = None
 
-    def close_at_exit(self) -> None:
+    def close_at_process_exit(self) -> None:
         """Let callbacks finish and streams end in order, even if the program calls no `close`."""
         reactor_thread().at_exit[self] = self.close_after_callbacks
 
@@ -74,7 +74,7 @@ class ViewWithWorkers(ClusterView):
         """Like `on_change`, but also start the view without waiting for it."""
         ensure_started(self)
         unsubscribe = self.on_change(function)
-        self.serf.close_at_exit()
+        self.serf.close_at_process_exit()
         return unsubscribe
 
     def report_members(

@@ -207,7 +207,7 @@ class ClusterView:
 
         def start(target: ViewWithWorkers) -> Feed[Change]:
             changes = target.changes(buffer=buffer)
-            target.serf.close_at_exit()
+            target.serf.close_at_process_exit()
             return Feed(self, target.callbacks, changes, timeout)
 
         return self._proxy.call(start)

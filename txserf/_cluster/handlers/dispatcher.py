@@ -179,10 +179,10 @@ class Dispatcher:
                 sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
             await self._wait_unless_aborted(sent)
         elif isinstance(event, UserEvent):
-            # An interrupted event stays "started": this process skips it, unlike the next one.
             if worst is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
             elif not any(result.was_interrupted for result in results):
+                # An interrupted event stays "started": this process skips it, unlike the next one.
                 self._deduplicator.mark_finished(event)
         _log.info(
             "{event} handled in {duration:.6f} s: {result}",

@@ -27,8 +27,8 @@ from txserf.errors import Closed, SerfError
 
 _log = Logger(namespace="txserf.handlers")
 
-# Seconds after ``resumed()`` in which programs may send a burst to catch up. If that burst counted
-# as a loss, it would cause the next ``resumed()``.
+# Seconds after `Observer.resumed` in which programs may send a burst to catch up. If that burst
+# counted as a loss, it would cause the next ``resumed()``.
 _CATCH_UP_TIME = 60.0
 
 
@@ -161,9 +161,9 @@ class EventSource:
     def _detect_partition(self, snapshot: Snapshot) -> bool:
         """Return whether a partition has just healed, and may have lost events."""
         now = self._serf.clock.seconds()
-        return self._partition_detector.update(snapshot, now, self._jump_counts(now))
+        return self._partition_detector.update(snapshot, now, self._should_report_jump(now))
 
-    def _jump_counts(self, now: float) -> bool:
+    def _should_report_jump(self, now: float) -> bool:
         """Return whether a jump of the event clock would be a sign of lost events."""
         if now < self._resumed_at + _CATCH_UP_TIME:
             return False

@@ -42,11 +42,11 @@ class PartitionDetector:
         self._readings: deque[_Reading] = deque()  # those of the last minute, and one before it
         self._failed: dict[str, int] = {}  # for every failed member, the event clock before that
 
-    def update(self, snapshot: Snapshot, now: float, jump_counts: bool) -> bool:
+    def update(self, snapshot: Snapshot, now: float, report_jump: bool) -> bool:
         """
         Return whether a partition has just healed, and may have lost events.
 
-        :param jump_counts: whether to report a jump of the event clock since the last snapshot.
+        :param report_jump: whether to report a jump of the event clock since the last snapshot.
         """
         event_clock = snapshot.event_clock
         if event_clock is None:
@@ -56,7 +56,7 @@ class PartitionDetector:
 
         # The event clocks at which a partition that ends now may have begun.
         starts = self._update_failed(snapshot.members)
-        if jump_counts:
+        if report_jump:
             starts.append(self._readings[-1].event_clock)
         has_lost_events = any(event_clock - start > EVENT_BUFFER for start in starts)
 

@@ -86,6 +86,7 @@ class HandlerTask:
         self.event = event
         self._context = context
         self._respond = respond
+        self._call: Deferred[Response | None]  # set by `run`
         self._call_result: Response | Failure | None = None  # of `_call_handler`
         self._cancel_outcome: Outcome | None = None
         self._finished: Deferred[None] = Deferred()

@@ -156,7 +156,7 @@ class IsolationDetector:
             raise ConnectionLost(f"left {connection.host}", host=connection.host)
 
     def _reset(self, connection: OpenConnection) -> None:
-        """Forget the previous agent, because there is a new connection."""
+        """Begin a new connection. What we know about restarts and unconfirmed failures stays."""
         self._connection = connection
         self._cut_off = False
         # The live members stay, because a first peer can also join between two connections.
@@ -259,8 +259,9 @@ class _UnconfirmedFailures:
     """The members that have failed while the agent was cut off, and that may be alive."""
 
     names: set[str] = attrs.Factory(set)
-    believed_at: float = 0.0
-    _predecessors: set[str] = attrs.Factory(set)  # had failed before the current peers were seen
+    believed_at: float = 0.0  # from this time on, these failures count as real
+    # The members that had already failed when the agent last went from no live peer to one.
+    _predecessors: set[str] = attrs.Factory(set)
 
     def update(self, old: _Listed, new: _Listed, cut_off: bool, now: float) -> None:
         if new.has_live_peer and not old.has_live_peer:
@@ -306,6 +307,7 @@ class _Failover:
             self._healthy_at = max(self._healthy_at, self._serf.clock.seconds() - _SCORE_DELAY)
 
     async def try_switch(self, connection: OpenConnection, cut_off: bool, standalone: bool) -> None:
+        """Switch to a better agent if there is one. Also record when a gap would begin."""
         if not cut_off and not standalone:
             connection.multiplexer.isolated_since = None
             return

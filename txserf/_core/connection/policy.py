@@ -97,7 +97,7 @@ class FailoverPolicy:
     def reset(self) -> None:
         """Forget all failures."""
         self.outage = Outage()
-        self._reset_delay()
+        self._reset_backoff()
 
     @property
     def had_outage(self) -> bool:
@@ -139,7 +139,7 @@ class FailoverPolicy:
         if uptime < _MIN_UPTIME:
             self._flap_count += 1
         else:
-            self._reset_delay()
+            self._reset_backoff()
 
         settings = self._settings
         host_count = len(self._get_hosts())
@@ -198,7 +198,7 @@ class FailoverPolicy:
         failures = self.outage.last_round
         return ConnectError(unreachable_text(failures), failures=failures)
 
-    def _reset_delay(self) -> None:
+    def _reset_backoff(self) -> None:
         self._flap_count = 0
         self._settings.delay = self._settings.initialDelay
         self._settings.retries = 0

@@ -182,7 +182,7 @@ class RawQuery(RawStream):
         self._last_record_was_delivered = record.get("Type") == self.command.end_marker
 
     def _callbacks_done(self) -> None:
-        was_stopped = self.done  # by `StopReceiveData`
+        was_stopped = self.done  # `Multiplexer.drop` sets this after `StopReceiveData`
         if was_stopped or (self.at_last_record and not self._was_closed):
             self._succeed()
 

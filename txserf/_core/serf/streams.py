@@ -287,6 +287,7 @@ class EventStream(Stream[T]):
         self.type: str = values["Type"]
         self._report_gaps = gaps
         # The start of the current `Gap`. None while events arrive, and without `gaps`.
+        # A `DurableStream` sets it to carry a gap over from an earlier stream.
         self._lost_at: float | None = None
 
         session.submit([self._subscription])

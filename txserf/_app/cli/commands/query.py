@@ -108,6 +108,7 @@ async def _choose_recipients(
 
     as_typed = Selector(select, default_status="alive")  # reports a mistake before we connect
     members = await context.serf.members()
+    # Unlike `as_typed`, this also selects members that are down, and reads "web.1" literally.
     selector = Selector(escape_names(select, members))
 
     recipients = []
