@@ -15,7 +15,7 @@ scrape_configs:
   # txserf itself, and the cluster as its agent sees it.
   - job_name: txserf
     static_configs:
-      - targets: ["localhost:9100"]
+      - targets: ["127.0.0.1:9100"]
 
   # Every member that has a tag "metrics", which is the port of its exporter. Add it to the
   # existing tags in agent.json, so that it survives a restart:
@@ -25,7 +25,7 @@ scrape_configs:
   # Without "status", a failed member would disappear, and `up == 0` would not fire.
   - job_name: members
     http_sd_configs:
-      - url: http://localhost:9100/sd?port_tag=metrics&status=alive&status=failed
+      - url: http://127.0.0.1:9100/sd?port_tag=metrics&status=alive&status=failed
         refresh_interval: 15s
     relabel_configs:
       # These tags become labels. List no tag that changes, because a change resets the alerts.
@@ -40,7 +40,7 @@ scrape_configs:
   # Only the name matters, so nothing has to listen on this port.
   - job_name: failed-members
     http_sd_configs:
-      - url: http://localhost:9100/sd?port=9&status=failed
+      - url: http://127.0.0.1:9100/sd?port=9&status=failed
         refresh_interval: 15s
     relabel_configs:
       - target_label: instance

@@ -280,6 +280,14 @@ def test_txserf_is_never_installed_by_name() -> None:
     assert [file for file in files if by_name.search(file.read_text())] == []
 
 
+def test_the_ports_of_txserf_and_its_agent_are_never_named_through_localhost() -> None:
+    """Another user of the machine can listen on the same port of ``[::1]``."""
+    by_name = re.compile(r"localhost:(737\d|9100)|(--agent|-rpc-addr|SERF_RPC_ADDR)\W+localhost")
+    files = [*PAGES, *ROOT.glob("*.rst"), DOCS / "openapi.json", *ROOT.glob("txserf/**/*.py")]
+    files += [file for file in ROOT.glob("examples/**/*") if file.is_file()]
+    assert [file for file in files if by_name.search(file.read_text(errors="replace"))] == []
+
+
 @pytest.mark.real
 def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -79,7 +79,7 @@ class Prometheus:
 
         text = example_file("prometheus.yml", haproxy)
         text = text.replace("localhost:9093", f"127.0.0.1:{self._port.getHost().port}")
-        text = text.replace("localhost:9100", urlsplit(site).netloc).replace("15s", "1s")
+        text = text.replace("127.0.0.1:9100", urlsplit(site).netloc).replace("15s", "1s")
         (folder / "prometheus.yml").write_text(text)
         alerts = example_file("alerts.yml", haproxy)
         alerts = alerts.replace("< 3", f"< {machines}").replace("[1m]", f"[{lookback}]")
@@ -447,14 +447,14 @@ def test_a_restarted_agent_that_rejoins_at_its_second_attempt_fires_no_alert(
     ("instance", "isolated", "fires"),
     [
         pytest.param("10.0.0.1:9100", "1x80", True, id="another agent is isolated"),
-        pytest.param("localhost:9100", "1x74 0x5", False, id="the isolation has just ended"),
+        pytest.param("127.0.0.1:9100", "1x74 0x5", False, id="the isolation has just ended"),
     ],
 )
 def test_only_an_isolation_of_the_reporting_agent_silences_a_failure(
     instance: str, isolated: str, fires: bool, tmp_path: Path
 ) -> None:
     scrapes = {
-        'up{job="failed-members",instance="n3",reporter="localhost:9100"}': "0x80",
+        'up{job="failed-members",instance="n3",reporter="127.0.0.1:9100"}': "0x80",
         f'serf_agent_isolated{{job="txserf",instance="{instance}"}}': isolated,
     }
     assert_alert("SerfMemberFailed", scrapes, fires, tmp_path)
@@ -463,7 +463,7 @@ def test_only_an_isolation_of_the_reporting_agent_silences_a_failure(
 def test_any_isolation_silences_a_failure_whose_reporter_is_unknown(tmp_path: Path) -> None:
     scrapes = {
         'up{job="failed-members",instance="n3"}': "0x80",
-        'serf_agent_isolated{job="txserf",instance="localhost:9100"}': "1x80",
+        'serf_agent_isolated{job="txserf",instance="127.0.0.1:9100"}': "1x80",
     }
     assert_alert("SerfMemberFailed", scrapes, False, tmp_path)
 
