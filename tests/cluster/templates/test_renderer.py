@@ -244,13 +244,18 @@ class UnsafeMemberTests(TemplateCase):
         self.start_template()
         self.assertEqual(self.file.read_text(), "False False")
 
-    def test_the_documented_template_leaves_out_an_invalid_port(self) -> None:
+    def documented_servers(self, subnet: str) -> list[tuple[str, str]]:
+        """Return the names and ports that ``ports.j2`` lists. All members are on 127.0.0.1."""
         _, rest = (DOCS / "templates.rst").read_text().split(":caption: ports.j2\n\n")
-        self.source.write_text(rest.split("\n\n")[0])
+        self.source.write_text(rest.split("\n\n")[0].replace("10.0.0.", subnet))
         self.start_template()
-        self.assertEqual(
-            re.findall(r"server (\S+) .*:(.*)", self.file.read_text()), [("w1", "8000")]
-        )
+        return re.findall(r"server (\S+) .*:(.*)", self.file.read_text())
+
+    def test_the_documented_template_leaves_out_an_invalid_port(self) -> None:
+        self.assertEqual(self.documented_servers("127.0.0."), [("w1", "8000")])
+
+    def test_the_documented_template_leaves_out_an_address_of_another_subnet(self) -> None:
+        self.assertEqual(self.documented_servers("10.0.0."), [])
 
     @pytest.mark.subprocess
     @pytest.mark.slow_or_extra
