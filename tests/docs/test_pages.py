@@ -307,9 +307,8 @@ def test_the_readme_fails_over_between_two_agents_with_an_rpc_key(
 
         monkeypatch.setenv("SERF_RPC_AUTH", "s3cret")
         client, printer = start("add_callback"), start("SerfProtocol")
-        stack.enter_context(
-            run_program(*shlex.split(twistd), folder=tmp_path, agents=agents[1:], log="twistd")
-        )
+        argv = shlex.split(with_addresses(agents, twistd))
+        stack.enter_context(run_program(*argv, folder=tmp_path, agents=[], log="twistd"))
 
         def receive(version: str) -> bool:
             agents[1].serf("event", "-coalesce=false", "deploy", version)
@@ -634,31 +633,61 @@ def check_demo_output(block: Block, output: str) -> None:
     check_output(replace(block, expected_output=_VARYING.sub("...", block.expected_output)), output)
 
 
+def readme_literal(start: str) -> str:
+    """Return the README's block without a language that begins with *start*."""
+    literals: list[str] = re.findall(r"::\n\n((?:    .+\n)+)", (ROOT / "README.rst").read_text())
+    (literal,) = [literal for literal in literals if literal.lstrip().startswith(start)]
+    return textwrap.dedent(literal)
+
+
 @pytest.mark.real
-def test_the_demo_of_the_quickstart_works_after_the_agents_of_the_readme(tmp_path: Path) -> None:
-    readme = (ROOT / "README.rst").read_text()
-    (start_agents,) = re.findall(r"^    sudo .+\n((?:    .+\n)+)", readme, re.MULTILINE)
-    (export_key,) = re.findall(r"``(export SERF_RPC_AUTH=\w+)``", readme)
-    (clean_up,) = re.findall(r"\n\n(    serf leave\n(?:    .+\n)+)", readme)
-    start_demo = blocks_of("docs/start.rst")[0].code.strip()
-    script = f"""
-        trap 'kill 0' EXIT  # a failure must not leave the agents behind
-        serf() {{ {shlex.quote(str(serf_binary()))} "$@"; }}
-        {start_agents}
-        {export_key}
-        txserf wait 2
-        {clean_up}
-        wait
-        {start_demo} &
-        txserf wait 1 web-01
-        echo "the demo has answered"
-        wait
-    """
-    with Terminals(tmp_path).start(script, "terminal") as terminal:
-        assert holds_in_time(
-            lambda: "has answered" in terminal.output or terminal.process.poll() is not None
-        )
-        assert "the demo has answered" in terminal.output, terminal.output
+def test_the_readme_prints_what_it_shows_and_leaves_its_ports_to_the_quickstart(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin" / "serf").symlink_to(serf_binary())
+    (export_key,) = re.findall(r"export SERF_RPC_AUTH=\w+", (ROOT / "README.rst").read_text())
+    setup = f"PATH=$PWD/bin:$PATH\n{export_key}\n"
+    _, _, start_agents = readme_literal("sudo").partition("\n")
+    send_v1, kill, send_v2 = readme_literal("serf event").splitlines()
+    *clean_up, unset_key = readme_literal("serf leave").splitlines()
+    terminals = Terminals(tmp_path)
+    terminals.save("watch.py", PRELUDE + readme_program("add_callback"))
+
+    with terminals.start(f"{setup}{start_agents}wait", "agents") as agents:
+        terminals.run(f"{setup}txserf wait 2")
+        with terminals.start(f"{setup}exec python3 -u watch.py", "watch") as watch:
+
+            def receives(command: str) -> bool:
+                terminals.run(setup + command)
+                return command.split()[-1] in watch.output
+
+            assert holds_in_time(lambda: receives(send_v1)), watch.output
+            terminals.run(kill)
+            assert holds_in_time(lambda: receives(send_v2)), watch.output
+
+        # The events may have been sent several times.
+        shown = re.sub(r"(?<=ltime=)\d|(?<=port=)\d+", "...", readme_literal("[Member"))
+        checker = doctest.OutputChecker()
+        assert checker.check_output(shown + "...", watch.output, doctest.ELLIPSIS), watch.output
+
+        terminals.run(setup + "\n".join(clean_up))
+        agents.process.wait(HANG_TIMEOUT)
+
+    assert {file.name for file in tmp_path.iterdir()} == {"bin", "agents", "watch", "watch.py"}
+    with terminals.start_demo(blocks_of("docs/start.rst")[0].code):
+        terminals.run(f"{setup}{unset_key}\ntxserf wait 1 web-01")
+
+
+def test_the_first_query_of_the_guide_gets_an_answer(
+    tmp_path: Path, two_agents: list[Agent]
+) -> None:
+    handler, program, *_ = blocks_of("docs/queries.rst")
+    argv = shlex.split(handler.code)
+    with run_program(*argv, folder=tmp_path, agents=two_agents[:1]) as service:
+        service.wait_for_output("ready: ")
+        output = run_python(with_addresses(two_agents, program.code), tmp_path, environment())
+    assert "'n1' answered" in output
 
 
 @pytest.mark.subprocess
