@@ -19,6 +19,6 @@ _EXAMPLES = [
 def completion(ctx: click.Context, shell: str) -> int:
     """
     Print a script for the completion in your shell. It also completes the names of members and
-    clusters.
+    clusters. For fish, first run mkdir -p ~/.config/fish/completions.
     """
     return print_completion(ctx.find_root().command, f"{shell}_source")
