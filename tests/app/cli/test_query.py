@@ -177,11 +177,15 @@ class QueryTests(CliCase):
         self.advance(3)
         self.cluster.fail("web1.example.org")
         self.advance(15)
-        for options in ([], ["--batch", "1"]):
+        for options in ([], ["--batch", "1"], ["--expect", "0"]):
             with case(options):
                 command = self.start("query", "load", "web1.example.org", *options)
                 self.assertEqual(command.exit_code(within=0.5), 3)
-                self.assertIn("from web1.example.org (the member has failed)\n", command.errors)
+                self.assertEqual(
+                    command.errors,
+                    "txserf: query load: cannot ask web1.example.org (the member has failed); "
+                    "nothing was sent\n",
+                )
 
     def test_a_member_whose_name_is_a_status_is_not_named_by_that_status(self) -> None:
         self.cluster.add("failed")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from txserf._app.cli.output import CommandOutput
 from txserf._core.rpc import codec
@@ -124,10 +124,7 @@ class QueryReport:
         problems = []
         if self.errors:
             problems.append(f"{_join_names(sorted(self.errors))} failed")
-        for status in ("failed", "left"):
-            if down := [name for name in self._down if self._down[name] == status]:
-                subject = "the member has" if len(down) == 1 else "the members have"
-                problems.append(f"no answer from {_join_names(down)} ({subject} {status})")
+        problems += [f"no answer from {names}" for names in describe_down(self._down)]
         if silent:
             problems.append(f"no answer from {_join_names(silent)} (acknowledged)")
         if unreached:
@@ -135,6 +132,16 @@ class QueryReport:
         if silent or unreached:
             problems.append(f"waited {self._waited:.1f} s (see --timeout)")
         return problems
+
+
+def describe_down(status_by_name: Mapping[str, str]) -> list[str]:
+    """Name the members that have failed, and those that have left: "a (the member has left)"."""
+    descriptions = []
+    for status in ("failed", "left"):
+        if down := [name for name in status_by_name if status_by_name[name] == status]:
+            subject = "the member has" if len(down) == 1 else "the members have"
+            descriptions.append(f"{_join_names(down)} ({subject} {status})")
+    return descriptions
 
 
 def _join_names(names: Sequence[str]) -> str:

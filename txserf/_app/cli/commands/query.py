@@ -102,8 +102,9 @@ async def _choose_recipients(
     """
     Return the selector, the members to ask, and the names of those that are skipped as down.
 
-    :raises IncompleteResult: if there is nobody to ask, or if a name matches no member.
+    :raises IncompleteResult: if no selected member is alive, or if a name matches no member.
     """
+    from txserf._app.cli.query_report import describe_down
     from txserf._app.cli.selector import Selector, escape_names, suggest_escaping
 
     as_typed = Selector(select, default_status="alive")  # reports a mistake before we connect
@@ -121,7 +122,11 @@ async def _choose_recipients(
             skipped.append(member.name)
 
     unknown_names = selector.unknown_names(members)
-    if not recipients:
+    if not any(member.status == "alive" for member in recipients):
+        # Send nothing, because a failed member may only be frozen, and would run the query later.
+        if down := describe_down({member.name: member.status for member in recipients}):
+            raise IncompleteResult(f"query {name}: cannot ask {', '.join(down)}; nothing was sent")
+
         alive = [member for member in members if member.status == "alive"]
         message = f"query {name}: {as_typed.explain_no_match(alive)}"
         if unknown_names:
