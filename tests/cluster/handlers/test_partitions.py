@@ -6,7 +6,7 @@ from typing import Any
 from unittest import mock
 
 from tests.helpers.router_case import RouterCase
-from txserf import Router
+from txserf import Router, Serf
 from txserf._cluster.handlers.router import routes_of
 from txserf._cluster.handlers.service import replace_routes
 from txserf.handlers import Observer
@@ -90,13 +90,26 @@ class PartitionTests(RouterCase):
         self.partition_with(600)
         self.assert_resumed(2, 2)
 
-    def test_a_burst_that_is_sent_in_resumed_does_not_cause_another_call(self) -> None:
-        def catch_up() -> None:
-            for number in range(600):
-                self.serf.event("key", str(number))
+    def send_burst(self, serf: Serf) -> None:
+        for number in range(600):
+            serf.event("key", str(number))
 
+    def test_a_burst_that_follows_a_join_does_not_cause_another_call(self) -> None:
+        lone_agent = self.cluster.add("n3", join=False)
+        serf = Serf([lone_agent.endpoint()], reactor=self.clock)
+        self.addCleanup(serf.close)
+        self.router.user_event("deploy")(self.received.append)
+        observer = mock.Mock(Observer)
+        observer.resumed.side_effect = lambda: self.send_burst(serf)
+        self.bind(serf, observer=observer)
+
+        serf.join([self.cluster.agents["n1"].bind])
+        self.advance(5.0)
+        observer.resumed.assert_called_once()
+
+    def test_a_burst_that_follows_an_outage_does_not_cause_another_call(self) -> None:
         self.start_routers()
-        self.observers[0].resumed.side_effect = catch_up
+        self.observers[0].resumed.side_effect = lambda: self.send_burst(self.serf)
         self.cluster.agents["n1"].drop_connections()
         self.advance(5.0)
         self.observers[0].resumed.assert_called_once()

@@ -46,13 +46,16 @@ class Observer:
         """
         Called when events arrive again, and earlier ones may be missing.
 
-        This happens after an outage, and after a start without an agent. It also happens when an
-        agent that knew only itself joins a cluster, so one restart can cause two calls. A router
-        with only query handlers can miss that join, unless it has seen the agent with peers before.
-        With handlers for user events, it also happens when a partition with more than 512 events
-        :ref:`has healed <events-in-partitions>`.
+        With handlers for user events or queries, this happens after an outage, and after a start
+        without an agent. It also happens when a restarted agent rejoins its cluster, so one restart
+        can cause two calls. A router with only query handlers can miss the rejoin, for example if
+        it has never seen the agent with peers.
 
-        You can send many events here to catch up. For a minute, such a burst causes no new call.
+        With handlers for user events, it also follows every other join of a lone agent, and the
+        :ref:`end of a partition <events-in-partitions>` with more than 512 events.
+
+        You can send many events here to catch up. For a minute, such a burst causes no new call,
+        unless a failed member returns.
         """
 
     def ended(self, type: str, handler: str, outcome: Outcome, duration: float) -> None:
