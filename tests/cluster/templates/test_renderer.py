@@ -161,10 +161,17 @@ class FailTests(TemplateCase):
     def test_haproxy_keeps_its_servers_if_the_agent_restarts_and_cannot_rejoin(self) -> None:
         template = self.start_example("haproxy.cfg.j2")
         self.nodes.partition(["n1"])
-        self.nodes.restart("n1")
+        self.nodes.restart("n1", {"role": "web", "drain": "yes"})  # so one web server is alive
         self.run_for(180.0)
-        self.assertIn("server w2", self.file.read_text())
-        self.assertIn("our agent has not joined its cluster", str(template.error))
+        self.assertEqual(self.servers(), {"w1": "check", "w2": "check"})
+        self.assertIn("needs at least two machines", str(template.error))
+
+    def test_haproxy_loses_all_servers_if_all_are_drained(self) -> None:
+        self.start_example("haproxy.cfg.j2")
+        for server in ("w1", "w2"):
+            self.set_tags(server, drain="yes")
+        self.run_for(EVENT_DELAY)
+        self.assertEqual(self.servers(), {})
 
     def test_haproxy_loses_a_drained_server_and_keeps_a_sick_one_as_a_backup(self) -> None:
         self.start_example("haproxy.cfg.j2")

@@ -335,11 +335,12 @@ async def test_a_restart_loop_fires_an_alert_and_does_not_resolve_that_of_the_mi
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="there is no haproxy")
 @in_reactor
 async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
-    agent: Agent,
+    two_agents: list[Agent],
     start_service: ServiceLauncher,
     prometheus: Callable[..., Prometheus],
     tmp_path: Path,
 ) -> None:
+    agent, _ = two_agents
     site = await wait_for_base_url(start_service("--agent", agent.rpc, "--http", ANY_PORT))
     async with Serf(agent.rpc) as serf:  # txserf's own page takes the place of the application
         await serf.set_tags({"role": "web", "http": "8080"})
@@ -369,8 +370,9 @@ async def test_haproxys_alerts_are_silent_until_it_has_no_servers_or_is_down(
 
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="there is no haproxy")
 def test_an_open_connection_does_not_get_the_metrics_of_an_old_worker(
-    agent: Agent, tmp_path: Path
+    two_agents: list[Agent], tmp_path: Path
 ) -> None:
+    agent, _ = two_agents
     agent.serf("tags", "-set", "role=web")
     metrics = f"127.0.0.1:{free_ports(1)[0]}"
     section = documented_file("/etc/txserf/haproxy.cfg.j2, at the end")
