@@ -95,7 +95,8 @@ def start_haproxy(balancer: Machine, appended: str = "") -> tuple[subprocess.Pop
     """Run HAProxy with the recipe's template and these further lines. Return it and its address."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     template = balancer.adapt(documented_file("/etc/txserf/haproxy.cfg.j2"))
-    template = template.replace("bind :80", f"bind {address}") + appended
+    template = template.replace("bind :80", f"bind {address}").replace("/dev/log", "stdout")
+    template += appended
     balancer.write("haproxy.cfg.j2", re.sub(" *(user|group) haproxy\n", "", template))
     balancer.run("txserf template haproxy.cfg.j2 haproxy.cfg")
     haproxy = balancer.start("haproxy -W -f haproxy.cfg")
