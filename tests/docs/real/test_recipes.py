@@ -110,6 +110,51 @@ def test_haproxy_falls_back_to_the_backups_and_then_to_the_last_resort(
 
     (third.folder / "health").unlink()
     assert is_served_by("n1", "n2", "n3"), "no server passes HAProxy's check"
+    first.wait_for_log(" site last_resort/n2 ")
+
+
+@pytest.mark.subprocess
+@pytest.mark.slow_or_extra
+@needs_haproxy
+@pytest.mark.parametrize(
+    ("name", "other_name"),
+    [
+        pytest.param("web1.example.com", "web1-example-com", id="a pattern"),
+        pytest.param("1e3", "1000", id="the same number"),
+        pytest.param("status_1", "status_2", id="left out of a hosts file"),
+    ],
+)
+def test_a_deploy_recognizes_the_last_server_whatever_its_name(
+    name: str, other_name: str, tmp_path: Path
+) -> None:
+    agent = Agent(name, tmp_path, address="127.0.0.11", tags={"role": "web"})
+    other = Agent(other_name, tmp_path, address="127.0.0.12", tags={"role": "web", "drain": "yes"})
+    with ExitStack() as cleanup:
+        cleanup.callback(agent.kill)
+        cleanup.callback(other.kill)
+        other.start()
+        agent.start(join=[other])
+        agent.wait_for_member(other_name, "alive")
+
+        machine = Machine(agent, tmp_path / "machine", cleanup, *free_ports(1))
+        assert run_deploy_script(machine, "v2", exit_code=1) == "no other server is available\n"
+
+
+@pytest.mark.subprocess
+@pytest.mark.slow_or_extra
+@needs_haproxy
+def test_a_deploy_logs_its_version_without_control_characters_and_survives_a_broken_log(
+    agent: Agent, tmp_path: Path
+) -> None:
+    with ExitStack() as cleanup:
+        machine = Machine(agent, tmp_path / "n1", cleanup, *free_ports(1))
+        machine.write("logger", r"""printf '%s\n' "$*" >>journal; exit 1""")
+        run_deploy_script(machine, "v2\r\x1b[2J\\n%s", exit_code=0)
+
+    assert (machine.folder / "journal").read_text().splitlines() == [
+        r"-t deploy installing v2??[2J\n%s",
+        r"-t deploy installed v2??[2J\n%s",
+    ]
 
 
 def test_the_example_has_the_template_of_the_recipe() -> None:
@@ -276,6 +321,23 @@ def deploy_to(machine: Machine, exit_code: int) -> str:
     return machine.run(command, exit_code)
 
 
+def write_deploy_script(machine: Machine) -> None:
+    script = re.sub(r"sleep \d", ":", documented_file("/etc/txserf/deploy.sh"))
+    machine.write("deploy.sh", machine.adapt(script))
+
+
+def run_deploy_script(machine: Machine, version: str, exit_code: int) -> str:
+    """Start a healthy application, and run the script as a handler would."""
+    start_backend(machine)
+    address = f"{machine.agent.address}:{machine.port}"
+    assert holds_in_time(lambda: fetch(address) == machine.agent.name)
+
+    write_deploy_script(machine)
+    machine.write("systemctl", "true")
+    machine.write("payload", f"{version}\n")
+    return machine.run(f"SERF_SELF_NAME={machine.agent.name} sh deploy.sh <payload", exit_code)
+
+
 def wait_for_names(machine: Machine, selector: str, names: list[str]) -> None:
     """Wait until the machine's agent selects exactly these members."""
     command = f"txserf members '{selector}' -o names 2>/dev/null"
@@ -294,9 +356,7 @@ def start_services(fleet: list[Machine]) -> str:
             config += documented("[[template]]")
         config = config.replace("systemctl reload haproxy", f"sh reload.sh {haproxy.pid}")
         machine.write("txserf.toml", machine.adapt(config))
-
-        script = re.sub(r"sleep \d", ":", documented_file("/etc/txserf/deploy.sh"))
-        machine.write("deploy.sh", machine.adapt(script))
+        write_deploy_script(machine)
         machine.start(machine.adapt(unit_command("txserf")))
     for machine in fleet:
         machine.wait_for_log("ready: handling")
