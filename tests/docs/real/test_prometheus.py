@@ -79,8 +79,8 @@ class Prometheus:
 
         text = example_file("prometheus.yml", haproxy)
         text = text.replace("localhost:9093", f"127.0.0.1:{self._port.getHost().port}")
-        text = text.replace("127.0.0.1:9100", urlsplit(site).netloc).replace("15s", "1s")
-        (folder / "prometheus.yml").write_text(text)
+        text = text.replace("127.0.0.1:9100", urlsplit(site).netloc)
+        (folder / "prometheus.yml").write_text(re.sub(r"interval: \d+s", "interval: 1s", text))
         alerts = example_file("alerts.yml", haproxy)
         alerts = alerts.replace("< 3", f"< {machines}").replace("[1m]", f"[{lookback}]")
         (folder / "alerts.yml").write_text(re.sub("for: .*", "for: 0s", alerts))
@@ -392,8 +392,12 @@ def assert_alert(alert: str, scrapes: dict[str, str], fires: bool, folder: Path)
     """Let promtool simulate 20 minutes of these scrapes, and check whether the alert then fires."""
     firing = f'count(ALERTS{{alertname="{alert}",alertstate="firing"}}) or vector(0)'
     check = {"expr": firing, "eval_time": "20m", "exp_samples": [{"value": int(fires)}]}
+    run_promtool(check, scrapes, 15, folder)
+
+
+def run_promtool(check: object, scrapes: dict[str, str], interval: int, folder: Path) -> None:
     series = [{"series": name, "values": values} for name, values in scrapes.items()]
-    test = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
+    test = {"interval": f"{interval}s", "input_series": series, "promql_expr_test": [check]}
     (folder / "alerts.yml").write_text(example_file("alerts.yml", HAPROXY_METRICS))
     path = folder / "test.json"
     path.write_text(
@@ -503,3 +507,79 @@ def test_a_site_with_servers_counts_as_down_only_if_most_responses_are_errors(
     scrapes: dict[str, str], fires: bool, tmp_path: Path
 ) -> None:
     assert_alert("SiteDown", scrapes, fires, tmp_path)
+
+
+# The value of each metric of a server, as a function of the time in seconds.
+ServerMetrics = dict[str, Callable[[int], object]]
+
+GOOD = 'haproxy_server_http_responses_total{code="2xx",%s}'
+BAD = 'haproxy_server_http_responses_total{code="5xx",%s}'
+UNANSWERED = "haproxy_server_response_errors_total{%s}"
+DOWN = 'haproxy_server_status{state="DOWN",%s}'
+REFUSES = 'haproxy_server_check_status{state="L4CON",%s}'
+IDLE: ServerMetrics = {metric: lambda _: 0 for metric in (GOOD, BAD, UNANSWERED, DOWN, REFUSES)}
+BUSY: ServerMetrics = IDLE | {GOOD: lambda seconds: 4 * seconds}
+
+
+def assert_server_alerts(
+    servers: dict[str, ServerMetrics], expected: list[tuple[str, str]], folder: Path
+) -> None:
+    """Simulate five minutes, and check which alerts have named which servers."""
+    job = documented_file("/etc/prometheus/prometheus.yml, at the end")
+    (interval,) = map(int, re.findall(r"scrape_interval: (\d+)s", job))
+    scrapes = {}
+    for name, metrics in servers.items():
+        for metric, value_at in metrics.items():
+            values = [str(value_at(seconds)) for seconds in range(0, 301, interval)]
+            scrapes[metric % f'job="haproxy",proxy="web",server="{name}"'] = " ".join(values)
+
+    fired = 'group by (alertname, server) (last_over_time(ALERTS{alertstate="firing"}[5m]))'
+    samples = [
+        {"labels": f'{{alertname="{alert}",server="{name}"}}', "value": 1}
+        for alert, name in expected
+    ]
+    check = {"expr": fired, "eval_time": "5m", "exp_samples": samples}
+    run_promtool(check, scrapes, interval, folder)
+
+
+def test_an_alert_names_each_bad_server_within_five_minutes(tmp_path: Path) -> None:
+    servers: dict[str, ServerMetrics] = {
+        "good": BUSY,
+        "answers-500": BUSY | {BAD: lambda seconds: seconds},
+        "hangs": IDLE | {UNANSWERED: lambda seconds: seconds},
+        "crashes": BUSY | {REFUSES: lambda seconds: int(seconds % 60 in range(20, 24))},
+        "gets-sick": BUSY | {DOWN: lambda seconds: int(seconds % 60 in range(20, 40))},
+    }
+    expected = [
+        ("WebServerErrors", "answers-500"),
+        ("WebServerErrors", "hangs"),
+        ("WebServerUnstable", "crashes"),
+        ("WebServerUnstable", "gets-sick"),
+    ]
+    assert_server_alerts(servers, expected, tmp_path)
+
+
+def test_no_alert_names_a_server_without_traffic_or_with_a_rare_fault(tmp_path: Path) -> None:
+    def restarting(seconds: int) -> int:
+        return int(seconds % 150 in range(20, 50))
+
+    servers: dict[str, ServerMetrics] = {
+        "idle": IDLE,
+        "idle-with-one-error": IDLE | {BAD: lambda seconds: int(seconds >= 60)},
+        "few-errors": BUSY | {BAD: lambda seconds: seconds // 5},
+        "restarts-twice": BUSY | {DOWN: restarting, REFUSES: restarting},
+    }
+    assert_server_alerts(servers, [], tmp_path)
+
+
+def test_no_alert_names_a_server_in_a_rolling_deploy_of_ten(tmp_path: Path) -> None:
+    def deployed(turn: int) -> ServerMetrics:
+        """A server is missing while it is drained, and every reload resets all counters."""
+        drained = range(20 * turn + 10, 20 * turn + 20)
+
+        def scraped(value_at: Callable[[int], object]) -> Callable[[int], object]:
+            return lambda seconds: "stale" if seconds in drained else value_at(seconds % 10)
+
+        return {metric: scraped(value_at) for metric, value_at in BUSY.items()}
+
+    assert_server_alerts({f"n{turn}": deployed(turn) for turn in range(10)}, [], tmp_path)
