@@ -1,22 +1,27 @@
-"""Calls of ``members`` to a real agent. The first call of every client is not timed."""
+"""Calls of ``members`` to a real agent. Connecting and the first call are not timed."""
 
 from __future__ import annotations
 
 import os
 import subprocess
+import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
 from twisted.internet.base import ReactorBase
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 import txserf
 
-Call = Callable[[], Awaitable[Any]]
+Call = Callable[[], Deferred[Any]]
+
+#: The default size of the reactor's thread pool.
+THREADS = 10
 
 
 @asynccontextmanager
@@ -28,11 +33,33 @@ async def connect_client(address: str) -> AsyncIterator[Call]:
 
 @asynccontextmanager
 async def connect_serf(address: str) -> AsyncIterator[Call]:
-    async with txserf.Serf(address) as serf:
+    # With 10,000 members, the last of 64 calls can exceed the default timeout.
+    async with txserf.Serf(address, timeout=60) as serf:
         yield serf.members
 
 
-def time_txserf(
+@asynccontextmanager
+async def connect_threads(address: str) -> AsyncIterator[Call]:
+    """Call serfclient through `deferToThread`, with one connection for each thread."""
+    from twisted.internet import reactor
+
+    local = threading.local()
+
+    def members() -> object:
+        if not hasattr(local, "client"):
+            local.client = connect_serfclient(address)
+        return local.client.members()
+
+    pool = cast(ReactorBase, reactor).getThreadPool()
+    try:
+        yield lambda: deferToThread(members)
+    finally:
+        # End the threads. With ten left over, single calls took up to a quarter longer.
+        pool.adjustPoolsize(maxthreads=0)
+        pool.adjustPoolsize(maxthreads=THREADS)
+
+
+def time_async(
     calls: int,
     connect: Callable[[str], AbstractAsyncContextManager[Call]],
     address: str,
@@ -42,7 +69,8 @@ def time_txserf(
 
     async def measure() -> float:
         async with connect(address) as call:
-            await call()
+            # These calls start the threads, if any, and open their connections.
+            await gatherResults([call() for _ in range(min(in_flight, THREADS))])
             remaining = iter(range(calls))
 
             async def worker() -> None:
@@ -95,13 +123,16 @@ def time_go_client(calls: int, program: str, address: str, in_flight: int) -> fl
     return float(subprocess.check_output([program, address, str(in_flight), str(calls)]))
 
 
-def time_serfclient(calls: int, address: str) -> float:
-    """Return the seconds that serfclient needs, which makes one call after the other."""
+def connect_serfclient(address: str) -> Any:
     from serfclient.client import SerfClient
 
     host, _, port = address.rpartition(":")
-    client = SerfClient(host=host, port=int(port))
-    return time_function(calls, client.members)
+    return SerfClient(host=host, port=int(port))
+
+
+def time_serfclient(calls: int, address: str) -> float:
+    """Return the seconds that serfclient needs, which makes one call after the other."""
+    return time_function(calls, connect_serfclient(address).members)
 
 
 def time_function(calls: int, function: Callable[[], object]) -> float:

@@ -1,12 +1,14 @@
 """
-Compare ``members()`` of four clients, in clusters of five sizes: ``python -m benchmarks.sizes``.
+Compare ``members()`` of five clients, in clusters of five sizes: ``python -m benchmarks.sizes``.
 
-A real agent gets fake members, which needs Linux. Every client makes one call after the other.
-Unlike with pyperf, the clients take short turns, so that other load affects all of them.
+A real agent gets fake members, which needs Linux. Unlike with pyperf, the clients take short turns,
+so that other load affects all of them. "threads" is serfclient through ``deferToThread``. A client
+makes one call after the other, unless its name ends in "x64", for 64 calls at the same time.
 """
 
 from __future__ import annotations
 
+import operator
 import random
 import statistics
 import sys
@@ -24,6 +26,8 @@ ROUNDS = 21
 CALLS = {2: 500, 20: 200, 100: 60, 1000: 8, 10_000: 2}
 
 RATIOS = [
+    ("Serf", "threads"),
+    ("Serf x64", "threads x64"),
     ("Serf", "Go"),
     ("Serf", "serfclient"),
     ("blocking.Serf", "serfclient"),
@@ -42,17 +46,33 @@ def time_view(count: int, address: str) -> float:
         return calls.time_function(count, lambda: view.select(role="web"))
 
 
-def take_turns(address: str, go: str, count: int) -> dict[str, float]:
-    """Let every client make this many calls, in random order. Return its seconds for one call."""
-    turns: list[tuple[str, Callable[[], float]]] = [
-        ("Go", lambda: calls.time_go_client(count, go, address, 1)),
-        ("serfclient", lambda: calls.time_serfclient(count, address)),
-        ("Serf", lambda: calls.time_txserf(count, calls.connect_serf, address, 1)),
-        ("blocking.Serf", lambda: time_blocking(count, address)),
-        ("view.select()", lambda: time_view(count, address)),
-    ]
-    random.shuffle(turns)
-    return {name: turn() / count for name, turn in turns}
+def take_turns(
+    clients: dict[str, Callable[[int], float]], count: int, rounds: int
+) -> dict[str, list[float]]:
+    """Let the clients make *count* calls, in random order. Return every turn's seconds per call."""
+    seconds: dict[str, list[float]] = {name: [] for name in clients}
+    for _ in range(rounds):
+        for name in random.sample(list(clients), len(clients)):
+            seconds[name].append(clients[name](count) / count)
+    return seconds
+
+
+def time_clients(size: int, address: str, go: str) -> dict[str, list[float]]:
+    sequential: dict[str, Callable[[int], float]] = {
+        "Go": lambda count: calls.time_go_client(count, go, address, 1),
+        "serfclient": lambda count: calls.time_serfclient(count, address),
+        "threads": lambda count: calls.time_async(count, calls.connect_threads, address, 1),
+        "Serf": lambda count: calls.time_async(count, calls.connect_serf, address, 1),
+        "blocking.Serf": lambda count: time_blocking(count, address),
+        "view.select()": lambda count: time_view(count, address),
+    }
+    concurrent: dict[str, Callable[[int], float]] = {
+        "threads x64": lambda count: calls.time_async(count, calls.connect_threads, address, 64),
+        "Serf x64": lambda count: calls.time_async(count, calls.connect_serf, address, 64),
+    }
+    seconds = take_turns(sequential, CALLS[size], ROUNDS)
+    # In a large cluster, a turn of 64 calls takes seconds.
+    return seconds | take_turns(concurrent, max(CALLS[size], 64), ROUNDS if size < 1000 else 3)
 
 
 def measure(size: int, go: str) -> dict[str, str]:
@@ -62,14 +82,14 @@ def measure(size: int, go: str) -> dict[str, str]:
         cluster(1, profile="lan", log_level="err", flags=["-disable-compression"]) as (agent,),
         FakeMembers(size - 1, agent.bind).joined(),
     ):
-        rounds = [take_turns(agent.rpc, go, CALLS[size]) for _ in range(ROUNDS)]
+        seconds = time_clients(size, agent.rpc, go)
 
     column = {"members": f"{size:,}"}
-    for name in sorted(rounds[0]):
-        median = statistics.median(seconds[name] for seconds in rounds)
+    for name in sorted(seconds):
+        median = statistics.median(seconds[name])
         column[f"{name}: ms for a call"] = f"{1000 * median:.3f}"
     for ours, theirs in RATIOS:
-        median = statistics.median(seconds[theirs] / seconds[ours] for seconds in rounds)
+        median = statistics.median(map(operator.truediv, seconds[theirs], seconds[ours]))
         column[f"{ours}: speed, {theirs} = 1"] = f"{median:.2f}"
     return column
 
