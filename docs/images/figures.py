@@ -229,38 +229,47 @@ def layers() -> Canvas:
 
 
 def speed() -> Canvas:
-    """The ranges in the first table of ``performance.rst``, which this reads."""
+    """The ranges in the first two tables of ``performance.rst``, which this reads."""
     page = (FOLDER.parent / "performance.rst").read_text()
-    rows = re.findall(r"^([\d,]+)" + 3 * r" +([\d.]+) to ([\d.]+)" + "$", page, re.MULTILINE)
-    assert rows, "the table has changed; adapt the pattern"
-    columns = [("Serf", "Go client"), ("Serf", "serfclient"), ("blocking.Serf", "serfclient")]
-    canvas = Canvas(height=340)
-    width, gap = 200, 18
+    canvas = Canvas(height=680)
 
-    def y_of(ratio: float) -> float:
-        return 278 - 104 * ratio
+    def plot(top: float, ticks: list[float], titles: list[tuple[str, str]]) -> None:
+        """Draw the table that has one column of ratios for each title."""
+        pattern = r"^([\d,]+)" + len(titles) * r" +([\d.]+) to ([\d.]+)" + "$"
+        rows = re.findall(pattern, page, re.MULTILINE)
+        assert rows, "the table has changed; adapt the pattern"
+        gap = 18
+        width = 654 / len(titles) - gap
 
-    ticks = (0, 0.5, 1, 1.5, 2)
-    for tick in ticks:
-        canvas.text(38, y_of(tick), str(tick), NOTE, align="right", size=13)
+        def y_of(ratio: float) -> float:
+            return top + 278 - 208 * ratio / ticks[-1]
 
-    for column, (ours, theirs) in enumerate(columns):
-        left = 46 + column * (width + gap)
-        canvas.text(left + width / 2, 26, ours, BLUE, code=True, bold=True)
-        canvas.text(left + width / 2, 46, f"speed, if {theirs} = 1", size=13)
         for tick in ticks:
-            y = y_of(tick)
-            canvas.line((left, y), (left + width, y), color=GRAY if tick == 1 else NOTE)
-        canvas.text(left + width, y_of(2) + 13, "faster", NOTE, align="right", size=13)
-        canvas.text(left + width, y_of(0) - 13, "slower", NOTE, align="right", size=13)
-        canvas.text(left + width / 2, 316, "members", NOTE, size=13)
+            canvas.text(38, y_of(tick), str(tick), NOTE, align="right", size=13)
 
-        for size, *ratios in rows:
-            x = left + 45 * math.log10(int(size.replace(",", "")))
-            bottom = y_of(float(ratios[2 * column]))
-            top = y_of(float(ratios[2 * column + 1]))
-            canvas.line((x, bottom), (x, top), color=BLUE, width=14)
-            canvas.text(x, 294, size, size=12)
+        for column, (ours, theirs) in enumerate(titles):
+            left = 46 + column * (width + gap)
+            middle, right = left + width / 2, left + width
+            canvas.text(middle, top + 26, ours, BLUE, bold=True)
+            canvas.text(middle, top + 46, f"speed, if {theirs} = 1", size=13)
+            for tick in ticks:
+                y = y_of(tick)
+                canvas.line((left, y), (right, y), color=GRAY if tick == 1 else NOTE)
+            canvas.text(right, y_of(ticks[-1]) + 13, "faster", NOTE, align="right", size=13)
+            canvas.text(right, y_of(0) - 13, "slower", NOTE, align="right", size=13)
+            canvas.text(middle, top + 316, "members", NOTE, size=13)
+
+            for size, *ratios in rows:
+                x = left + 0.225 * width * math.log10(int(size.replace(",", "")))
+                low, high = map(float, ratios[2 * column : 2 * column + 2])
+                canvas.line((x, y_of(low)), (x, y_of(high)), color=BLUE, width=14)
+                canvas.text(x, top + 294, size, size=12)
+
+    threads, plain = "serfclient in threads", "plain serfclient"
+    concurrency = [("Serf, one call at a time", threads), ("Serf, 64 calls at a time", threads)]
+    plot(0, [0, 1, 2, 4, 6, 8], concurrency)
+    others = [("Serf", "Go client"), ("Serf", plain), ("blocking.Serf", plain)]
+    plot(340, [0, 0.5, 1, 1.5, 2], others)
     return canvas
 
 
