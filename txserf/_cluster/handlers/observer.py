@@ -51,8 +51,9 @@ class Observer:
         can cause two calls. A router with only query handlers can miss the rejoin, for example if
         it has never seen the agent with peers.
 
-        With handlers for user events, it also follows every other join of a lone agent, and the
-        :ref:`end of a partition <events-in-partitions>` with more than 512 events.
+        With handlers for user events, it happens whenever an agent that knew only itself joins a
+        cluster, and when a partition with more than 512 events :ref:`has healed
+        <events-in-partitions>`.
 
         You can send many events here to catch up. For a minute, such a burst causes no new call,
         unless a failed member returns.
