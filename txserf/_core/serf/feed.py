@@ -35,7 +35,7 @@ class Feed(Generic[T]):
         self._unreadable = 0
         self._iterated = False
         self._chain: CallbackChain[T] = CallbackChain(
-            [], self._callback_failed, limit=buffer, on_overflow=self._log_overflow
+            [], self._callback_failed, self._caught_up, buffer, self._log_overflow
         )
         self._readers: Waiters[None] = Waiters()
         self._ended = False
@@ -64,6 +64,7 @@ class Feed(Generic[T]):
 
     async def _wait_for_item(self) -> None:
         """Wait for an item. After the last one, this raises the error or `StopAsyncIteration`."""
+        self._caught_up()
         while not self._items:
             if self._ended:
                 if self._error is not None:
@@ -106,6 +107,13 @@ class Feed(Generic[T]):
             self._dropped += 1
             if self._dropped == 1:
                 self._log_overflow()
+
+    @property
+    def _has_backlog(self) -> bool:
+        return bool(self._items or self._chain.backlog)
+
+    def _caught_up(self) -> None:
+        """Handle the moment when a reader or the callbacks find no more items."""
 
     def _log_overflow(self) -> None:
         _log.warn(

@@ -289,6 +289,9 @@ class EventStream(Stream[T]):
         # The start of the current `Gap`. None while events arrive, and without `gaps`.
         # A `DurableStream` sets it to carry a gap over from an earlier stream.
         self._lost_at: float | None = None
+        # The program has read all that had arrived by then. An overflow's `Gap` begins there.
+        self._complete_until = session.clock.seconds()
+        self._reported_drops = 0
 
         session.submit([self._subscription])
 
@@ -323,3 +326,18 @@ class EventStream(Stream[T]):
             gap: Any = Gap(self._lost_at, self._session.clock.seconds())
             self._lost_at = None
             self._deliver(gap)
+
+    # A full buffer
+
+    def _caught_up(self) -> None:
+        # Report an overflow only now. While the buffer is full, every event that arrived during
+        # the handling of a `Gap` would cause the next one, and the program would get nothing else.
+        if not self._report_gaps or self._has_backlog:
+            return
+        connection = self._subscription.connection
+        if self.dropped > self._reported_drops:
+            self._reported_drops = self.dropped
+            gap: Any = Gap(self._complete_until, self._session.clock.seconds())
+            self._deliver(gap)
+        elif self._is_active and connection is not None:
+            self._complete_until = connection.gap_start
