@@ -212,8 +212,8 @@ class CallbackChain(Generic[T]):
             try:
                 for function in self.functions:
                     pending = call_as_deferred(function, item)
-                    if pending is not None:
-                        await pending
+                    while isinstance(pending, Deferred):  # a coroutine may return one, too
+                        pending = await pending
                     if self._closed:
                         break
             except GeneratorExit:

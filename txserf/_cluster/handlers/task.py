@@ -150,9 +150,9 @@ class HandlerTask:
 
         if iscoroutine(result):
             result = _detect_blocking(result, self.handler, clock)
-        deferred = as_deferred(result)
-        if deferred is not None:
-            result = await deferred
+        result = as_deferred(result) or result
+        while isinstance(result, Deferred):  # a coroutine may return one, too
+            result = await result
 
         if result is None or self._cancel_outcome is not None:
             return None
