@@ -122,6 +122,10 @@ class _Relay(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.connected = 0
+        protocol = self.wrappedProtocol
+        cause = protocol.close_reason if isinstance(protocol, SerfProtocol) else None
+        if cause is not None and reason.check(error.ConnectionAborted):
+            reason = Failure(error.ConnectionAborted(str(cause)))  # Twisted's own names no cause
         try:
             self.wrappedProtocol.connectionLost(reason)
         finally:
@@ -223,6 +227,8 @@ class FailoverConnector:
         build = partial(self._build, dial)
         connecting = connect_to(self.target, self._reactor, build, after_lookup)
         dial.connecting = connecting.addErrback(self._endpoint_failed, dial)
+        # We keep this Deferred, so Twisted would log the error only at the exit.
+        connecting.addErrback(partial(_log.failure, "clientConnectionFailed() failed"))
 
     def _endpoint_failed(self, reason: Failure, dial: _Dial) -> None:
         if dial.has_ended:
