@@ -25,9 +25,10 @@ from __future__ import annotations
 import copy
 import enum
 import itertools
+import math
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
@@ -54,13 +55,13 @@ from txserf._core.connection.route import Route, find_route
 from txserf._core.connection.timeouts import check_timeouts
 from txserf._core.connection.transports import factory_of, peer_of
 from txserf._core.rpc import commands
-from txserf._support.checks import require_init
+from txserf._support.checks import check_seconds, require_init
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
 from txserf._support.reasons import failures_text, reason_text
 from txserf._support.tracebacks import hides_arguments
 from txserf._support.waiters import Waiters
-from txserf.errors import AuthenticationError, Closed, ConnectError, SerfError
+from txserf.errors import AuthenticationError, Closed, ConnectError, RequestTimeout, SerfError
 
 _log = Logger(namespace="txserf.connection")
 
@@ -197,23 +198,32 @@ class SerfClientFactory(ReconnectingClientFactory):
             # As in ``disconnect(); start()``: connect again as soon as the old socket is closed.
             self._attempt.restart = True
 
-    def when_connected(self) -> Deferred[SerfProtocol]:
+    def when_connected(self, timeout: float | None = None) -> Deferred[SerfProtocol]:
         """
         Wait for a connection whose `SerfProtocol.connectionReady` has finished.
 
         This does not start the factory. A missing RPC key shows only at the first command, because
         agents accept the handshake without a key.
 
+        :param timeout: seconds until `RequestTimeout`, which gives the reason. By default, there is
+            no limit.
         :returns: a Deferred of the `SerfProtocol`, which you can cancel. It fails with
             `ConnectError`, `AuthenticationError` or `Disconnected` if the factory gives up or has
             given up. It keeps waiting if a subclass neither retries nor calls `stopTrying`, or if
             the protocol of an endpoint has no ``factory``.
         """
+        limit = math.inf if timeout is None else check_seconds(timeout, "timeout")
         if self.open_connection is not None:
             return succeed(self.open_connection)
         if self._final_error is not None:
             return fail(copy.copy(self._final_error))
-        return self._waiters.wait()
+        if limit == math.inf:
+            return self._waiters.wait()
+
+        def timed_out(*_: object) -> NoReturn:
+            raise RequestTimeout(f"waited for {limit} s, but {self.why_disconnected}")
+
+        return self._waiters.wait().addTimeout(limit, clock_of(self), timed_out)
 
     def doStart(self) -> None:
         """Begin an attempt. Every connector calls this, also that of an endpoint."""
