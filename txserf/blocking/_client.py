@@ -13,7 +13,7 @@ from typing_extensions import Self
 
 from txserf import errors
 from txserf._core.client.batch import Batch, QueuedCommand, send_batch
-from txserf._core.client.client import BaseClient, warn_if_unsent
+from txserf._core.client.client import BaseClient, unsent_changes, warn_if_unsent
 from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.hosts import Hosts, parse_hosts
 from txserf._core.rpc import commands
@@ -100,6 +100,7 @@ class Client(BaseClient):
             if exc_type is None:
                 warn_if_unsent(self._queued)
         finally:
+            self._queued = []
             self.disconnect()
 
     def add_callback(self, *functions: Callback[Response]) -> Self:
@@ -193,11 +194,13 @@ class Client(BaseClient):
         """
         self._local.close_after = wait
         if not wait:
+            unsent = unsent_changes(self._queued)
             self._queued = []
             for dispatcher in self._local.dispatchers:
                 dispatcher.stopped = True
             if self._local.session is not None:
                 self._local.session.call(_close)
+            warn_if_unsent(unsent)
         return self
 
     def close(self) -> None:

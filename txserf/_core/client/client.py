@@ -86,6 +86,11 @@ def warn_if_unsent(queued: list[QueuedCommand]) -> None:
         warnings.warn(message, RuntimeWarning, stacklevel=3)
 
 
+def unsent_changes(queued: list[QueuedCommand]) -> list[QueuedCommand]:
+    """Return the commands that a program would miss if closing discarded them."""
+    return [each for each in queued if each.command.mutates]
+
+
 class BaseClient:
     """The methods that queue commands. `Client` and `txserf.blocking.Client` send them."""
 
@@ -422,8 +427,11 @@ class Client(BaseClient):
             self._close_after = True
             return self
 
+        unsent = unsent_changes(self._queued)
         self._discard_queue()
-        return self._session.disconnect()
+        closed = self._session.disconnect()
+        warn_if_unsent(unsent)
+        return closed
 
     def close(self) -> Deferred[None]:
         """
@@ -434,8 +442,11 @@ class Client(BaseClient):
 
         :returns: a Deferred of None, which fires when all sockets are closed.
         """
+        unsent = unsent_changes(self._queued)
         self._discard_queue()
-        return self._session.close()
+        closed = self._session.close()
+        warn_if_unsent(unsent)
+        return closed
 
     def _discard_queue(self) -> None:
         self._queued = []
