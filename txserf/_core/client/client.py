@@ -20,6 +20,7 @@ from txserf._core.client.requests import Response, Responses
 from txserf._core.connection.factory import SerfClientFactory
 from txserf._core.connection.hosts import Hosts, parse_hosts
 from txserf._core.rpc import commands
+from txserf._core.rpc.filters import warn_if_wildcard
 from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback, check_callables, close_at_exit
 from txserf._support.checks import check_seconds
@@ -58,6 +59,8 @@ def _command(method: _Method) -> _Method:
             values = command.arguments(kwargs)
         if command is commands.EVENT:
             _check_payload_size(values["Payload"])
+        if command is commands.STREAM:
+            warn_if_wildcard(values["Type"])
         self._queued.append(QueuedCommand(command, values))
         return self
 

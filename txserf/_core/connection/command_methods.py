@@ -17,6 +17,7 @@ from txserf._core.connection.tags import RawTagChange
 from txserf._core.rpc import commands
 from txserf._core.rpc.arguments import check_query_filters, timeout_to_nanoseconds
 from txserf._core.rpc.commands import Command
+from txserf._core.rpc.filters import warn_if_wildcard
 from txserf._support.callbacks import Callback, check_callables
 from txserf._support.checks import check_seconds
 from txserf._support.text import did_you_mean
@@ -297,4 +298,6 @@ def _convert_arguments(command: Command, arguments: Mapping[str, Any]) -> dict[s
     if command is commands.QUERY:
         nodes = values["FilterNodes"] if "FilterNodes" in arguments else None
         check_query_filters(nodes, values["FilterTags"])
+    if command is commands.STREAM:
+        warn_if_wildcard(values["Type"])
     return values

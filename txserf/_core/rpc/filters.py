@@ -10,6 +10,8 @@ The rules are those of ``ParseEventFilter`` in Serf's ``cmd/serf/command/agent/e
 
 from __future__ import annotations
 
+import warnings
+
 import attrs
 
 from txserf._core.rpc.model import EVENT_TYPES
@@ -56,6 +58,14 @@ def parse_filter(text: str) -> tuple[EventFilter, ...]:
         although agents treat an empty ``Type`` of ``stream`` like ``*``.
     """
     return tuple(_parse_element(element) for element in text.split(","))
+
+
+def warn_if_wildcard(text: str) -> None:
+    """Warn about a filter such as ``user:deploy-*``. Agents accept it, but take it literally."""
+    for element in text.split(","):
+        if "*" in element.partition(":")[2]:
+            message = f"stream: {element!r} selects only that exact name; a filter has no wildcards"
+            warnings.warn(message, RuntimeWarning, stacklevel=1)
 
 
 def _parse_element(element: str) -> EventFilter:
