@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.application.service import Service
+from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
-from twisted.internet.endpoints import SSL4ServerEndpoint, serverFromString
+from twisted.internet.endpoints import SSL4ServerEndpoint, quoteStringArgument, serverFromString
 from twisted.internet.interfaces import IListeningPort, IStreamServerEndpoint
 from twisted.python.failure import Failure
 
@@ -26,16 +27,18 @@ def parse_endpoint(reactor: object, text: str) -> IStreamServerEndpoint:
     :param text: a port of 127.0.0.1, or a server endpoint such as ``unix:/run/txserf.http``.
     :raises ConfigError: for any other text.
     """
-    if text.isdecimal():
-        if port_number(text) is None:
-            raise ConfigError(f"--http must be a port from 1 to 65535, not {text}")
-        text = f"tcp:{text}:interface=127.0.0.1"
+    address, _, port = (f"127.0.0.1:{text}" if text.isdecimal() else text).rpartition(":")
+    in_brackets = address.startswith("[") and address.endswith("]")
+    if isIPAddress(address) or (in_brackets and isIPv6Address(address[1:-1])):
+        if port_number(port) is None:
+            raise ConfigError(f"--http must be a port from 1 to 65535, not {port}")
+        text = f"tcp:{port}:interface={quoteStringArgument(address.strip('[]'))}"
     try:
         endpoint: IStreamServerEndpoint = serverFromString(reactor, text)
     except Exception as error:  # a plugin can raise anything
         message = f"--http: {text!r} is not a server endpoint: {error}"
         if "Unknown endpoint type" in message or "int()" in message:  # HOST:PORT or tcp:HOST:PORT
-            message += "; write only PORT for 127.0.0.1, or tcp:PORT:interface=ADDRESS"
+            message += "; write only PORT for 127.0.0.1, or IP_ADDRESS:PORT"
         raise ConfigError(message) from None
     return endpoint
 
