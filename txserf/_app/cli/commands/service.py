@@ -57,12 +57,13 @@ def _make_option(setting: Setting) -> click.Option:
 
 
 @click.command(cls=_ServiceCommand, epilog=format_examples(_RUN_EXAMPLES))
-def run(**values: Any) -> int:
+@click.option("--check-config", is_flag=True, help="Only load the configuration, and then exit.")
+def run(check_config: bool, **values: Any) -> int:
     """
     Run scripts and Python functions when events arrive. Without any, show the members and all
     events.
     """
-    return _run_service(values)
+    return _run_service(values, only_check=check_config)
 
 
 @click.command(cls=_ServiceCommand, epilog=format_examples(_DEMO_EXAMPLES))
@@ -74,7 +75,7 @@ def demo(**values: Any) -> int:
     return _run_service(values)
 
 
-def _run_service(values: dict[str, Any]) -> int:
+def _run_service(values: dict[str, Any], *, only_check: bool = False) -> int:
     """Run the service with the log of ``twistd -n txserf``, and return the exit code."""
     from twisted.application.app import ServerOptions
 
@@ -99,6 +100,10 @@ def _run_service(values: dict[str, Any]) -> int:
     try:
         _apply_cluster_profile(values)
         context = ServiceContext(values, twistd_options, is_demo=ctx.command is demo)
+        if only_check:
+            limit_wait_for_threads()
+            click.echo("the configuration is valid")
+            return 0
         return run_service(reactor, context)
     except BaseException as error:  # even sys.exit() in a task of asyncio
         limit_wait_for_threads()  # --app may have started some
