@@ -7,6 +7,13 @@ from pathlib import Path
 
 from tests.helpers.code_blocks import blocks
 
+# The README leaves out the annotations, without which mypy would not check its functions.
+_SIGNATURES = {
+    "deploy(event):": "deploy(event: txserf.UserEvent) -> None:",
+    "load(event):": "load(event: txserf.QueryEvent) -> bytes:",
+    "main(reactor):": "main(reactor: object) -> None:",
+}
+
 
 def main() -> None:
     parser = argparse.ArgumentParser("python -m tests.docs.first_program", description=__doc__)
@@ -18,9 +25,10 @@ def main() -> None:
     (folder / "first.py").write_text(first.code)
     (folder / "expected").write_text(first.expected_output)
 
-    # The README leaves out the annotations, without which mypy would not check the function.
-    typed = first.code.replace("main(reactor):", "main(reactor: object) -> None:")
-    assert typed != first.code, f"{first.location}: there is no main(reactor)"
+    typed = first.code
+    for plain, annotated in _SIGNATURES.items():
+        assert plain in typed, f"{first.location}: there is no {plain}"
+        typed = typed.replace(plain, annotated)
     (folder / "first_typed.py").write_text(typed)
 
 
