@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from tests.helpers.cluster_case import RPCTestCase
 from txserf._core.rpc.model import QueryEvent
@@ -43,6 +44,14 @@ class HandlerTests(RPCTestCase):
         cluster.agents["n1"].handle_query("load", lambda event: later)
         cluster.agents["n2"].handle_query("load", load)
         self.assertEqual(self.answers(cluster), [("n2", b"1m1m"), ("n1", b"later")])
+
+    def test_a_coroutine_may_return_a_deferred_of_its_answer(self) -> None:
+        async def load(event: QueryEvent) -> Any:
+            return deferLater(self.clock, 0.5, lambda: b"later")
+
+        cluster = self.cluster(1)
+        cluster.agents["n1"].handle_query("load", load)
+        self.assertEqual(self.answers(cluster), [("n1", b"later")])
 
     def test_a_failing_handler_is_logged_and_sends_no_answer(self) -> None:
         cluster = self.cluster(2)

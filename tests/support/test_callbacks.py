@@ -90,6 +90,17 @@ class YieldTests(ChainCase):
 
 
 class OrderTests(ChainCase):
+    def test_the_chain_waits_for_a_deferred_that_a_coroutine_returns(self) -> None:
+        work: Deferred[None] = Deferred()
+
+        async def begin_work(item: int) -> Deferred[None]:
+            return work
+
+        self.make_chain(begin_work, self.make_callback("a")).put(1)
+        self.assertEvents()
+        work.errback(ZeroDivisionError())
+        self.assertEvents("failed", "idle")
+
     @given(
         behaviors=st.lists(
             st.sampled_from(("no", "fired", "waits", "raises", "fails")), max_size=20

@@ -212,8 +212,8 @@ class CallbackChain(Generic[T]):
             try:
                 for function in self.functions:
                     pending = call_as_deferred(function, item)
-                    while isinstance(pending, Deferred):  # a coroutine may return one, too
-                        pending = await pending
+                    while pending is not None and isinstance(pending, Deferred):
+                        pending = await pending  # a coroutine may return another Deferred
                     if self._closed:
                         break
             except GeneratorExit:

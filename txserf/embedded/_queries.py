@@ -117,9 +117,9 @@ class IncomingQuery:
             return maybeDeferred(self.respond, as_bytes(payload))
 
         answer: object = handler(with_responder(self.to_event(0), respond))
-        pending = as_deferred(answer)
-        if pending is not None:
-            answer = await pending
+        answer = as_deferred(answer) or answer
+        while isinstance(answer, Deferred):  # a coroutine may return one, too
+            answer = await answer
 
         if answer is None or not self._node.running:
             return

@@ -48,6 +48,19 @@ class FailingObserver(Observer):
 
 
 class OutcomeTests(RouterCase):
+    def test_a_coroutine_that_returns_a_deferred_ends_with_that_deferred(self) -> None:
+        @self.router.user_event()
+        async def deploy(event: UserEvent) -> Deferred[None]:
+            self.received.append(event)
+            return deferLater(self.clock, 2)
+
+        self.bind()
+        self.send("v1", "v2")
+        self.assertEqual(self.received_names(), ["v1"])
+        self.assert_logged(": ok", times=0)
+        self.advance(4)
+        self.assert_logged(": ok", times=2)
+
     def test_the_observer_receives_outcomes_and_durations(self) -> None:
         @self.router.user_event("a")
         def immediate(event: UserEvent) -> None: ...
