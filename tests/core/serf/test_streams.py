@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 
 from tests.helpers.fakes import DONE, MEMBER, ReceivedRequest, member_of, reply, user_event
 from tests.helpers.log import Log
@@ -426,6 +426,44 @@ class EventStreamTests(StreamCase):
         self.failureResultOf(lost, ConnectionLost)
         self.failureResultOf(event.respond(b"late"), ConnectionLost)
         self.assertEqual(self.agent.read_commands(), ["stats", "stream"])
+
+
+class FullBufferTests(StreamCase):
+    def test_a_loop_gets_one_gap_after_the_buffered_events(self) -> None:
+        stream = self.serf.stream(buffer=2, gaps=True)
+        seq = self.accept_stream()
+        self.send(seq, "lost", "also lost", "one", "two")
+        self.assertEqual(self.read_names(stream, 1), ["one"])
+        self.send(seq, "three")
+        self.assertEqual(self.read_names(stream, 3), ["two", "three", "Gap"])
+
+        rest = self.collect(stream)
+        stream.stop()
+        self.assertEqual(self.successResultOf(rest), [])
+
+    def test_a_callback_gets_a_gap_from_before_it_fell_behind_until_it_caught_up(self) -> None:
+        received: list[Any] = []
+        stuck: Deferred[None] = Deferred()
+        stream = self.serf.stream(buffer=1, gaps=True).add_callback(received.append)
+        seq = self.accept_stream()
+        self.clock.advance(3)
+        self.send(seq, "fast")
+
+        stream.add_callback(lambda _: stuck)
+        self.clock.advance(1)
+        self.send(seq, "slow", "lost", "buffered")
+        self.clock.advance(1)
+        stuck.callback(None)
+        *events, gap = received
+        self.assertEqual([event.name for event in events], ["fast", "slow", "buffered"])
+        self.assertEqual(gap, Gap(lost_at=3, resumed_at=5))
+
+    def test_there_is_no_gap_unless_the_program_has_asked_for_it(self) -> None:
+        stream = self.serf.stream(buffer=1)
+        self.send(self.accept_stream(), "lost", "one")
+        items = self.collect(stream)
+        stream.stop()
+        self.assertEqual([event.name for event in self.successResultOf(items)], ["one"])
 
 
 class ChunkTests(StreamCase):

@@ -348,12 +348,12 @@ EVENT_TYPES = (UserEvent.type, QueryEvent.type, *(f"member-{kind}" for kind in M
 @attrs.frozen
 class Gap:
     """
-    A period in which the stream was interrupted, so that events may be missing.
+    A period in which events may be missing: the stream was interrupted, or its buffer was full.
 
     :ivar lost_at: when the agent last sent something, by the reactor's clock. The loss may have
         been noticed much later. For an :ref:`isolated agent <isolation>`, it is when the agent last
-        reached its cluster.
-    :ivar resumed_at: when the stream worked again, by the reactor's clock.
+        reached its cluster. For a full buffer, it is before your program fell behind.
+    :ivar resumed_at: when the stream worked again or your program caught up, by the same clock.
     """
 
     lost_at: float

@@ -108,10 +108,6 @@ class Feed(Generic[T]):
             if self._dropped == 1:
                 self._log_overflow()
 
-    @property
-    def _has_backlog(self) -> bool:
-        return bool(self._items or self._chain.backlog)
-
     def _caught_up(self) -> None:
         """Handle the moment when a reader or the callbacks find no more items."""
 

@@ -289,7 +289,7 @@ class EventStream(Stream[T]):
         # The start of the current `Gap`. None while events arrive, and without `gaps`.
         # A `DurableStream` sets it to carry a gap over from an earlier stream.
         self._lost_at: float | None = None
-        # The program has read all that had arrived by then. An overflow's `Gap` begins there.
+        # The program has read every event up to this time, so the `Gap` of an overflow begins here.
         self._complete_until = session.clock.seconds()
         self._reported_drops = 0
 
@@ -332,7 +332,7 @@ class EventStream(Stream[T]):
     def _caught_up(self) -> None:
         # Report an overflow only now. While the buffer is full, every event that arrived during
         # the handling of a `Gap` would cause the next one, and the program would get nothing else.
-        if not self._report_gaps or self._has_backlog:
+        if not self._report_gaps or self._items or self._chain.backlog:
             return
         connection = self._subscription.connection
         if self.dropped > self._reported_drops:
