@@ -107,6 +107,12 @@ def test_close_ends_the_connection(
 def test_a_with_block_warns_about_unsent_commands(client: serf.Client) -> None:
     with pytest.warns(RuntimeWarning, match="nothing was sent.*: event") as caught, client:
         client.event(Name="deploy")
+    assert [each.filename for each in caught if each.category is RuntimeWarning] == [__file__]
+
+
+def test_close_warns_about_an_unsent_change(client: serf.Client) -> None:
+    with pytest.warns(RuntimeWarning, match="nothing was sent.*: event$") as caught:
+        client.members().event(Name="deploy").close()
     assert caught.pop(RuntimeWarning).filename == __file__
 
 

@@ -1,10 +1,12 @@
-"""Keeps keys out of tracebacks."""
+"""Keeps keys out of tracebacks, and lets warnings name the program's line."""
 
 from __future__ import annotations
 
 import functools
+import inspect
 import sys
 import traceback
+import warnings
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
@@ -50,3 +52,13 @@ def _clear_local_variables(error: BaseException, handled: BaseException | None) 
         pending += [current.__cause__, current.__context__]
         if current.__suppress_context__:
             current.__context__ = handled  # the errors in between may quote the arguments
+
+
+def warn_at_caller(message: str) -> None:
+    """Issue a ``RuntimeWarning`` that points at the line which has called txserf."""
+    level = 1
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        if not frame.f_globals.get("__name__", "").startswith("txserf."):
+            break
+        level += 1
+    warnings.warn(message, RuntimeWarning, stacklevel=level)

@@ -100,7 +100,7 @@ class Client(BaseClient):
             if exc_type is None:
                 warn_if_unsent(self._queued)
         finally:
-            self._queued = []
+            self._queued = []  # so that `disconnect` does not warn, too
             self.disconnect()
 
     def add_callback(self, *functions: Callback[Response]) -> Self:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import math
+import warnings
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -134,7 +135,8 @@ class OverlapTests(ScriptCase):
 
     def test_filters_that_only_a_client_sends_are_understood(self) -> None:
         for type in ("", "user:", "query:a*,user:deploy"):
-            with case(type):
+            with case(type), warnings.catch_warnings():
+                warnings.filterwarnings("ignore", ".*a filter has no wildcards")
                 self.watch(type=type).addErrback(lambda _: None).cancel()
                 self.assert_stops_later()
 

@@ -23,7 +23,7 @@ from txserf.errors import Closed, InvalidRequest, Overloaded, RequestTimeout, St
 
 
 class UnsentCommandTests(ClientCase):
-    """A client that is garbage collected with commands in its queue."""
+    """A client that is closed or garbage collected with commands in its queue."""
 
     def warnings_after(self, *actions: Callable[[Client], object]) -> list[str]:
         gc.collect()  # the garbage of earlier tests may cause warnings, too
@@ -43,11 +43,25 @@ class UnsentCommandTests(ClientCase):
             ["nothing was sent, because request() was not called after: auth, members-filtered"],
         )
 
-    def test_there_is_no_warning_after_disconnect(self) -> None:
+    def test_closing_warns_once_about_a_queued_change(self) -> None:
+        for close in (Client.close, Client.disconnect):
+            with case(close):
+                caught = self.warnings_after(lambda client: client.stats().leave(), close)
+                self.assertEqual(
+                    caught, ["nothing was sent, because request() was not called after: leave"]
+                )
+
+    def test_closing_does_not_warn_about_a_command_that_only_reads(self) -> None:
         self.assertEqual(self.warnings_after(Client.members, Client.disconnect), [])
 
 
 class QueueTests(ClientCase):
+    def test_a_wildcard_in_a_filter_causes_a_warning(self) -> None:
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always", RuntimeWarning)
+            self.make_client().stream(Type="user:deploy-*").disconnect()
+        self.assertIn("a filter has no wildcards", str(caught[-1].message))
+
     def test_the_signatures_show_the_defaults_that_are_sent(self) -> None:
         for command in commands.TABLE:
             if command is commands.MEMBERS_FILTERED:
@@ -148,7 +162,7 @@ class QueueTests(ClientCase):
 
     def test_the_payload_limit_is_read_on_every_call(self) -> None:
         client = self.make_client().event(Name="e", Payload=b"x" * 1024)
-        self.addCleanup(client.disconnect)
+        self.addCleanup(client.request)
         self.patch(constant, "PAYLOAD_SIZE_LIMIT", 3)
         error = self.assertRaises(InvalidRequest, client.event, Name="e", Payload="éé")
         self.assertIn("Payload has 4 bytes, but the limit is 3", str(error))

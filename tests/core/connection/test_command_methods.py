@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import warnings
 from typing import Any
 
 from tests.core.connection.protocol_case import ProtocolCase
@@ -40,6 +41,18 @@ class CommandMethodTests(ProtocolCase):
                 self.assertIsNone(actual.pop("timeout").default)
                 expected.pop("Timeout", None)  # it would be a trap beside ``timeout``
                 self.assertEqual(actual, expected)
+
+    def test_a_wildcard_in_a_filter_is_sent_with_a_warning_at_the_line_of_the_call(self) -> None:
+        protocol, agent = self.connect()
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always", RuntimeWarning)
+            protocol.stream("*,user:deploy,user:deploy-*", on_record=print)
+            protocol.call("stream", {"Type": "query:*"}, on_record=print)
+
+        first, second = [each for each in caught if "no wildcards" in str(each.message)]
+        self.assertIn("'user:deploy-*'", str(first.message))
+        self.assertEqual([first.filename, second.filename], [__file__, __file__])
+        self.assertEqual(agent.read_commands(), ["stream", "stream"])
 
     def test_optional_arguments_reach_the_agent(self) -> None:
         protocol, agent = self.connect()

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import warnings
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
@@ -25,7 +24,7 @@ from txserf._core.session.session import Session
 from txserf._support.callbacks import Callback, check_callables, close_at_exit
 from txserf._support.checks import check_seconds
 from txserf._support.reactors import ReactorLike
-from txserf._support.tracebacks import hides_arguments
+from txserf._support.tracebacks import hides_arguments, warn_at_caller
 from txserf._support.waiters import shield
 from txserf.errors import InvalidRequest
 
@@ -85,8 +84,7 @@ def warn_if_unsent(queued: list[QueuedCommand]) -> None:
     """Warn about commands that a client is about to discard."""
     if queued:
         names = command_names(queued)
-        message = f"nothing was sent, because request() was not called after: {names}"
-        warnings.warn(message, RuntimeWarning, stacklevel=3)
+        warn_at_caller(f"nothing was sent, because request() was not called after: {names}")
 
 
 def unsent_changes(queued: list[QueuedCommand]) -> list[QueuedCommand]:
@@ -441,7 +439,8 @@ class Client(BaseClient):
         Close the connection. Queued commands are discarded, and pending ones fail with `Closed`.
 
         The socket stays open for up to ten seconds while its end :ref:`could crash the agent
-        <agent-handlers>`. Wait for the result before you use this client again.
+        <agent-handlers>`. Wait for the result before you use this client again. If a discarded
+        command would have changed something, you get a ``RuntimeWarning``.
 
         :returns: a Deferred of None, which fires when all sockets are closed.
         """

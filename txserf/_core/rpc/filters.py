@@ -10,11 +10,10 @@ The rules are those of ``ParseEventFilter`` in Serf's ``cmd/serf/command/agent/e
 
 from __future__ import annotations
 
-import warnings
-
 import attrs
 
 from txserf._core.rpc.model import EVENT_TYPES
+from txserf._support.tracebacks import warn_at_caller
 from txserf.errors import InvalidRequest
 
 #: What an element of a filter may be, apart from ``user:NAME`` and ``query:NAME``.
@@ -65,7 +64,7 @@ def warn_if_wildcard(text: str) -> None:
     for element in text.split(","):
         if "*" in element.partition(":")[2]:
             message = f"stream: {element!r} selects only that exact name; a filter has no wildcards"
-            warnings.warn(message, RuntimeWarning, stacklevel=1)
+            warn_at_caller(message)
 
 
 def _parse_element(element: str) -> EventFilter:
