@@ -1,15 +1,17 @@
-"""A health check can say why a factory has no connection."""
+"""A program can learn why a factory has no connection."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest import mock
 
-from twisted.internet.defer import gatherResults
+from twisted.internet import error as network
+from twisted.internet.defer import CancelledError, gatherResults
 
 from tests.core.connection.factory_case import FactoryCase
 from tests.helpers.fakes import KEYS, FakeAgent
 from tests.helpers.loop_cases import case
-from txserf import SerfClientFactory, SerfProtocol
+from txserf import RequestTimeout, SerfClientFactory, SerfProtocol
 
 SETUP_FAILED = "not connected: cannot connect to a: Printer.connectionReady() raised"
 
@@ -44,6 +46,48 @@ class ConnectingTests(FactoryCase):
                 connect(factory)
                 self.refuse_key(self.a)
                 self.assertIn("refused the RPC key", str(factory.why_disconnected))
+
+
+class TimeoutTests(FactoryCase):
+    def test_a_wait_with_a_timeout_fails_with_the_reason_and_other_waits_continue(self) -> None:
+        factory = self.start_factory([self.a])
+        limited, unlimited = factory.when_connected(timeout=2), factory.when_connected()
+        self.a.refuse()
+        self.clock.advance(1.5)
+        self.assertNoResult(limited)
+        self.clock.advance(0.5)
+        self.assertIn("a: connection refused", str(self.error_of(limited, RequestTimeout)))
+
+        self.a.accept_and_handshake()
+        self.assertIs(self.successResultOf(unlimited), factory.open_connection)
+
+    def test_a_cancelled_wait_is_not_a_timeout_and_leaves_no_timer(self) -> None:
+        waiting = self.make_factory().when_connected(timeout=2)
+        waiting.cancel()
+        self.failureResultOf(waiting, CancelledError)
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
+
+class HookTests(FactoryCase):
+    def test_the_reason_of_an_abort_keeps_its_type_and_names_the_cause(self) -> None:
+        for error_type in (network.ConnectionAborted, network.ConnectionLost):  # TCP and TLS
+            with case(error_type):
+                hook = mock.Mock()
+                factory = self.start_factory([self.a], auth_key="s3cret")
+                self.patch(factory, "clientConnectionLost", hook)
+                agent = self.a.accept()
+                agent.answer_handshake("Invalid authentication token")
+                agent.lose(error_type())
+
+                _, reason = hook.call_args.args
+                self.assertIs(reason.type, error_type)
+                self.assertIn("a refused the RPC key", reason.getErrorMessage())
+
+    def test_an_error_in_the_hook_for_a_failed_attempt_is_logged_immediately(self) -> None:
+        factory = self.start_factory()
+        self.patch(factory, "clientConnectionFailed", mock.Mock(side_effect=ZeroDivisionError))
+        self.a.refuse()
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
 
 
 class SetupTests(FactoryCase):

@@ -124,8 +124,9 @@ class _Relay(Protocol):
         self.connected = 0
         protocol = self.wrappedProtocol
         cause = protocol.close_reason if isinstance(protocol, SerfProtocol) else None
-        if cause is not None and reason.check(error.ConnectionAborted):
-            reason = Failure(error.ConnectionAborted(str(cause)))  # Twisted's own names no cause
+        # Twisted does not know why we have aborted a connection. With TLS, it reports a plain loss.
+        if cause is not None and reason.type in (error.ConnectionAborted, error.ConnectionLost):
+            reason = Failure(reason.type(str(cause)))
         try:
             self.wrappedProtocol.connectionLost(reason)
         finally:

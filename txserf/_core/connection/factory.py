@@ -221,7 +221,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             return self._waiters.wait()
 
         def timed_out(*_: object) -> NoReturn:
-            raise RequestTimeout(f"waited for {limit} s, but {self.why_disconnected}")
+            raise RequestTimeout(f"after {limit} s, the factory is {self.why_disconnected}")
 
         return self._waiters.wait().addTimeout(limit, clock_of(self), timed_out)
 
