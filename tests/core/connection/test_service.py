@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import Deferred
+
 from tests.core.connection.factory_case import FactoryCase
+from tests.helpers.fakes import user_event
+from tests.helpers.log import Log
 from txserf import FactoryService, InvalidRequest, SerfClientFactory
 
 
@@ -34,6 +38,33 @@ class FactoryServiceTests(FactoryCase):
 
         self.a.accept_and_handshake()
         self.assertIsNotNone(self.factory.open_connection)
+
+    def test_only_a_start_after_giving_up_is_logged(self) -> None:
+        log = Log(self)
+        self.service.startService()
+        self.refuse_key(self.a)
+        self.clock.advance(10)
+        self.a.accept_and_handshake()
+        self.clock.advance(10)
+        self.assertEqual(log.texts[1:], ["starting SerfClientFactory again", "connected to a"])
+
+    def test_stopping_warns_about_every_stream_whose_records_it_discards(self) -> None:
+        self.service.startService()
+        agent = self.a.accept_and_handshake()
+        protocol = self.successResultOf(self.factory.when_connected())
+        for name, count in [("deploy", 3), ("restart", 1)]:
+            protocol.stream(f"user:{name}", on_record=lambda _: Deferred())
+            seq = agent.expect_request("stream").seq
+            agent.reply(seq)
+            for _ in range(count):
+                agent.reply(seq, user_event(name))
+
+        log = Log(self)
+        self.service.stopService()
+        self.assertEqual(
+            log.texts,
+            ["closing discards the records of stream('user:deploy') that wait for on_record(): 2"],
+        )
 
     def test_a_stopped_service_can_be_started_again(self) -> None:
         self.service.startService()

@@ -127,6 +127,10 @@ class RawStream(RawCall):
 
     def before_close(self) -> None:
         """Discard the waiting records, because the program is closing the connection."""
+        count = self._records.backlog
+        if count and self.command.subscribes:  # a query reports this by failing
+            message = "closing discards the records of {call} that wait for on_record(): {count}"
+            _log.warn(message, call=self._label, count=count)
         self._was_closed = True
         self.stopped()
 

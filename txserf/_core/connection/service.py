@@ -7,7 +7,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from txserf._core.connection.factory import SerfClientFactory, clock_of
+from txserf._support.log import Logger
 from txserf.errors import InvalidRequest
+
+_log = Logger(namespace="txserf.connection")
 
 # Seconds between two checks whether the factory has given up.
 _CHECK_INTERVAL = 10.0
@@ -46,8 +49,10 @@ class FactoryService(Service):
     def _check(self) -> None:
         self._schedule_check()
         stopped_by_program = not self.factory.continueTrying  # giving up does not clear this
-        if not stopped_by_program and self.factory.maxRetries is None:
-            self.factory.start()  # this does nothing while the factory is connected or trying
+        if stopped_by_program or self.factory.maxRetries is not None or self.factory._keeps_trying:
+            return
+        _log.warn("starting {factory} again", factory=type(self.factory).__name__)
+        self.factory.start()
 
     def stopService(self) -> Deferred[None]:
         """Close the connection or stop connecting. The Deferred fires when it is closed."""
