@@ -44,6 +44,7 @@ class ReportStatusTests(RouterCase):
         self.bind(report_status=True)
         self.assertEqual(self.query("dump").errors, {"n1": "the answer is too long"})
         self.assert_logged("exceeds limit")
+        self.assert_logged(" s: failed")
 
     def test_a_failure_that_a_script_prints_is_still_one_after_a_cut(self) -> None:
         self.patch(ScriptHandler, "handle", lambda *_: b"txserf-error: " + b"x" * 5000)

@@ -177,7 +177,8 @@ class Dispatcher:
             sent = Deferred.fromCoroutine(_report_status(event, results))
             if worst is Outcome.CANCELLED:  # `abort` has been called, and will not end this wait
                 sent.addTimeout(CLOSE_TIMEOUT, self._context.clock, lambda cancelled, _: cancelled)
-            await self._wait_unless_aborted(sent)
+            outcome_of_answer = await self._wait_unless_aborted(sent)
+            worst = max(worst, outcome_of_answer, key=_OUTCOMES_BY_SEVERITY.index)
         elif isinstance(event, UserEvent):
             if worst is Outcome.CANCELLED:
                 self._deduplicator.discard(event)
@@ -225,11 +226,13 @@ class Dispatcher:
             del self._waiting[deferred]
 
 
-async def _report_status(query: QueryEvent, results: list[Result]) -> None:
+async def _report_status(query: QueryEvent, results: list[Result]) -> Outcome:
     statuses = [result.status for result in results if result.status is not None]
     if not statuses:
-        return
+        return Outcome.OK
     try:
         await send_status(query, statuses)
     except ResponseFailed as error:
         _log.error("{event}: {reason}", event=describe(query), reason=str(error))
+        return Outcome.FAILED
+    return Outcome.OK
