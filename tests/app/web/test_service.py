@@ -31,6 +31,14 @@ class EndpointTests(SynchronousTestCase):
 
         self.assertEqual(interface, "127.0.0.1")
 
+    def test_an_ip_address_with_a_port_listens_only_there(self) -> None:
+        for text, address in [("10.0.0.1:9100", "10.0.0.1"), ("[::1]:9100", "::1")]:
+            with case(text):
+                reactor = MemoryReactorClock()
+                parse_endpoint(reactor, text).listen(Factory())
+                ((port, _, _, interface),) = reactor.tcpServers
+                self.assertEqual((interface, port), (address, 9100))
+
     def test_twisted_endpoint_strings_are_accepted(self) -> None:
         reactor = MemoryReactorClock()
         parse_endpoint(reactor, "unix:/run/txserf").listen(Factory())
@@ -44,7 +52,6 @@ class EndpointTests(SynchronousTestCase):
             "tcp:x",
             "nonsense:80",
             "",
-            "127.0.0.1:80",
             "tcp:80:interfaze=x",
         )
         for text in texts:
@@ -56,10 +63,10 @@ class EndpointTests(SynchronousTestCase):
                 self.assertIn(text, message)
 
     def test_the_error_for_a_host_and_port_says_what_to_write(self) -> None:
-        for text in ("0.0.0.0:9100", ":9100", "[::]:9100", "localhost:9100", "tcp:0.0.0.0:9100"):
+        for text in (":9100", "::1:9100", "[db1]:9100", "localhost:9100", "tcp:0.0.0.0:9100"):
             with case(text):
                 error = self.assertRaises(ConfigError, parse_endpoint, MemoryReactorClock(), text)
-                self.assertIn("tcp:PORT:interface=ADDRESS", str(error))
+                self.assertIn("IP_ADDRESS:PORT", str(error))
 
 
 @implementer(IStreamServerEndpoint)

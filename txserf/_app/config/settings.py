@@ -239,8 +239,8 @@ SETTINGS = (
     Setting(
         "http",
         _ADDRESS,
-        "Serve a web page, a JSON API and metrics on this port of 127.0.0.1, or on a server "
-        "endpoint of Twisted.",
+        "Serve a web page, a JSON API and metrics on this port of 127.0.0.1, on an IP address and "
+        "port such as 10.0.0.1:9100 or [::1]:9100, or on a server endpoint of Twisted.",
     ),
     Setting(
         "http-allowed-host",

@@ -24,14 +24,16 @@ def parse_endpoint(reactor: object, text: str) -> IStreamServerEndpoint:
     """
     Return the endpoint for the value of ``--http``.
 
-    :param text: a port of 127.0.0.1, or a server endpoint such as ``unix:/run/txserf.http``.
+    :param text: a port of 127.0.0.1, ``IP_ADDRESS:PORT``, or an endpoint such as ``unix:PATH``.
     :raises ConfigError: for any other text.
     """
-    address, _, port = (f"127.0.0.1:{text}" if text.isdecimal() else text).rpartition(":")
+    address, _, port = text.rpartition(":")
+    if text.isdecimal():
+        address = "127.0.0.1"
     in_brackets = address.startswith("[") and address.endswith("]")
     if isIPAddress(address) or (in_brackets and isIPv6Address(address[1:-1])):
         if port_number(port) is None:
-            raise ConfigError(f"--http must be a port from 1 to 65535, not {port}")
+            raise ConfigError(f"--http needs a port from 1 to 65535, not {port!r}")
         text = f"tcp:{port}:interface={quoteStringArgument(address.strip('[]'))}"
     try:
         endpoint: IStreamServerEndpoint = serverFromString(reactor, text)
