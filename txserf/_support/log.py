@@ -44,7 +44,7 @@ class Logger(logger.Logger):
         super().emit(level, format, **escaped)
         # Without a log, Twisted prints only the level critical, so an outage would go unnoticed.
         if level in (logger.LogLevel.warn, logger.LogLevel.error) and _runs_without_log():
-            logger.Logger(self.namespace, observer=_write_to_stderr).emit(level, format, **escaped)
+            logger.Logger(self.namespace, observer=write_to_stderr).emit(level, format, **escaped)
 
 
 def _runs_without_log() -> bool:
@@ -57,7 +57,7 @@ def _runs_without_log() -> bool:
 
 
 @provider(logger.ILogObserver)
-def _write_to_stderr(event: logger.LogEvent) -> None:
+def write_to_stderr(event: logger.LogEvent) -> None:
     print_error(logger.formatEvent(event))
 
 

@@ -42,7 +42,7 @@ class CommandLineCase(SynchronousTestCase):
         """Return a list that receives the options of each service instead of running it."""
         captured: list[dict[str, Any]] = []
 
-        def run_service(reactor: object, context: Any) -> int:
+        def run_service(context: Any) -> int:
             captured.append(attrs.asdict(context.config, recurse=False))
             return 0
 

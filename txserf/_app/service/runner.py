@@ -21,7 +21,7 @@ from txserf._app.service.tap import make_service
 from txserf._support import output
 from txserf._support.log import Logger
 from txserf._support.processes import exit_now, kill_all
-from txserf._support.reactors import IReactor
+from txserf._support.reactors import reactor_or_global
 from txserf._support.text import short_list
 
 _log = Logger(namespace="txserf.service")
@@ -35,12 +35,13 @@ _DEBOUNCE_INTERVAL = 0.5
 _SignalHandler = Callable[[int, FrameType | None], object]
 
 
-def run_service(reactor: IReactor, context: ServiceContext) -> int:
+def run_service(context: ServiceContext) -> int:
     """
     Run the reactor until the service has stopped, and return the exit code.
 
     :raises StartError: if the service cannot start.
     """
+    reactor = reactor_or_global()
     service = make_service(context)
     application = Application("txserf")
     service.setServiceParent(application)
@@ -94,18 +95,18 @@ class StopSignals:
             )
 
 
-def limit_wait_for_threads() -> None:
+def limit_wait_for_threads(exit_code: int = 1) -> None:
     """End the process soon if it still waits for a thread, which nobody can cancel."""
-    timer = threading.Timer(_THREAD_TIMEOUT, _abandon_threads)
+    timer = threading.Timer(_THREAD_TIMEOUT, _abandon_threads, [exit_code])
     timer.daemon = True
     timer.start()
     atexit.register(timer.cancel)  # exit functions run after the last thread, and may take longer
 
 
-def _abandon_threads() -> NoReturn:
+def _abandon_threads(exit_code: int) -> NoReturn:
     # The main thread is among them, because it may be running a slow shutdown trigger.
     names = short_list([thread.name for thread in threading.enumerate() if not thread.daemon])
-    _exit_immediately(f"threads did not end within {_THREAD_TIMEOUT:g} s ({names})", 1)
+    _exit_immediately(f"threads did not end within {_THREAD_TIMEOUT:g} s ({names})", exit_code)
 
 
 def _exit_immediately(reason: str, exit_code: int) -> NoReturn:

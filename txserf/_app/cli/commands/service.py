@@ -13,6 +13,7 @@ from txserf._app.cli.options import cluster_option, only_value
 
 if TYPE_CHECKING:
     from txserf._app.config.settings import Setting
+    from txserf._app.service.context import ServiceContext
 
 _RUN_EXAMPLES = ["run --app mypackage.ops:router", "run --handler 'user:deploy=./deploy.sh'"]
 _DEMO_EXAMPLES = ["demo", "demo --http 9100"]
@@ -57,13 +58,13 @@ def _make_option(setting: Setting) -> click.Option:
 
 
 @click.command(cls=_ServiceCommand, epilog=format_examples(_RUN_EXAMPLES))
-@click.option("--check-config", is_flag=True, help="Only load the configuration, and then exit.")
+@click.option("--check-config", is_flag=True, help="Check the file of --config, and start nothing.")
 def run(check_config: bool, **values: Any) -> int:
     """
     Run scripts and Python functions when events arrive. Without any, show the members and all
     events.
     """
-    return _run_service(values, only_check=check_config)
+    return _check_config(values) if check_config else _run_service(values)
 
 
 @click.command(cls=_ServiceCommand, epilog=format_examples(_DEMO_EXAMPLES))
@@ -75,13 +76,45 @@ def demo(**values: Any) -> int:
     return _run_service(values)
 
 
-def _run_service(values: dict[str, Any], *, only_check: bool = False) -> int:
+def _run_service(values: dict[str, Any]) -> int:
     """Run the service with the log of ``twistd -n txserf``, and return the exit code."""
+    from txserf._app.config.settings import ConfigError
+    from txserf._app.service.runner import limit_wait_for_threads, run_service
+
+    try:
+        return run_service(_load_context(values))
+    except BaseException as error:  # even sys.exit() in a task of asyncio
+        limit_wait_for_threads()  # --app may have started some
+        if isinstance(error, ConfigError):
+            raise click.UsageError(str(error)) from None
+        raise
+
+
+def _check_config(values: dict[str, Any]) -> int:
+    from txserf._app.config.settings import ConfigError
+    from txserf._app.service.runner import limit_wait_for_threads
+    from txserf._support.log import thread_observer, write_to_stderr
+
+    if values["config"] is None:
+        raise click.UsageError("--check-config needs --config FILE")
+    prefix = f"{Path(values['config'])}: "
+    thread_observer.set(write_to_stderr)  # for the warnings of the loader
+    try:
+        _load_context(values)
+    except ConfigError as error:
+        limit_wait_for_threads(exit_code=2)
+        raise click.UsageError(prefix + str(error).removeprefix(prefix)) from None
+    limit_wait_for_threads(exit_code=0)
+    click.echo(f"{prefix}the configuration is valid")
+    return 0
+
+
+def _load_context(values: dict[str, Any]) -> ServiceContext:
+    """Install the reactor, and load the configuration. This imports ``--app``."""
     from twisted.application.app import ServerOptions
 
-    from txserf._app.config.settings import ConfigError
     from txserf._app.service.context import ServiceContext
-    from txserf._app.service.runner import limit_wait_for_threads, run_service
+    from txserf._app.service.runner import limit_wait_for_threads
     from txserf._support.reactors import reactor_or_global
 
     ctx = click.get_current_context()
@@ -97,19 +130,8 @@ def _run_service(values: dict[str, Any], *, only_check: bool = False) -> int:
     twistd_options = ServerOptions()
     twistd_options.subCommand = "txserf"  # only this plugin owns the process
     twistd_options["nodaemon"] = True
-    try:
-        _apply_cluster_profile(values)
-        context = ServiceContext(values, twistd_options, is_demo=ctx.command is demo)
-        if only_check:
-            limit_wait_for_threads()
-            click.echo("the configuration is valid")
-            return 0
-        return run_service(reactor, context)
-    except BaseException as error:  # even sys.exit() in a task of asyncio
-        limit_wait_for_threads()  # --app may have started some
-        if isinstance(error, ConfigError):
-            raise click.UsageError(str(error)) from None
-        raise
+    _apply_cluster_profile(values)
+    return ServiceContext(values, twistd_options, is_demo=ctx.command is demo)
 
 
 def _install_asyncio_reactor() -> None:
