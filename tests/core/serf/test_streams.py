@@ -459,7 +459,7 @@ class FullBufferTests(StreamCase):
         self.assertEqual(gap, Gap(lost_at=3, resumed_at=5))
 
     def test_there_is_no_gap_unless_the_program_has_asked_for_it(self) -> None:
-        stream = self.serf.stream(buffer=1)
+        stream: EventStream = self.serf.stream(buffer=1)
         self.send(self.accept_stream(), "lost", "one")
         items = self.collect(stream)
         stream.stop()
