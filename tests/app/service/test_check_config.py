@@ -37,11 +37,11 @@ def test_a_valid_file_needs_neither_its_port_nor_its_state_file(tmp_path: Path) 
     assert [file.name for file in tmp_path.iterdir()] == ["my.toml"]
 
 
-@pytest.mark.parametrize("config", ["handler-timout = 80", 'handler = ["./missing.sh"]'])
+@pytest.mark.parametrize("config", ["not TOML", 'handler = ["./missing.sh"]'])
 def test_the_error_names_the_file_once(tmp_path: Path, config: str) -> None:
     result = check(tmp_path, config)
     assert (result.returncode, result.stdout) == (2, "")
-    assert result.stderr.count("my.toml: ") == 1
+    assert result.stderr.count("my.toml") == 1
 
 
 def test_the_warnings_of_the_loader_are_printed(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from tests.core.connection.protocol_case import ProtocolCase
 from tests.helpers.fakes import DONE, answer, body_of, header, reply
+from tests.helpers.log import Log
 from txserf import Closed, ConnectionLost, RequestTimeout, RpcError, StopReceiveData
 
 FIRST, SECOND = answer("n1"), answer("n2")
@@ -99,9 +100,11 @@ class QueryTests(ProtocolCase):
     def test_close_fails_a_query_whose_callback_has_not_received_all_records(self) -> None:
         query = self.protocol.query("load", on_record=self.slow_callback)
         self.accept(FIRST, DONE)
+        log = Log(self)
         self.protocol.close()
         self.running.callback(None)
         self.failureResultOf(query, Closed)
+        self.assertEqual(log.texts, [])
 
     def test_close_fails_a_query_whose_second_callback_has_not_received_done(self) -> None:
         query = self.protocol.query("load", on_record=[self.slow_callback, print])

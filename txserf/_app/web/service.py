@@ -40,7 +40,7 @@ def parse_endpoint(reactor: object, text: str) -> IStreamServerEndpoint:
     except Exception as error:  # a plugin can raise anything
         message = f"--http: {text!r} is not a server endpoint: {error}"
         if "Unknown endpoint type" in message or "int()" in message:  # HOST:PORT or tcp:HOST:PORT
-            message += "; write only PORT for 127.0.0.1, or IP_ADDRESS:PORT"
+            message += "; write only PORT for 127.0.0.1, or IP_ADDRESS:PORT, with IPv6 in brackets"
         raise ConfigError(message) from None
     return endpoint
 

@@ -49,10 +49,11 @@ class FactoryService(Service):
     def _check(self) -> None:
         self._schedule_check()
         stopped_by_program = not self.factory.continueTrying  # giving up does not clear this
-        if stopped_by_program or self.factory.maxRetries is not None or self.factory._keeps_trying:
+        if stopped_by_program or self.factory.maxRetries is not None:
             return
-        _log.warn("starting {factory} again", factory=type(self.factory).__name__)
-        self.factory.start()
+        if self.factory.open_connection is None and not self.factory._keeps_trying:
+            _log.warn("starting {factory} again", factory=type(self.factory).__name__)
+            self.factory.start()
 
     def stopService(self) -> Deferred[None]:
         """Close the connection or stop connecting. The Deferred fires when it is closed."""

@@ -97,15 +97,16 @@ def _check_config(values: dict[str, Any]) -> int:
 
     if values["config"] is None:
         raise click.UsageError("--check-config needs --config FILE")
-    prefix = f"{Path(values['config'])}: "
+    path = str(Path(values["config"]))
     thread_observer.set(write_to_stderr)  # for the warnings of the loader
     try:
         _load_context(values)
     except ConfigError as error:
         limit_wait_for_threads(exit_code=2)
-        raise click.UsageError(prefix + str(error).removeprefix(prefix)) from None
+        message = str(error) if path in str(error) else f"{path}: {error}"
+        raise click.UsageError(message) from None
     limit_wait_for_threads(exit_code=0)
-    click.echo(f"{prefix}the configuration is valid")
+    click.echo(f"{path}: the configuration is valid")
     return 0
 
 
