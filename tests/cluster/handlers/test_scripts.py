@@ -296,7 +296,7 @@ async def test_cancelling_kills_all_descendants(tmp_path: Path, process_group: N
     running = start(
         f"sleep 1000 & sh -c 'sleep 1000 & echo $! $$ > {pids}.new; mv {pids}.new {pids}; wait'"
     )
-    await until(pids.exists)
+    assert await until(pids.exists)
     running.cancel()
     await fails(running, processes.ScriptCancelled)
     assert holds_in_time(lambda: not any(is_alive(int(pid)) for pid in pids.read_text().split()))

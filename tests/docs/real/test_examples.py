@@ -155,7 +155,7 @@ async def test_the_node_handlers_deploy_answer_and_drain(
         assert list(answers) == ["n1"]
         assert float(answers["n1"]) >= 0
     far.serf("event", "-coalesce=false", "deploy", "v2")
-    await deferToThread(holds_in_time, (tmp_path / "started-v2").exists)
+    assert await deferToThread(holds_in_time, (tmp_path / "started-v2").exists)
 
     node.process.signalProcess("INT")
     await node.wait_for_output("finishing")
@@ -342,7 +342,7 @@ async def test_the_web_client_uses_only_working_servers(
     try:
         for server in servers:
             await server.advertise()
-        await deferToThread(
+        assert await deferToThread(
             holds_in_time, lambda: "role=web" in two_agents[0].serf("members", "-name=n2")
         )
         output = await run_example(*arguments, agents=two_agents)

@@ -272,7 +272,7 @@ async def test_a_second_signal_exits_immediately_and_kills_scripts(
     service = start_service(
         "--embedded", "1", "--handler", script, "--handler-timeout", "0", "--drain-timeout", "1000"
     )
-    await deferToThread(holds_in_time, (tmp_path / "pid").exists)
+    assert await deferToThread(holds_in_time, (tmp_path / "pid").exists)
 
     service.process.signalProcess("TERM")
     await service.wait_for_log("Received SIGTERM")
@@ -291,7 +291,7 @@ async def test_a_second_signal_interrupts_a_blocking_handler(
 ) -> None:
     (tmp_path / "ops.py").write_text(BLOCKING_APP)
     service = start_service("--embedded", "1", "--app", "ops:router")
-    await deferToThread(holds_in_time, (tmp_path / "pid").exists)
+    assert await deferToThread(holds_in_time, (tmp_path / "pid").exists)
 
     service.process.signalProcess("INT")
     await service.wait_for_log("Received SIGINT")
