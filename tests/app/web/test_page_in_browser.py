@@ -276,6 +276,22 @@ async def test_events_since_the_last_visit_are_shown(
 
 
 @in_reactor
+async def test_the_page_works_if_the_browser_blocks_its_storage(serve: Serve) -> None:
+    page = await serve().open()
+    script = """Object.defineProperty(window, "localStorage", {
+        get() { throw new DOMException("Access is denied", "SecurityError"); },
+    }); window.isBlocked = true;"""
+    await page.send("Page.addScriptToEvaluateOnNewDocument", source=script)
+    await page.send("Page.reload")
+    await page.wait_until("window.isBlocked")
+    await page.wait_for_text("#headline", "All 3 alive")
+
+    await page.evaluate("""Object.defineProperty(document, "hidden", { value: true });
+        dispatchEvent(new Event("visibilitychange"))""")
+    assert page.errors == []
+
+
+@in_reactor
 async def test_a_lost_agent_keeps_the_last_known_members(
     serve: Serve, cluster: EmbeddedCluster
 ) -> None:

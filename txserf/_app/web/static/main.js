@@ -108,10 +108,22 @@ function renderTabs() {
 }
 
 // The time is stored, so that the page also marks new events after it was closed.
+function saveLastVisit() {
+  try {
+    localStorage.setItem(LAST_VISIT_KEY, String(Date.now()));
+  } catch {
+    // The browser blocks cookies, or its storage is full.
+  }
+}
+
 function loadLastVisit() {
-  const stored = Number(localStorage.getItem(LAST_VISIT_KEY));
-  if (Date.now() - stored > MIN_ABSENCE_MS) {
-    lastVisit = stored;
+  try {
+    const stored = Number(localStorage.getItem(LAST_VISIT_KEY));
+    if (Date.now() - stored > MIN_ABSENCE_MS) {
+      lastVisit = stored;
+    }
+  } catch {
+    // The browser blocks cookies, so no events are marked as new.
   }
 }
 
@@ -122,7 +134,7 @@ function lastVisitInServerTime() {
 
 function onVisibilityChange() {
   if (document.hidden) {
-    localStorage.setItem(LAST_VISIT_KEY, String(Date.now()));
+    saveLastVisit();
   } else {
     loadLastVisit();
   }
