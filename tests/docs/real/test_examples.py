@@ -25,6 +25,7 @@ from tests.docs.real.web_server_process import WebProcess
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
 from tests.helpers.in_reactor import Waitable, in_reactor, reactor
 from tests.helpers.paths import ROOT
+from txserf.embedded import EmbeddedCluster
 
 EXAMPLES = sorted(path.name for path in (ROOT / "examples").glob("*.py"))
 
@@ -249,6 +250,24 @@ async def test_the_config_push_brings_a_file_to_all_nodes(
     assert "the agent says: user event exceeds" in output
     for program in programs:
         await program.interrupt()
+
+
+@in_reactor
+async def test_the_config_push_checks_more_nodes_than_a_query_can_name(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    example = runpy.run_path(str(ROOT / "examples" / "config_push.py"))
+    source = tmp_path / "app.conf"
+    source.write_bytes(b"new")
+    cluster = EmbeddedCluster(nodes=0)
+    for number in range(100):
+        agent = cluster.add(f"web-{number}.example.net")
+        agent.handle_query("config", lambda query: example["digest"](b"new"))
+
+    async with txserf.Serf(agent.endpoint()) as serf:
+        await example["push"](serf, source)
+    await cluster.close()
+    assert capsys.readouterr().out == "100 nodes have app.conf\n"
 
 
 @in_reactor
