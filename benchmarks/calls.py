@@ -108,7 +108,7 @@ def run_in_reactor(function: Callable[[], Coroutine[Any, Any, float]]) -> float:
 def build_go_client(folder: str) -> str:
     """Build Serf's Go client from Debian's packages. Return its path, or "" if that fails."""
     program = f"{folder}/client"
-    environ = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", **os.environ}
+    environ = {**os.environ, "GO111MODULE": "off", "GOPATH": "/usr/share/gocode"}
     try:
         source = str(Path(__file__).with_name("client.go"))
         subprocess.run(["go", "build", "-o", program, source], check=True, env=environ)
