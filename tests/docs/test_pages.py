@@ -579,7 +579,7 @@ def test_documented_command_lines_are_valid(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_the_installation_guide_names_the_oldest_releases_of_twisted() -> None:
-    oldest = re.findall(r"^    twisted\S*>=(\S+)", (ROOT / "setup.cfg").read_text(), re.MULTILINE)
+    oldest = re.findall(r"^\s+twisted\S*>=(\S+)", (ROOT / "setup.cfg").read_text(), re.MULTILINE)
     assert "Twisted {} or later ({} for TLS)".format(*oldest) in (DOCS / "install.rst").read_text()
 
 
