@@ -212,8 +212,9 @@ class CallbackChain(Generic[T]):
             try:
                 for function in self.functions:
                     pending = call_as_deferred(function, item)
+                    # A coroutine may return a Deferred, too. Test for None first, which is faster.
                     while pending is not None and isinstance(pending, Deferred):
-                        pending = await pending  # a coroutine may return another Deferred
+                        pending = await pending
                     if self._closed:
                         break
             except GeneratorExit:

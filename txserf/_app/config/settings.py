@@ -1,5 +1,5 @@
 """
-The table of all options of ``txserf run``, and the configuration file.
+The table of the settings of ``txserf run``, and the configuration file.
 
 The command line, the configuration file, the documentation and the reload all use `SETTINGS`.
 """

@@ -88,7 +88,7 @@ def warn_if_unsent(queued: list[QueuedCommand]) -> None:
 
 
 def unsent_changes(queued: list[QueuedCommand]) -> list[QueuedCommand]:
-    """Return the commands that a program would miss if closing discarded them."""
+    """Return the queued commands that change something, such as ``event``."""
     return [each for each in queued if each.command.mutates]
 
 
@@ -414,7 +414,7 @@ class Client(BaseClient):
     def disconnect(self, wait: bool) -> Deferred[None] | Client: ...
     def disconnect(self, wait: bool = False) -> Deferred[None] | Client:
         """
-        Close the connection immediately.
+        Close the connection immediately. Like `close`, this warns about unsent changes.
 
         Prefer `close`. Without *wait*, this does not wait for :ref:`the agent's scripts
         <agent-handlers>`.

@@ -228,7 +228,7 @@ class FailoverConnector:
         build = partial(self._build, dial)
         connecting = connect_to(self.target, self._reactor, build, after_lookup)
         dial.connecting = connecting.addErrback(self._endpoint_failed, dial)
-        # We keep this Deferred, so Twisted would log an error of the hook only at the exit.
+        # Otherwise, an error in ``clientConnectionFailed`` would be logged only at the exit.
         connecting.addErrback(partial(_log.failure, "a hook of the factory failed"))
 
     def _endpoint_failed(self, reason: Failure, dial: _Dial) -> None:

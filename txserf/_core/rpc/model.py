@@ -348,11 +348,11 @@ EVENT_TYPES = (UserEvent.type, QueryEvent.type, *(f"member-{kind}" for kind in M
 @attrs.frozen
 class Gap:
     """
-    A period in which events may be missing: the stream was interrupted, or its buffer was full.
+    A period in which events may be missing: the stream was interrupted, or its buffer overflowed.
 
     :ivar lost_at: when the agent last sent something, by the reactor's clock. The loss may have
         been noticed much later. For an :ref:`isolated agent <isolation>`, it is when the agent last
-        reached its cluster. For a full buffer, it is before your program fell behind.
+        reached its cluster. For an overflow, it is a time before the first discarded event.
     :ivar resumed_at: when the stream worked again or your program caught up, by the same clock.
     """
 

@@ -286,7 +286,7 @@ class EventStream(Stream[T]):
         super().__init__(session, commands.STREAM, values, buffer)
         self.type: str = values["Type"]
         self._report_gaps = gaps
-        # The start of the current `Gap`. None while events arrive, and without `gaps`.
+        # The start of an outage's `Gap`. None while events arrive, and without `gaps`.
         # A `DurableStream` sets it to carry a gap over from an earlier stream.
         self._lost_at: float | None = None
         # The program has read every event up to this time, so the `Gap` of an overflow begins here.
@@ -330,8 +330,8 @@ class EventStream(Stream[T]):
     # A full buffer
 
     def _caught_up(self) -> None:
-        # Report an overflow only now. While the buffer is full, every event that arrived during
-        # the handling of a `Gap` would cause the next one, and the program would get nothing else.
+        # Handling a `Gap` takes time, in which a full buffer would overflow again. The program
+        # would then get almost only gaps, so report an overflow when the buffer is empty.
         if not self._report_gaps or self._items or self._chain.backlog:
             return
         connection = self._subscription.connection
