@@ -48,6 +48,12 @@ class FactoryServiceTests(FactoryCase):
         self.clock.advance(10)
         self.assertEqual(log.texts[1:], ["starting SerfClientFactory again", "connected to a"])
 
+    def test_no_start_is_logged_while_the_factory_is_still_trying(self) -> None:
+        log = Log(self)
+        self.service.startService()
+        self.clock.advance(10)
+        self.assertNotIn("starting SerfClientFactory again", log.texts)
+
     def test_stopping_warns_about_every_stream_whose_records_it_discards(self) -> None:
         self.service.startService()
         agent = self.a.accept_and_handshake()
