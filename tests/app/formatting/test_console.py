@@ -68,6 +68,12 @@ class ConsoleTests(SynchronousTestCase):
             ],
         )
 
+    def test_a_very_long_cell_does_not_widen_the_other_rows(self) -> None:
+        name = "x" * 1000
+        lines = self.plain.format_table([[name, "alive"], ["n1", "left"], ["n10", "left"]])
+        self.assertEqual(lines, [f"{name}  alive", "n1   left", "n10  left"])
+        self.assertEqual(self.plain.format_table([[name]]), [name])
+
     def test_the_last_column_is_truncated_to_the_terminal_width(self) -> None:
         console = Console(Terminal(), {})
         rows = [["n1", "role=web"], ["n2", ""]]

@@ -99,6 +99,18 @@ class HistoryTests(EventCase):
 
         self.assertNotIn("tag_changes", record)
 
+    def test_a_long_name_does_not_take_memory_for_every_changed_tag(self) -> None:
+        history = self.monitor.history
+        member = Member.new("\1" * 8000, tags={str(number): "" for number in range(1000)})
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+
+        history.record_change(Member.new(member.name), member)
+        history.record_event(MemberEvent("update", (member,)))
+        _, peak = tracemalloc.get_traced_memory()
+        self.assertLess(peak, 5_000_000)
+        self.assertEqual(history.records[-1]["members"], [member.name])
+
     def test_the_history_matches_the_event_stream(self) -> None:
         client = self.subscribe()
         self.send("deploy", b"v2")

@@ -39,6 +39,9 @@ STYLES: Mapping[str, Mapping[str, Any]] = {
     "error": {"fg": "red", "bold": True},
 }
 
+# A longer cell is printed in full, but does not widen the other rows.
+_MAX_COLUMN_WIDTH = 255
+
 # Values of ``TERM`` for terminals without control sequences.
 _DUMB_TERMINALS = ("", "dumb", "unknown")
 
@@ -146,7 +149,9 @@ class Console:
 
         widths = []
         for column in zip_longest(*table, fillvalue=""):
-            widths.append(max(display_width(cell_text(cell)) for cell in column))
+            cell_widths = (display_width(cell_text(cell)) for cell in column)
+            fitting = (width for width in cell_widths if width <= _MAX_COLUMN_WIDTH)
+            widths.append(max(fitting, default=0))
 
         if truncate and self.is_terminal:
             used = sum(width + len(COLUMN_GAP) for width in widths[:-1])

@@ -132,10 +132,16 @@ class History:
     def _group_tag_changes(self, event: MemberEvent) -> list[dict[str, Any]]:
         """Return the changes of tags that `record_change` has found, each with its members."""
         groups: dict[tuple[str | None, ...], dict[str, Any]] = {}
+        size_of_names = 0
         for member in event.members:
-            for change in self.last_changes.get(member.name, {}).get("tag_changes", ()):
+            name = codec.readable(member.name)
+            changes = self.last_changes.get(member.name, {}).get("tag_changes", ())
+            size_of_names += len(json.dumps(name)) * len(changes)
+            if size_of_names > SIZE_LIMIT // 2:  # too long for `record_event`, and costly to encode
+                return []
+            for change in changes:
                 group = groups.setdefault(tuple(change.values()), {**change, "members": []})
-                group["members"].append(codec.readable(member.name))
+                group["members"].append(name)
         return list(groups.values())
 
     @contextmanager
