@@ -79,7 +79,6 @@ class EndpointTests(SynchronousTestCase):
         cases = (
             ("tcp:db1.example:s3cret", "'tcp:db1.example***'"),
             ("tcp:db1.example:7373:AuthKey=s3cret", "'tcp:db1.example***'"),
-            ("tls:db1.example:7373?AuthKey=s3cret", "'tls:db1.example***'"),
             ("tls:s3cret@db1.example:7373:x", "'tls:***'"),
             ("tcp:s3cret", "'tcp:***'"),
             ("unix:/run/serf.sock:AuthKey=s3cret", "'unix:***'"),
@@ -89,6 +88,24 @@ class EndpointTests(SynchronousTestCase):
                 message = self.error_message(f"a,{text}")
                 self.assertIn(f"--agent: {redacted} is not a client endpoint: ", message)
                 self.assertNotIn("s3cret", message)
+
+    def test_an_rpc_key_in_an_endpoint_is_refused_and_not_shown(self) -> None:
+        advice = "use --auth-key-file or $SERF_RPC_AUTH"
+        for text in (
+            "unix:path=/s?AuthKey=s3cret",
+            "unix:path=/s&authkey=s3cret",
+            r"unix:/s?AuthKey\=s3cret",
+            "tls:db1.example:7373?AuthKey=s3cret",
+            "tcp:s3cret@db1.example:7373",
+        ):
+            with case(text):
+                message = self.error_message(text)
+                self.assertEqual(
+                    message, f"--agent: an endpoint cannot contain an RPC key; {advice}"
+                )
+
+    def test_the_path_of_a_socket_may_contain_an_at_sign(self) -> None:
+        self.assertEqual(labels("unix:/run/serf@lan.sock"), ["unix:/run/serf@lan.sock"])
 
     def test_an_unset_variable_as_the_host_does_not_mean_this_machine(self) -> None:
         for text in (":7373", "tcp::7373", "tcp:port=7373:host="):
