@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from unittest import mock
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectionRefusedError
@@ -14,7 +15,7 @@ from tests.helpers.fakes import Endpoint
 from tests.helpers.loop_cases import case
 from txserf._app.cli.output import StderrLog
 from txserf._app.formatting.console import display_width
-from txserf._core.rpc.model import Coordinate
+from txserf._core.rpc.model import Coordinate, Member
 from txserf._core.serf.serf import Serf
 
 
@@ -154,6 +155,16 @@ class WaitTests(CliCase):
         self.assertEqual(command.exit_code(within=5.2), 3)
         expected = "txserf: wait: found 2 of 3 members (n1, n2); missing: n3 (failed)\n"
         self.assertEqual(command.errors, expected)
+
+    def test_a_timeout_does_not_compare_every_member_with_every_other(self) -> None:
+        for number in range(30):
+            self.cluster.add(f"m{number}")
+        command = self.start("wait", "99", "--timeout", "5")
+        self.advance(4.5)
+
+        with mock.patch.object(Member, "__eq__", return_value=False) as compare:
+            self.assertEqual(command.exit_code(within=1), 3)
+        self.assertLess(compare.call_count, 100)
 
     def test_it_names_the_values_that_exist_if_nobody_matches(self) -> None:
         command = self.start("wait", "1", "n9", "--timeout", "1")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import ConnectingCancelledError, NoRouteError
@@ -174,6 +175,24 @@ class ConnectTests(ConnectCase):
         error = self.failureResultOf(self.start_connecting(endpoint), ConnectError).value
         self.assertIn("it has no tag 'https'", str(error))
         self.assertEqual(log.texts, [])
+
+    def test_members_without_a_port_or_address_do_not_cost_a_selection_each(self) -> None:
+        view = self.ready_view()
+        server = Member.new("server", "127.0.0.1", tags={"http": "8080"})
+        cases = (("127.0.0.1", {}), ("127.0.0.1", {"http": "x"}), (None, {"http": "80"}))
+        for address, tags in cases:
+            with case(address, tags):
+                others = [Member.new(f"m{number:02}", address, tags=tags) for number in range(99)]
+                select = Mock(return_value=[*others, server])
+                self.patch(view, "select", select)
+                self.attempts.clear()
+
+                connecting = self.start_connecting(self.round_robin(view))
+                self.assertEqual(self.ports, [8080])
+                self.refuse()
+                error = self.failureResultOf(connecting, ConnectError).value
+                self.assertEqual(len(error.failures), 100)
+                self.assertLess(select.call_count, 10)
 
     def test_ipv6_works_and_a_missing_address_is_skipped(self) -> None:
         view = self.ready_view()

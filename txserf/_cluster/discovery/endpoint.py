@@ -151,17 +151,23 @@ class ServiceEndpoint:
     def _candidates(self, by_distance: list[str]) -> Iterator[Member]:
         """Yield every matching member once, in the order in which they should be tried."""
         tried: set[str] = set()
+        last_had_host = True
         while True:
             # Select again every time, because members can fail and join during an attempt.
             matching = self._view.select(tags=self._tags)
             untried = [member for member in matching if member.name not in tried]
-            if not untried:
+            choices = untried
+            if not last_had_host:  # thousands more may have none, and each would cost a selection
+                choices = [member for member in untried if self._has_host(member)]
+            if not choices:
+                yield from untried  # each fails immediately, and adds its reason to the error
                 return
 
-            preferred = self._healthy(untried) or untried
+            preferred = self._healthy(choices) or choices
             member = self._choose(preferred, by_distance)
             tried.add(member.name)
             yield member
+            last_had_host = self._has_host(member)
 
     def _healthy(self, members: list[Member]) -> list[Member]:
         """Return the members without a recent failure."""
@@ -219,6 +225,11 @@ class ServiceEndpoint:
                 if name in by_name:
                     return by_name[name]
         return random.choice(members)
+
+    def _has_host(self, member: Member) -> bool:
+        if self._port_tag is not None and not port_number(get_tag(member, self._port_tag) or ""):
+            return False
+        return member.address is not None
 
     def _host_of(self, member: Member) -> Host:
         """Return a member's address and port. Raise `ConnectError` if one of them is unknown."""

@@ -185,7 +185,7 @@ async def wait(context: CommandContext, number: int, select: tuple[str, ...]) ->
         found = selector.filter(view.members.values())
         any_status = Selector(select)
         with_any_status = any_status.filter(view.members.values())
-        missing = [member for member in with_any_status if member not in found]
+        missing = [member for member in with_any_status if not selector.matches(member)]
         message = _format_wait_timeout(number, found, missing)
         if not with_any_status:
             message += f"; {any_status.explain_no_match(list(view.members.values()))}"
