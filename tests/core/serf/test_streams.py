@@ -166,6 +166,25 @@ class EventStreamTests(StreamCase):
         self.assertEqual(gap, Gap(lost_at=0, resumed_at=8))
         self.assertEqual(self.read_names(items, 4), ["one", "Gap", "two", "three"])
 
+    def test_a_stream_warns_when_it_is_open_again(self) -> None:
+        log = Log(self)
+        warning = "<EventStream: user> is open again; events may be missing"
+        self.serf.stream("user")
+        self.accept_stream()
+        self.reconnect()
+        self.assertNotIn(warning, log.texts)
+
+        self.accept_stream()
+        self.assertEqual(log.texts.count(warning), 1)
+
+    def test_a_stream_with_gaps_does_not_warn(self) -> None:
+        log = Log(self)
+        self.serf.stream(gaps=True)
+        self.accept_stream()
+        self.reconnect()
+        self.accept_stream()
+        self.assertNotIn("open again", log.everything)
+
     def test_a_gap_begins_when_the_agent_last_sent_something(self) -> None:
         stream = self.serf.stream(gaps=True)
         self.reconnect()  # nothing is missed before the agent has accepted the stream

@@ -305,6 +305,8 @@ class EventStream(Stream[T]):
     # Called by the `Subscription`
 
     def _activated(self) -> None:
+        if self._was_active and not self._report_gaps:
+            _log.warn("{stream!r} is open again; events may be missing", stream=self)
         self._deliver_gap()
         super()._activated()
 
