@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
 
 from tests.helpers.router_case import RouterCase
 from txserf import QueryEvent
@@ -45,6 +46,14 @@ class ReportStatusTests(RouterCase):
         self.assertEqual(self.query("dump").errors, {"n1": "the answer is too long"})
         self.assert_logged("exceeds limit")
         self.assert_logged(" s: failed")
+
+    def test_a_silent_script_that_succeeds_after_its_query_is_logged_as_ok(self) -> None:
+        self.patch(ScriptHandler, "handle", lambda *_: deferLater(self.clock, 1.5))
+        self.router.add_script("query:deploy=true")
+        self.bind(report_status=True)
+        self.query("deploy")
+        self.assert_logged("not answered")
+        self.assert_logged(" s: ok")
 
     def test_a_failure_that_a_script_prints_is_still_one_after_a_cut(self) -> None:
         self.patch(ScriptHandler, "handle", lambda *_: b"txserf-error: " + b"x" * 5000)

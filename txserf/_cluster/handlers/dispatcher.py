@@ -13,7 +13,7 @@ from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._cluster.handlers.event_queue import EventQueue
 from txserf._cluster.handlers.handler import Context, Handler
 from txserf._cluster.handlers.observer import Observer, Outcome, notify
-from txserf._cluster.handlers.responses import ResponseFailed, send_status
+from txserf._cluster.handlers.responses import OK, ResponseFailed, send_status
 from txserf._cluster.handlers.routes import Routes
 from txserf._cluster.handlers.task import HandlerTask, Result, describe
 from txserf._core.connection.protocol import CLOSE_TIMEOUT
@@ -234,5 +234,6 @@ async def _report_status(query: QueryEvent, results: list[Result]) -> Outcome:
         await send_status(query, statuses)
     except ResponseFailed as error:
         _log.error("{event}: {reason}", event=describe(query), reason=str(error))
-        return Outcome.FAILED
+        if any(status is not OK for status in statuses):  # a silent script has no answer to lose
+            return Outcome.FAILED
     return Outcome.OK
