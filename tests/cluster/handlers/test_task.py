@@ -6,6 +6,7 @@ import asyncio
 import io
 from functools import partial
 from typing import Any
+from unittest.mock import create_autospec
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
@@ -14,7 +15,15 @@ from twisted.python.failure import Failure
 
 from tests.helpers.loop_cases import case
 from tests.helpers.router_case import RouterCase
-from txserf import Disconnected, Member, MemberEvent, QueryEvent, RpcError, UserEvent
+from txserf import (
+    Disconnected,
+    InvalidRequest,
+    Member,
+    MemberEvent,
+    QueryEvent,
+    RpcError,
+    UserEvent,
+)
 from txserf._cluster.handlers.handler import FunctionHandler, ScriptHandler
 from txserf._cluster.handlers.task import describe
 from txserf.handlers import Observer, Outcome
@@ -129,6 +138,24 @@ class OutcomeTests(RouterCase):
         self.assertEqual(old.calls, [])
         self.assertIn(("arrived", "user"), new.calls)
 
+    def test_an_observer_with_an_async_method_is_refused(self) -> None:
+        async def method(*_: object) -> None: ...
+
+        service = self.bind()
+        for name in ("arrived", "duplicate", "resumed", "ended"):
+            with case(name):
+                observer = type("CatchUp", (Observer,), {name: method})()
+                error = self.assertRaises(InvalidRequest, self.bind, observer=observer)
+                self.assertIn(f"{name}() would never run", str(error))
+                self.assertRaises(InvalidRequest, setattr, service, "observer", observer)
+
+    def test_an_observer_can_be_a_mock_with_a_spec(self) -> None:
+        self.router.user_event()(self.received.append)
+        observer = create_autospec(Observer, instance=True)
+        self.bind(observer=observer)
+        self.send("a")
+        observer.arrived.assert_called_once_with("user")
+
     def test_the_output_of_a_script_is_logged(self) -> None:
         self.patch(ScriptHandler, "handle", lambda *_: b"deployed\n")
         self.router.add_script("user=./deploy.sh")
@@ -166,6 +193,23 @@ class OutcomeTests(RouterCase):
         self.send("a")
         self.assert_logged("returned a generator, which did not run")
         self.assertEqual(len(self.flushLoggedErrors()), 1)
+
+    def test_a_coroutine_that_returns_a_coroutine_fails_and_is_told_to_await_it(self) -> None:
+        async def install() -> None: ...
+
+        @self.router.user_event()
+        @self.router.query()
+        async def deploy(event: object) -> Any:
+            installing = install()
+            self.addCleanup(installing.close)
+            return installing
+
+        self.bind()
+        self.send("deploy")
+        self.query("deploy")
+        self.assert_logged("returned a coroutine, which did not run; write 'await'", times=2)
+        self.assert_logged(" s: failed", times=2)
+        self.assertEqual(len(self.flushLoggedErrors()), 2)
 
     def test_a_result_after_the_timeout_is_ignored(self) -> None:
         late: Deferred[bytes] = Deferred()

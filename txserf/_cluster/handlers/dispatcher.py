@@ -44,13 +44,12 @@ class Dispatcher:
         timeout: float,
         buffer: int,
         report_status: bool,
-        observer: Observer,
         on_progress: Callable[[], None],
     ) -> None:
         self.routes = routes
         self.concurrency = concurrency
         self.timeout = timeout
-        self.observer = observer
+        self.observer = Observer()
         self._report_status = report_status
         self._context = context
         self._deduplicator = deduplicator

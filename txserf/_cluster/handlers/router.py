@@ -296,8 +296,9 @@ class Router(Generic[T]):
             buffer=check_positive_int(buffer, "buffer"),
             resync=resync,
             state=state,
-            observer=Observer() if observer is None else observer,
         )
+        if observer is not None:
+            service.observer = observer
         attach(self, serf)
         return service
 

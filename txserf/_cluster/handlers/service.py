@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from inspect import iscoroutinefunction
 from pathlib import Path
 
 from twisted.application.service import Service
@@ -29,7 +30,7 @@ from txserf._support.checks import check_positive_int, check_time_limit
 from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.waiters import shield
-from txserf.errors import Closed, Disconnected
+from txserf.errors import Closed, Disconnected, InvalidRequest
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -50,7 +51,6 @@ class RouterService(Service):
         report_status: bool,
         resync: Resync,
         state: Path | None,
-        observer: Observer,
     ) -> None:
         self._serf = serf
         self._parts = parts_of(serf)
@@ -67,7 +67,6 @@ class RouterService(Service):
             timeout=timeout,
             buffer=buffer,
             report_status=report_status,
-            observer=observer,
             on_progress=self._end_drain_if_idle,
         )
         self._source = EventSource(
@@ -239,6 +238,11 @@ class RouterService(Service):
 
     @observer.setter
     def observer(self, observer: Observer) -> None:
+        for name in ("arrived", "duplicate", "resumed", "ended"):
+            method = getattr(observer, name, None)
+            is_mock = type(method) is not method.__class__  # one with a spec misleads ``inspect``
+            if not is_mock and iscoroutinefunction(method):
+                raise InvalidRequest(f"the observer's {name}() would never run; remove its 'async'")
         self._dispatcher.observer = observer
 
     # -- status

@@ -156,6 +156,8 @@ class HandlerTask:
 
         if result is None or self._cancel_outcome is not None:
             return None
+        if iscoroutine(result):
+            raise HandlerFailed("returned a coroutine, which did not run; write 'await' before it")
         if isinstance(self.event, QueryEvent):
             response = _as_response(self.handler, result)
             if self._respond:
