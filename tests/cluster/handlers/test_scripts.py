@@ -49,7 +49,9 @@ class SpecTests(SynchronousTestCase):
             "=x": ("*", "x"),
             "user:=x": ("user", "x"),
             "user:a:b=x": ("user:a:b", "x"),
-            "query:load,member-join,user: a=x y": ("query:load,member-join,user: a", "x y"),
+            "query:load,member-join,user:a b=x y": ("query:load,member-join,user:a b", "x y"),
+            "users": ("*", "users"),
+            "*=query db": ("*", "query db"),
         }
         for spec, expected in cases.items():
             filter, script = expected
@@ -70,6 +72,18 @@ class SpecTests(SynchronousTestCase):
             with case(spec):
                 error = self.assertRaises(InvalidRequest, Router().add_script, spec)
                 self.assertIn(repr(spec), str(error))
+
+    def test_a_blank_around_a_name_is_refused(self) -> None:
+        for spec in ("user:flush = x", "query: load=x", "user:a\t,query=x", "user: =x"):
+            with case(spec):
+                error = self.assertRaises(InvalidRequest, Router().add_script, spec)
+                self.assertIn("remove the blanks around the name", str(error))
+
+    def test_a_filter_without_its_equals_sign_is_refused(self) -> None:
+        for spec in ("query:uptime uptime", " member-join\tx", "user,query x", "* x", "user"):
+            with case(spec):
+                error = self.assertRaises(InvalidRequest, Router().add_script, spec)
+                self.assertIn("the = is missing", str(error))
 
     def test_a_missing_script_is_detected_before_it_runs(self) -> None:
         folder = new_folder(self)

@@ -17,8 +17,9 @@ import string
 from twisted.internet.defer import Deferred
 
 from txserf._cluster.handlers.local_node import LocalNode
+from txserf._core.connection.hosts import Host, address_label
 from txserf._core.rpc.codec import as_bytes
-from txserf._core.rpc.filters import EventFilter, parse_filter
+from txserf._core.rpc.filters import TYPES, EventFilter, parse_filter
 from txserf._core.rpc.model import Event, Member, MemberEvent, QueryEvent, UserEvent
 from txserf._support import processes
 from txserf._support.processes import ScriptFailed
@@ -144,8 +145,8 @@ def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
     Split ``SCRIPT`` or ``FILTER=SCRIPT`` at the first ``=``.
 
     :returns: the elements of the filter, and the script, which is a shell command.
-    :raises InvalidRequest: for an unknown event type or a missing script. The message does not
-        repeat *spec*.
+    :raises InvalidRequest: for an invalid filter, or a missing ``=`` or script. The message does
+        not repeat *spec*.
     """
     if not isinstance(spec, str):
         raise InvalidRequest(
@@ -156,12 +157,19 @@ def parse_spec(spec: str) -> tuple[tuple[EventFilter, ...], str]:
     command = spec
     if "=" in spec:
         filters, command = spec.split("=", 1)
+    elif re.split(r"[\s:,]", spec.strip())[0] in TYPES:  # it begins like a filter
+        raise InvalidRequest("the = is missing; write FILTER=SCRIPT")
 
     if not command.strip():
         raise InvalidRequest("the script is missing; write FILTER=SCRIPT")
     if "\0" in command:
         raise InvalidRequest("the script contains a NUL character")
-    return parse_filter(filters or "*"), command
+
+    elements = parse_filter(filters or "*")
+    for element in elements:
+        if element.name and element.name != element.name.strip():
+            raise InvalidRequest(f"remove the blanks around the name {element.name!r}")
+    return elements, command
 
 
 def check_executable(command: str, directory: str = ".") -> None:
