@@ -14,6 +14,8 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, clientFromString
+from twisted.internet.task import Clock
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -22,7 +24,16 @@ from tests.helpers.fakes import Endpoint
 from tests.helpers.folders import new_folder
 from tests.helpers.in_reactor import fails, in_reactor, reactor
 from tests.helpers.loop_cases import case
-from txserf import InvalidRequest, Member, MemberEvent, QueryEvent, Router, Serf, UserEvent
+from txserf import (
+    InvalidRequest,
+    Member,
+    MemberEvent,
+    QueryEvent,
+    Router,
+    Serf,
+    UserEvent,
+    blocking,
+)
 from txserf._cluster.handlers.handler import Context, ScriptHandler
 from txserf._cluster.handlers.local_node import LocalNode
 from txserf._cluster.handlers.router import routes_of
@@ -37,6 +48,7 @@ from txserf._core.connection.hosts import Host
 from txserf._core.rpc.filters import parse_filter
 from txserf._support import processes
 from txserf._support.processes import ScriptFailed, inherited_environment
+from txserf.embedded import EmbeddedCluster
 
 NODE = LocalNode("n1", {})
 
@@ -183,10 +195,22 @@ class InputTests(SynchronousTestCase):
             rpc_variables(agent, rpc_auth=True),
             {b"SERF_RPC_ADDR": b"10.0.0.1:7373", b"SERF_RPC_AUTH": b"s3cret"},
         )
-        # An inherited address would be that of another agent.
-        self.assertEqual(
-            rpc_variables(Host(endpoint=Endpoint()), rpc_auth=True), {b"SERF_RPC_ADDR": b""}
+
+    def test_an_endpoint_gives_its_address_only_if_it_is_plain_tcp(self) -> None:
+        refused = b"pass-your-agent-explicitly::"
+        tcp = TCP4ClientEndpoint(reactor, "db1", 1)
+        cases = (
+            (Host(endpoint=tcp), b"db1:1"),
+            (Host(endpoint=clientFromString(reactor, r"tcp:\:\:1:2")), b"[::1]:2"),
+            (Host(endpoint=TCP6ClientEndpoint(reactor, "::1", 2)), b"[::1]:2"),
+            (Host(endpoint=EmbeddedCluster(Clock()).endpoints()[0]), b""),
+            (Host(endpoint=clientFromString(reactor, "unix:/run/serf.sock")), refused),
+            (Host(endpoint=blocking.Endpoint(lambda _: tcp, name="tcp:db1:1")), refused),
         )
+        for agent, address in cases:
+            with case(agent):
+                variables = environment_variables(UserEvent("a"), LocalNode("n1", {}, agent))
+                self.assertEqual(variables[b"SERF_RPC_ADDR"], address)
 
     def test_the_key_is_not_inherited_by_default(self) -> None:
         environ = {b"PATH": b"/bin", b"SERF_RPC_AUTH": b"s3cret", b"SERF_RPC_ADDR": b"a:1"}
@@ -432,6 +456,17 @@ async def test_a_script_does_not_inherit_the_cluster_name(monkeypatch: pytest.Mo
     node = LocalNode("n1", {}, Host("127.0.0.1", 1))
     output = await run_script(reactor, "echo $SERF_RPC_ADDR $TXSERF_CLUSTER", UserEvent("a"), node)
     assert output == b"127.0.0.1:1\n"
+
+
+@in_reactor
+@pytest.mark.subprocess
+async def test_behind_an_endpoint_a_script_gets_the_cluster_name_instead_of_the_key(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("TXSERF_CLUSTER", "prod")
+    node = LocalNode("n1", {}, Host(endpoint=Endpoint(), auth_key="s3cret"))
+    command = "echo $TXSERF_CLUSTER $SERF_RPC_AUTH"
+    assert await run_script(reactor, command, UserEvent("a"), node, rpc_auth=True) == b"prod\n"
 
 
 @in_reactor

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+import sys
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -14,6 +16,7 @@ from twisted.application.internet import ClientService
 from twisted.internet.endpoints import (
     SSL4ClientEndpoint,
     TCP4ClientEndpoint,
+    clientFromString,
     connectProtocol,
     wrapClientTLS,
 )
@@ -27,7 +30,8 @@ from zope.interface import implementer
 
 import txserf
 from tests.helpers.agent_proxy import Proxy
-from tests.helpers.agents import Agent
+from tests.helpers.agents import Agent, serf_binary
+from tests.helpers.documented_errors import PAGE
 from tests.helpers.in_reactor import fails, in_reactor, reactor
 from tests.helpers.loop_cases import case
 from tests.helpers.real_fixtures import Listen
@@ -307,6 +311,36 @@ async def test_an_endpoint_string_connects_only_with_the_right_certificate(
 
     for service in (right, wrong):
         assert str(tmp_path) not in service.log
+
+
+@in_reactor
+async def test_with_tls_a_script_reaches_only_an_agent_that_it_names(
+    agent: Agent, listen: Listen, tmp_path: Path, certificate: PrivateCertificate
+) -> None:
+    port = listen_with_tls(listen, Proxy(agent), certificate)
+    tls = optionsForClientTLS("localhost", trustRoot=certificate)
+    address = f"tls:localhost:{port}:{trust(tmp_path / 'roots', certificate)}"
+    commands = (
+        [str(serf_binary()), "members"],
+        [sys.executable, "-m", "txserf", "members"],
+        [sys.executable, "-m", "txserf", "members", "-o", "names", "--agent", address],
+    )
+    router = txserf.Router()
+    router.add_script("query:members=" + "; ".join(map(shlex.join, commands)))
+
+    for host in (
+        txserf.Host("127.0.0.1", port, tls=tls),
+        txserf.Host(endpoint=TCP4ClientEndpoint(reactor, "127.0.0.1", port), tls=tls),
+        txserf.Host(endpoint=clientFromString(reactor, address)),
+    ):
+        with case(host):
+            async with txserf.Serf(host) as serf, serf.handling(router):
+                result = await serf.query("members", expect=1, timeout=60)
+            serf_error, txserf_error, *names = result.responses[agent.name].decode().splitlines()
+            for error in (serf_error, txserf_error):
+                assert "pass-your-agent-explicitly" in error
+                assert error[:80] in PAGE.read_text()
+            assert agent.name in names
 
 
 @in_reactor

@@ -208,10 +208,9 @@ class Router(Generic[T]):
             for each element of the filter that matches.
         :param rpc_auth: whether the script receives the RPC key in ``$SERF_RPC_AUTH``. The
             agent's address is in ``$SERF_RPC_ADDR``. If txserf connects through TLS or a Twisted
-            endpoint, that variable is empty, so give the script the address and the RPC key
-            yourself.
-        :raises InvalidRequest: if the filter contains an unknown event type, or the script is
-            missing.
+            endpoint, see :ref:`what a script receives <script-environment>`.
+        :raises InvalidRequest: if the filter contains an unknown event type or a blank around a
+            name, or if the ``=`` or the script is missing.
         """
         try:
             require_posix()
