@@ -51,6 +51,18 @@ class OptionTests(OptionsCase):
             ],
         )
 
+    def test_only_an_option_of_the_service_is_to_be_moved_above_the_tables(self) -> None:
+        table = '[[template]]\nsource = "t.j2"\ndestination = "out"\n'
+        messages = {
+            "http = 9100": "c.toml: move the option 'http' above the [[template]] tables",
+            'relaod = "true"': "unknown field `relaod`",
+            'template = "t.j2"': "unknown field `template`",
+        }
+        for line, message in messages.items():
+            with case(line):
+                name = self.write_file(table + line)
+                self.assertIn(message, self.error_message("--config", name))
+
     def test_the_command_line_wins_over_the_file(self) -> None:
         name = self.write_file('[[template]]\nsource = "t.j2"\ndestination = "out"')
         (template,) = self.parse_templates("--config", name, "--template", "t.j2:here")

@@ -308,6 +308,11 @@ def load(path: Path) -> dict[str, Any]:
             raise ConfigError(f"{path}: {name} must be {setting.kind.rule}") from None
         if name == "http":  # a port may be written as a number
             options[name] = str(value)
+
+    for table in options.get("template", ()):  # in TOML, a table has all lines below its header
+        for name in table:
+            if name in _FILE_SETTINGS and name != "template":
+                raise ConfigError(f"{path}: move the option {name!r} above the [[template]] tables")
     return options
 
 
