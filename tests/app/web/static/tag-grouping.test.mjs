@@ -22,7 +22,13 @@ function lines(records, options) {
 
 test("members with the same change share a line, unless minutes lie between them", () => {
   const records = [lose(0, "a"), lose(600, "c"), lose(610, "b")];
-  assert.deepEqual(lines(records), ["b,c lost http=8080", "a lost http=8080"]);
+  assert.deepEqual(lines(records), ["b,c lost http=8080 · over 10 s", "a lost http=8080"]);
+});
+
+test("a rolling change shows its duration, unlike one that arrives in two polls", () => {
+  const rolling = [get(0, "a"), get(21, "b"), get(42, "c")];
+  assert.deepEqual(lines(rolling), ["a,b,c got http=8080 · over 42 s"]);
+  assert.deepEqual(lines([get(0, "a"), get(1, "b", "c")]), ["a,b,c got http=8080"]);
 });
 
 test("a lost tag is the first of the changes that happen together", () => {
@@ -43,7 +49,7 @@ test("only members that are still without a tag have lost it", () => {
   assert.deepEqual(lines(records), ["a got http=8080 back after 10 s", "b lost http=8080"]);
 
   records.push(get(30, "b"));
-  assert.deepEqual(lines(records), ["a,b got http=8080 back after up to 30 s"]);
+  assert.deepEqual(lines(records), ["a,b got http=8080 back after up to 30 s · over 20 s"]);
 
   records.push(lose(40, "a"));
   assert.equal(lines(records)[0], "a lost http=8080");
@@ -62,7 +68,10 @@ test("a member that was rolled back is not named with a later upgrade", () => {
   const upgrade = (second, ...members) => update(second, members, ["app", "1", "2"]);
   const records = [upgrade(0, "a", "b"), update(1, ["a"], ["app", "2", "1"]), upgrade(2, "c")];
   const members = [{ name: "a", tags: { app: "1" } }];
-  assert.deepEqual(lines(records, { members }), ["b,c changed app 1 → 2", "a changed app 2 → 1"]);
+  assert.deepEqual(lines(records, { members }), [
+    "b,c changed app 1 → 2 · over 2 s",
+    "a changed app 2 → 1",
+  ]);
 });
 
 test("a change is not shown if the member has joined again with another value", () => {
@@ -72,7 +81,9 @@ test("a change is not shown if the member has joined again with another value", 
 
 test("a flapping tag is counted", () => {
   const records = [lose(0, "a"), get(1, "a"), lose(2, "a"), get(5, "a")];
-  assert.deepEqual(lines(records), ["a got http=8080 back after up to 3 s · 2 times in total"]);
+  assert.deepEqual(lines(records), [
+    "a got http=8080 back after up to 3 s · 2 times in total · over 4 s",
+  ]);
 });
 
 test("a tag that returns with another value is back", () => {
@@ -88,7 +99,7 @@ test("a tag can return with a join", () => {
 test("more than three different changes of a tag share a line", () => {
   const records = [1, 2, 3, 4].map((port) => update(port, [`n${port}`], ["p", `${port}`, null]));
   assert.deepEqual(lines(records.slice(1)), ["n4 lost p=4", "n3 lost p=3", "n2 lost p=2"]);
-  assert.deepEqual(lines(records), ["4 members lost p (various values)"]);
+  assert.deepEqual(lines(records), ["4 members lost p (various values) · over 3 s"]);
 });
 
 test("only the latest 300 lines about tags are shown", () => {

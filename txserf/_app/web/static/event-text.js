@@ -4,6 +4,7 @@ import * as format from "./format.js";
 import { findSharedTag } from "./model.js";
 
 const MAX_TITLE_NAMES = 3; // with more members, a title only shows their number
+const MIN_SPREAD_MS = 2000; // simultaneous changes can arrive in two polls, a second apart
 const MINUTE_MS = 60_000;
 
 const CHANGE_VERBS = {
@@ -134,6 +135,10 @@ function describeTags(entry) {
   let note = tagsNote(entry);
   if (count > names.size) {
     note += ` · ${format.number(count)} times in total`;
+  }
+  const spread = entry.changes.at(-1).time - entry.changes[0].time;
+  if (spread >= MIN_SPREAD_MS) {
+    note += ` · over ${format.duration(spread)}`;
   }
   return describeMembers("membership", [...names].sort(), note);
 }
