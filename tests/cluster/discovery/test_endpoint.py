@@ -179,7 +179,11 @@ class ConnectTests(ConnectCase):
     def test_members_without_a_port_or_address_do_not_cost_a_selection_each(self) -> None:
         view = self.ready_view()
         server = Member.new("server", "127.0.0.1", tags={"http": "8080"})
-        cases = (("127.0.0.1", {}), ("127.0.0.1", {"http": "x"}), (None, {"http": "80"}))
+        cases: list[tuple[str | None, dict[str, str]]] = [
+            ("127.0.0.1", {}),
+            ("127.0.0.1", {"http": "x"}),
+            (None, {"http": "80"}),
+        ]
         for address, tags in cases:
             with case(address, tags):
                 others = [Member.new(f"m{number:02}", address, tags=tags) for number in range(99)]
