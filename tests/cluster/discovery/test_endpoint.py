@@ -176,6 +176,13 @@ class ConnectTests(ConnectCase):
         self.assertIn("it has no tag 'https'", str(error))
         self.assertEqual(log.texts, [])
 
+    def test_a_missing_port_tag_does_not_hide_the_invalid_one_of_the_next_member(self) -> None:
+        self.add_node("a1", role="web")
+        self.add_node("a2", role="web", http="x")
+        log = Log(self)
+        self.accept(self.start_connecting(self.round_robin()))
+        self.assertIn("a2: its tag 'http' is not a port number", log.everything)
+
     def test_members_without_a_port_or_address_do_not_cost_a_selection_each(self) -> None:
         view = self.ready_view()
         server = Member.new("server", "127.0.0.1", tags={"http": "8080"})

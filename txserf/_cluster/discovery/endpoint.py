@@ -151,14 +151,14 @@ class ServiceEndpoint:
     def _candidates(self, by_distance: list[str]) -> Iterator[Member]:
         """Yield every matching member once, in the order in which they should be tried."""
         tried: set[str] = set()
-        last_had_host = True
+        unusable = 0  # how many of those had no address or no port
         while True:
             # Select again every time, because members can fail and join during an attempt.
             matching = self._view.select(tags=self._tags)
             untried = [member for member in matching if member.name not in tried]
             choices = untried
-            if not last_had_host:  # thousands more may have none, and each would cost a selection
-                choices = [member for member in untried if self._has_host(member)]
+            if unusable >= 3:  # skip the rest, because selecting again for thousands takes seconds
+                choices = [member for member in untried if self._has_address_and_port(member)]
             if not choices:
                 yield from untried  # each fails immediately, and adds its reason to the error
                 return
@@ -167,7 +167,8 @@ class ServiceEndpoint:
             member = self._choose(preferred, by_distance)
             tried.add(member.name)
             yield member
-            last_had_host = self._has_host(member)
+            if not self._has_address_and_port(member):
+                unusable += 1
 
     def _healthy(self, members: list[Member]) -> list[Member]:
         """Return the members without a recent failure."""
@@ -226,10 +227,9 @@ class ServiceEndpoint:
                     return by_name[name]
         return random.choice(members)
 
-    def _has_host(self, member: Member) -> bool:
-        if self._port_tag is not None and not port_number(get_tag(member, self._port_tag) or ""):
-            return False
-        return member.address is not None
+    def _has_address_and_port(self, member: Member) -> bool:
+        port = self._port or port_number(get_tag(member, self._port_tag or "") or "")
+        return port is not None and member.address is not None
 
     def _host_of(self, member: Member) -> Host:
         """Return a member's address and port. Raise `ConnectError` if one of them is unknown."""
