@@ -96,6 +96,9 @@ class EndpointTests(SynchronousTestCase):
             "unix:path=/s&authkey=s3cret",
             r"unix:/s?AuthKey\=s3cret",
             "tls:db1.example:7373?AuthKey=s3cret",
+            r"tls:db1:1:endpoint=unix\:path\=/s?AuthKey\\\=s3cret",
+            r"tls:db1:1:endpoint=tcp\:s3cret@db1\:1",
+            "tcp:port=7373:host=s3cret@db1.example",
             "tcp:s3cret@db1.example:7373",
         ):
             with case(text):

@@ -115,7 +115,7 @@ def _parse_endpoint(text: str) -> IStreamClientEndpoint:
     if text.casefold().startswith("ssl:"):  # by default, it accepts every certificate
         raise ConfigError("--agent: instead of ssl:, write tls:HOST:PORT:trustRoots=FOLDER")
     # The log would show ``?AuthKey=KEY`` as part of a path, and ``KEY@`` as part of a host.
-    if re.search(r"[?&;#][\w-]+\\?=", text) or re.match("(?i)tcp:.*@", text):
+    if re.search(r"[?&;#][\w-]+\\*=", text) or re.search(r"(?i)\btcp\\*:.*@", text):
         raise ConfigError(f"--agent: an endpoint cannot contain an RPC key; {KEY_ADVICE}")
     for escaped in re.findall(r":trustRoots=((?:\\.|[^:])*)", text):
         folder = re.sub(r"\\(.)", r"\1", escaped)  # Twisted's syntax needs C\: for a drive
