@@ -233,6 +233,6 @@ async def _report_status(query: QueryEvent, results: list[Result]) -> Outcome:
         await send_status(query, statuses)
     except ResponseFailed as error:
         _log.error("{event}: {reason}", event=describe(query), reason=str(error))
-        if any(status is not OK for status in statuses):  # a silent script has no answer to lose
+        if any(status is not OK for status in statuses):  # more than a silent success was lost
             return Outcome.FAILED
     return Outcome.OK

@@ -56,7 +56,7 @@ def run_script(
     """
     environment = processes.inherited_environment(rpc_auth)
     environment |= environment_variables(event, node, rpc_auth=rpc_auth)
-    if node.agent is not None and _is_plain(node.agent):
+    if node.agent is not None and _is_bare_address(node.agent):
         # The command txserf would prefer this variable, and change the tags of another node.
         environment.pop(b"TXSERF_CLUSTER", None)
 
@@ -86,7 +86,7 @@ def environment_variables(
     agent = node.agent
     if agent is not None:
         variables["SERF_RPC_ADDR"] = _address_for_scripts(agent)
-        if rpc_auth and agent.auth_key is not None and _is_plain(agent):
+        if rpc_auth and agent.auth_key is not None and _is_bare_address(agent):
             variables["SERF_RPC_AUTH"] = agent.auth_key
     for tag, value in node.tags.items():
         variables[_tag_variable(tag)] = value
@@ -104,22 +104,22 @@ def environment_variables(
     return {as_bytes(name): as_bytes(value) for name, value in variables.items()}
 
 
-def _is_plain(agent: Host) -> bool:
+def _is_bare_address(agent: Host) -> bool:
     return agent.tls is None and agent.endpoint is None
 
 
 def _address_for_scripts(agent: Host) -> str:
-    if _is_plain(agent):
+    if _is_bare_address(agent):
         return agent.label
     if getattr(agent.endpoint, "is_embedded", False):
-        return ""  # the default address suits ``--embedded-port 7373``
+        return ""  # scripts then use port 7373, on which a test can let its cluster listen
 
     # A program can give any label to an endpoint of its own, even if that endpoint uses TLS.
     is_from_twisted = type(agent.endpoint).__module__ == "twisted.internet.endpoints"
     tcp = re.fullmatch(r"tcp:\[?(?P<host>.+?)\]?:(?P<port>\d+)", agent.label)
     if tcp and is_from_twisted and agent.tls is None:
         return address_label(tcp["host"], int(tcp["port"]))
-    # Clients refuse this. With "", they would send their command and the RPC key to 127.0.0.1:7373.
+    # The "::" makes clients fail. With "", they would send the RPC key to 127.0.0.1:7373.
     return "pass-your-agent-explicitly::"
 
 
