@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import attrs
 import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, clientFromString
@@ -51,6 +52,7 @@ from txserf._support.processes import ScriptFailed, inherited_environment
 from txserf.embedded import EmbeddedCluster
 
 NODE = LocalNode("n1", {})
+UNUSABLE_ADDRESS = b"pass-your-agent-explicitly::"
 
 
 class SpecTests(SynchronousTestCase):
@@ -155,6 +157,7 @@ class InputTests(SynchronousTestCase):
         common = {
             b"SERF_SELF_NAME": b"n1",
             b"SERF_SELF_ROLE": b"web",
+            b"SERF_RPC_ADDR": UNUSABLE_ADDRESS,
             b"SERF_TAG_ROLE": b"web",
             b"SERF_TAG_MY_TAG_X": b"1",
             b"SERF_TAG__": b"2",
@@ -182,35 +185,35 @@ class InputTests(SynchronousTestCase):
             {b"SERF_EVENT": b"member-join", **common},
         )
 
-    def test_the_environment_has_the_address_and_optionally_the_key(self) -> None:
-        def rpc_variables(agent: Host, **options: bool) -> dict[bytes, bytes]:
-            variables = environment_variables(UserEvent("a"), LocalNode("n1", {}, agent), **options)
-            return {
-                name: value for name, value in variables.items() if name.startswith(b"SERF_RPC")
-            }
+    def rpc_variables(self, agent: Host, *, rpc_auth: bool) -> dict[bytes, bytes]:
+        node = LocalNode("n1", {}, attrs.evolve(agent, auth_key="s3cret"))
+        variables = environment_variables(UserEvent("a"), node, rpc_auth=rpc_auth)
+        return {name: value for name, value in variables.items() if name.startswith(b"SERF_RPC")}
 
-        agent = Host("10.0.0.1", 7373, "s3cret")
-        self.assertEqual(rpc_variables(agent), {b"SERF_RPC_ADDR": b"10.0.0.1:7373"})
-        self.assertEqual(
-            rpc_variables(agent, rpc_auth=True),
-            {b"SERF_RPC_ADDR": b"10.0.0.1:7373", b"SERF_RPC_AUTH": b"s3cret"},
-        )
-
-    def test_an_endpoint_gives_its_address_only_if_it_is_plain_tcp(self) -> None:
-        refused = b"pass-your-agent-explicitly::"
-        tcp = TCP4ClientEndpoint(reactor, "db1", 1)
+    def test_with_plain_tcp_a_script_gets_the_address_and_on_request_the_key(self) -> None:
         cases = (
-            (Host(endpoint=tcp), b"db1:1"),
+            (Host("10.0.0.1", 7373), b"10.0.0.1:7373"),
+            (Host(endpoint=TCP4ClientEndpoint(reactor, "db1", 1)), b"db1:1"),
             (Host(endpoint=clientFromString(reactor, r"tcp:\:\:1:2")), b"[::1]:2"),
             (Host(endpoint=TCP6ClientEndpoint(reactor, "::1", 2)), b"[::1]:2"),
-            (Host(endpoint=EmbeddedCluster(Clock()).endpoints()[0]), b""),
-            (Host(endpoint=clientFromString(reactor, "unix:/run/serf.sock")), refused),
-            (Host(endpoint=blocking.Endpoint(lambda _: tcp, name="tcp:db1:1")), refused),
         )
         for agent, address in cases:
             with case(agent):
-                variables = environment_variables(UserEvent("a"), LocalNode("n1", {}, agent))
-                self.assertEqual(variables[b"SERF_RPC_ADDR"], address)
+                expected = {b"SERF_RPC_ADDR": address}
+                self.assertEqual(self.rpc_variables(agent, rpc_auth=False), expected)
+                expected[b"SERF_RPC_AUTH"] = b"s3cret"
+                self.assertEqual(self.rpc_variables(agent, rpc_auth=True), expected)
+
+    def test_without_plain_tcp_a_script_gets_an_unusable_address_instead(self) -> None:
+        tcp = TCP4ClientEndpoint(reactor, "db1", 1)
+        for endpoint in (
+            EmbeddedCluster(Clock()).endpoints()[0],
+            clientFromString(reactor, "unix:/run/serf.sock"),
+            blocking.Endpoint(lambda _: tcp, name="tcp:db1:1"),
+        ):
+            with case(endpoint):
+                variables = self.rpc_variables(Host(endpoint=endpoint), rpc_auth=True)
+                self.assertEqual(variables, {b"SERF_RPC_ADDR": UNUSABLE_ADDRESS})
 
     def test_the_key_is_not_inherited_by_default(self) -> None:
         environ = {b"PATH": b"/bin", b"SERF_RPC_AUTH": b"s3cret", b"SERF_RPC_ADDR": b"a:1"}
@@ -451,22 +454,12 @@ async def test_only_nonempty_output_answers_a_query() -> None:
 
 @in_reactor
 @pytest.mark.subprocess
-async def test_a_script_does_not_inherit_the_cluster_name(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_script_never_inherits_the_cluster_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TXSERF_CLUSTER", "prod")
-    node = LocalNode("n1", {}, Host("127.0.0.1", 1))
-    output = await run_script(reactor, "echo $SERF_RPC_ADDR $TXSERF_CLUSTER", UserEvent("a"), node)
-    assert output == b"127.0.0.1:1\n"
-
-
-@in_reactor
-@pytest.mark.subprocess
-async def test_behind_an_endpoint_a_script_gets_the_cluster_name_instead_of_the_key(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setenv("TXSERF_CLUSTER", "prod")
-    node = LocalNode("n1", {}, Host(endpoint=Endpoint(), auth_key="s3cret"))
-    command = "echo $TXSERF_CLUSTER $SERF_RPC_AUTH"
-    assert await run_script(reactor, command, UserEvent("a"), node, rpc_auth=True) == b"prod\n"
+    for agent in (Host("127.0.0.1", 1), Host(endpoint=Endpoint())):
+        node = LocalNode("n1", {}, agent)
+        output = await run_script(reactor, "echo ${TXSERF_CLUSTER-unset}", UserEvent("a"), node)
+        assert output == b"unset\n", agent
 
 
 @in_reactor

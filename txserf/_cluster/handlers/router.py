@@ -207,8 +207,8 @@ class Router(Generic[T]):
             ``user:deploy,member-failed=./deploy.sh``. The script is a shell command. It runs once
             for each element of the filter that matches.
         :param rpc_auth: whether the script receives the RPC key in ``$SERF_RPC_AUTH``. The
-            agent's address is in ``$SERF_RPC_ADDR``. If txserf connects through TLS or a Twisted
-            endpoint, see :ref:`what a script receives <script-environment>`.
+            agent's address is in ``$SERF_RPC_ADDR``. If txserf does not connect by plain
+            TCP, see :ref:`what a script receives <script-environment>`.
         :raises InvalidRequest: if the filter contains an unknown event type or a blank around a
             name, or if the ``=`` or the script is missing.
         """

@@ -17,7 +17,7 @@ import string
 from twisted.internet.defer import Deferred
 
 from txserf._cluster.handlers.local_node import LocalNode
-from txserf._core.connection.hosts import Host, address_label
+from txserf._core.connection.hosts import plain_address
 from txserf._core.rpc.codec import as_bytes
 from txserf._core.rpc.filters import TYPES, EventFilter, parse_filter
 from txserf._core.rpc.model import Event, Member, MemberEvent, QueryEvent, UserEvent
@@ -28,6 +28,9 @@ from txserf.errors import InvalidRequest
 
 _VARIABLE_CHARACTERS = frozenset(string.ascii_uppercase + string.digits)
 _SHELL_CHARACTERS = frozenset("'\"\\$`;&|<>(){}*?[~=")
+
+# The "::" makes clients fail. With "", they would send the RPC key to 127.0.0.1:7373.
+_UNUSABLE_ADDRESS = "pass-your-agent-explicitly::"
 
 # Shebang lines that cannot work with CRLF. Others may work, as ``#!/usr/bin/perl -w`` does.
 _BROKEN_CRLF_SHEBANG = re.compile(
@@ -56,9 +59,8 @@ def run_script(
     """
     environment = processes.inherited_environment(rpc_auth)
     environment |= environment_variables(event, node, rpc_auth=rpc_auth)
-    if node.agent is not None and _is_bare_address(node.agent):
-        # The command txserf would prefer this variable, and change the tags of another node.
-        environment.pop(b"TXSERF_CLUSTER", None)
+    # The txserf command would prefer this variable, and change the tags of another node.
+    environment.pop(b"TXSERF_CLUSTER", None)
 
     rpc_keys = [os.environ.get("SERF_RPC_AUTH")]
     if node.agent is not None:
@@ -81,12 +83,13 @@ def environment_variables(
         "SERF_EVENT": event.type,
         "SERF_SELF_NAME": node.name,
         "SERF_SELF_ROLE": node.tags.get("role", ""),
+        "SERF_RPC_ADDR": _UNUSABLE_ADDRESS,
     }
 
     agent = node.agent
-    if agent is not None:
-        variables["SERF_RPC_ADDR"] = _address_for_scripts(agent)
-        if rpc_auth and agent.auth_key is not None and _is_bare_address(agent):
+    if agent is not None and (address := plain_address(agent)):
+        variables["SERF_RPC_ADDR"] = address
+        if rpc_auth and agent.auth_key is not None:
             variables["SERF_RPC_AUTH"] = agent.auth_key
     for tag, value in node.tags.items():
         variables[_tag_variable(tag)] = value
@@ -102,25 +105,6 @@ def environment_variables(
         if "\0" in value:
             raise ScriptFailed(f"not started: {name} would contain a NUL character")
     return {as_bytes(name): as_bytes(value) for name, value in variables.items()}
-
-
-def _is_bare_address(agent: Host) -> bool:
-    return agent.tls is None and agent.endpoint is None
-
-
-def _address_for_scripts(agent: Host) -> str:
-    if _is_bare_address(agent):
-        return agent.label
-    if getattr(agent.endpoint, "is_embedded", False):
-        return ""  # scripts then use port 7373, on which a test can let its cluster listen
-
-    # A program can give any label to an endpoint of its own, even if that endpoint uses TLS.
-    is_from_twisted = type(agent.endpoint).__module__ == "twisted.internet.endpoints"
-    tcp = re.fullmatch(r"tcp:\[?(?P<host>.+?)\]?:(?P<port>\d+)", agent.label)
-    if tcp and is_from_twisted and agent.tls is None:
-        return address_label(tcp["host"], int(tcp["port"]))
-    # The "::" makes clients fail. With "", they would send the RPC key to 127.0.0.1:7373.
-    return "pass-your-agent-explicitly::"
 
 
 def _tag_variable(tag: str) -> str:

@@ -202,6 +202,21 @@ def _endpoint_label(endpoint: object) -> str:
         return str(safe_repr(endpoint))
 
 
+def plain_address(host: Host) -> str | None:
+    """Return ``HOST:PORT`` if txserf reaches a host by plain TCP, and otherwise None."""
+    if host.tls is not None:
+        return None
+    if host.endpoint is None:
+        return host.label
+
+    # A program can give any label to an endpoint of its own, even if that endpoint uses TLS.
+    is_from_twisted = type(host.endpoint).__module__ == "twisted.internet.endpoints"
+    tcp = re.fullmatch(r"tcp:\[?(?P<address>.+?)\]?:(?P<port>\d+)", host.label)
+    if tcp and is_from_twisted:
+        return address_label(tcp["address"], int(tcp["port"]))
+    return None
+
+
 def may_switch_nodes(hosts: Sequence[Host]) -> bool:
     """Return whether a failover can lead to another real node. Embedded agents do not count."""
     embedded = all(getattr(host.endpoint, "is_embedded", False) for host in hosts)
