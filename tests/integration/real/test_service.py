@@ -16,7 +16,7 @@ import pytest
 from twisted.internet.defer import gatherResults
 from twisted.internet.threads import deferToThread
 
-from tests.helpers.agents import HANG_TIMEOUT, Agent, free_ports, holds_in_time, is_alive
+from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, free_ports, holds_in_time, is_alive
 from tests.helpers.in_reactor import in_reactor
 from tests.helpers.service_process import (
     ANY_PORT,
@@ -200,6 +200,26 @@ async def test_reloads_neither_lose_nor_repeat_events(
     assert service.log.count("connected to") == 1
     assert "Traceback" not in service.log
     assert '"failed"' not in service.log
+
+
+@in_reactor
+async def test_a_script_shows_no_rpc_key_of_any_host_after_a_reload(
+    start_service: ServiceLauncher, tmp_path: Path
+) -> None:
+    key_file = tmp_path / "rpc.key"
+    key_file.write_text("old-key")
+    with cluster(1, rpc_auth="old-key") as (agent,):
+        hosts = ("--agent", f"{agent.rpc},serf://127.0.0.1:1?AuthKey=second-key", "--any-node")
+        handler = ("--handler", "query:keys=echo old-key new-key second-key")
+        service = start_service(*hosts, "--auth-key-file", "rpc.key", *handler)
+        await service.wait_for_log("ready: ")
+
+        key_file.write_text("new-key")
+        service.process.signalProcess("HUP")
+        await service.wait_for_log("reloaded: ")
+        async with Serf(agent.rpc, auth_key="old-key") as serf:
+            result = await serf.query("keys", expect=1, timeout=HANG_TIMEOUT)
+    assert result.responses == {agent.name: b"*** *** ***\n"}
 
 
 # -- shutdown

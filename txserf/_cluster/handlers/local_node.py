@@ -23,6 +23,7 @@ class LocalNode:
     name: str
     tags: Mapping[str, str]
     agent: Host | None = attrs.field(default=None, eq=False)
+    hosts: tuple[Host, ...] = attrs.field(default=(), eq=False)  # all agents, for their RPC keys
 
 
 class LocalNodeCache:

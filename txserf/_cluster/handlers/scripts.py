@@ -62,9 +62,9 @@ def run_script(
     # The txserf command would prefer this variable, and change the tags of another node.
     environment.pop(b"TXSERF_CLUSTER", None)
 
-    rpc_keys = [os.environ.get("SERF_RPC_AUTH")]
-    if node.agent is not None:
-        rpc_keys.append(node.agent.auth_key)  # a script can also read it from its file
+    # A script can also read a key from a file. After a reload, the agent still has the old key.
+    rpc_keys = [host.auth_key for host in (node.agent, *node.hosts) if host is not None]
+    rpc_keys.append(os.environ.get("SERF_RPC_AUTH"))
     stdin = standard_input(event)
     return processes.run_shell(reactor, command, stdin, environment, rpc_keys=rpc_keys)
 
