@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import attrs
-from click.shell_completion import ShellComplete
+from click.shell_completion import BashComplete, ShellComplete
 from twisted.internet import asyncioreactor
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -120,6 +120,25 @@ class ParsingTests(CommandLineCase):
                     [item.value for item in shell.get_completions(words, prefix)], expected
                 )
         self.assertEqual(asked, ["h", "h", None])
+
+    def test_tab_does_not_connect_if_bash_has_split_the_address(self) -> None:
+        asked: list[str | None] = []
+        self.patch(runner, "run_in_reactor", lambda _, options: asked.append(options["agent"]))
+        for line, expected in (
+            ("members --agent 127.0.0.1 : 737 n", []),
+            ("members --agent 127.0.0.1 :", []),
+            ("query load -a tls : db1 : 7374 : trustRoots = /certs n", []),
+            ("members -a fe80 :: 1 n", []),
+            ("members --agent '127.0.0.1:737' n", ["127.0.0.1:737"]),
+            ("query app : restart n", [None]),
+        ):
+            with case(line):
+                words = ["txserf", *line.split()]
+                environ = {"COMP_WORDS": "\n".join(words), "COMP_CWORD": str(len(words) - 1)}
+                self.patch(os, "environ", environ)
+                asked.clear()
+                BashComplete(PROGRAM, {}, "txserf", "").complete()
+                self.assertEqual(asked, expected)
 
 
 class HelpTests(CommandLineCase):

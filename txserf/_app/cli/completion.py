@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 from contextlib import redirect_stderr, redirect_stdout, suppress
 from typing import TYPE_CHECKING
 
@@ -35,6 +36,11 @@ def complete_member(ctx: Context, parameter: Parameter, prefix: str) -> list[str
     options: dict[str, object] = {"output": "names", "timeout": _TIMEOUT}
     for name in ("agent", "cluster", "auth_key_file"):
         options[name] = ctx.params.get(name) or ctx.find_root().params.get(name)
+
+    # Bash splits HOST:PORT at the colon, so the RPC key would go to port 7373 or to a host "tls".
+    words = os.environ.get("COMP_WORDS", "").split()
+    if options["agent"] and any(word.startswith(":") for word in words):
+        return []
 
     # Errors would appear in the middle of the line that the user is typing.
     with suppress(click.UsageError), redirect_stderr(io.StringIO()):
