@@ -98,6 +98,16 @@ class InputTests(ActionCase):
                 client.send("GET / HTTP/1.1\r\na: b\r\n" + line * 100)
                 self.assertTrue(client.transport.disconnecting)
 
+    def test_a_header_with_a_bare_cr_or_lf_closes_the_connection(self) -> None:
+        for separator in ("\r", "\n"):
+            with case(separator):
+                client = self.new_client()
+                header = f"X: a{separator}Content-Length: {len(MEMBERS)}"
+                client.send(f"GET /members HTTP/1.1\r\n{header}\r\n\r\n{MEMBERS}")
+                self.run_for(0.1)
+                self.assertEqual(client.transport.value(), b"")
+                self.assertTrue(client.transport.disconnecting)
+
     def test_a_long_pipeline_is_cut_short(self) -> None:
         client = self.new_client()
         client.protocol.pauseProducing()
