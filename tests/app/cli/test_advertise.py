@@ -122,7 +122,8 @@ class AdvertiseTests(CliCase):
         self.cluster.fail("n1")
         self.advance(1)
         self.failureResultOf(command.cancel(), CancelledError)
-        self.assertIn("when it is back, run: txserf tags delete http\n", command.errors)
+        advice = "run 'txserf tags delete http' with the same --agent or --cluster\n"
+        self.assertIn(advice, command.errors)
 
     def test_it_ends_if_the_agent_no_longer_accepts_the_rpc_key(self) -> None:
         command = self.start("advertise", "http=80")

@@ -37,7 +37,7 @@ class SendEventTests(CliCase):
         command = self.start("event", "deploy", "role=web", out=Terminal())
         self.assertEqual(command.exit_code(within=0.2), 2)
         self.assertEqual(command.output, "")
-        self.assertIn("run 'txserf query deploy role=web'", command.errors)
+        self.assertIn("write 'query' instead of 'event'", command.errors)
         self.assertIn("write - in its place and pass it on standard input", command.errors)
 
         command = self.start("event", "deploy", "version=2", out=Terminal())

@@ -76,8 +76,8 @@ async def advertise_while_healthy(
     except CancelledError:
         if confirmed != "withdrawn" and serf.connected_host is None:
             context.log.write(
-                "cannot withdraw the tags, because the agent is unreachable; "
-                f"when it is back, run: txserf tags delete {' '.join(tags)}"
+                "cannot withdraw the tags, because the agent is unreachable; when it is back, "
+                f"run 'txserf tags delete {' '.join(tags)}' with the same --agent or --cluster"
             )
         raise
 

@@ -36,10 +36,9 @@ async def event(context: CommandContext, name: str, payload: str | None, coalesc
     # Other commands select members by tags, so a person could reach all nodes by mistake.
     is_interactive = context.output.console.is_terminal
     if is_interactive and payload and await _is_existing_tag(context.serf, payload):
-        alternative = f"txserf query {printable(name)} {printable(payload)}"
         raise click.UsageError(
             "an event reaches all members; "
-            f"to reach only those with this tag, run '{alternative}'; "
+            "to reach only those with this tag, write 'query' instead of 'event'; "
             "to send this payload to all, write - in its place and pass it on standard input"
         )
 
