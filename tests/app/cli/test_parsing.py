@@ -270,7 +270,12 @@ class ClusterProfileTests(CommandLineCase):
         )
 
     def test_an_empty_name_does_not_mean_the_default_cluster(self) -> None:
-        self.assertIn("--cluster is empty", self.usage_error("--cluster", "", "members"))
+        config = new_folder(self) / "run.toml"
+        config.write_text('agent = "c"\n')
+        self.capture_service_options()
+        for argv in (["members"], ["run", "-c", str(config)], ["demo"]):
+            with case(argv):
+                self.assertIn("--cluster is empty", self.usage_error("--cluster", "", *argv))
 
     def test_a_missing_or_invalid_file_is_named(self) -> None:
         for text in (
