@@ -90,6 +90,7 @@ class EndpointTests(SynchronousTestCase):
                 self.assertNotIn("s3cret", message)
 
     def test_an_rpc_key_in_an_endpoint_is_refused_and_not_shown(self) -> None:
+        rule = "an endpoint needs ':' before each option, and cannot contain an RPC key"
         advice = "use --auth-key-file or $SERF_RPC_AUTH"
         for text in (
             "unix:path=/s?AuthKey=s3cret",
@@ -103,9 +104,11 @@ class EndpointTests(SynchronousTestCase):
         ):
             with case(text):
                 message = self.error_message(text)
-                self.assertEqual(
-                    message, f"--agent: an endpoint cannot contain an RPC key; {advice}"
-                )
+                self.assertEqual(message, f"--agent: {rule}; for a key, {advice}")
+
+    def test_an_option_after_a_question_mark_gets_the_right_separator(self) -> None:
+        message = self.error_message("tls:db1.example:7374?trustRoots=/etc/certs")
+        self.assertIn("needs ':' before each option", message)
 
     def test_the_path_of_a_socket_may_contain_an_at_sign(self) -> None:
         self.assertEqual(labels("unix:/run/serf@lan.sock"), ["unix:/run/serf@lan.sock"])

@@ -154,7 +154,8 @@ class HandshakeTests(ProtocolCase):
         reason = self.successResultOf(protocol.when_closed())
         self.assertIsInstance(reason, ConnectionLost)
         self.assertTrue(str(reason).startswith(f"lost the connection to {HOST}: "), reason)
-        self.assertIn("; is the agent behind it down, or is it another program", str(reason))
+        hint = "; is the agent behind it down, or is this Serf's gossip port, another program"
+        self.assertIn(hint, str(reason))
 
     def test_without_a_factory_the_advice_for_a_missing_key_is_only_auth_key(self) -> None:
         protocol, agent = self.connect()
@@ -180,7 +181,8 @@ class HandshakeTests(ProtocolCase):
         self.assertFalse(agent.closed_by_client)
         self.clock.advance(0.2)
         self.assertTrue(agent.transport.aborted)
-        expected = "3.0 s; is the agent frozen, or is it another program or a TLS proxy?"
+        hint = "is this Serf's gossip port, another program or a TLS proxy?"
+        expected = f"3.0 s; is the agent frozen, or {hint}"
         self.assertIn(expected, self.finish_closing(protocol, agent, ConnectionLost))
 
     def test_hostile_bytes_before_the_handshake_take_little_memory(self) -> None:

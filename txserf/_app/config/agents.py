@@ -116,7 +116,8 @@ def _parse_endpoint(text: str) -> IStreamClientEndpoint:
         raise ConfigError("--agent: instead of ssl:, write tls:HOST:PORT:trustRoots=FOLDER")
     # The log would show ``?AuthKey=KEY`` as part of a path, and ``KEY@`` as part of a host.
     if re.search(r"[?&;#][\w-]+\\*=", text) or re.search(r"(?i)\btcp\\*:.*@", text):
-        raise ConfigError(f"--agent: an endpoint cannot contain an RPC key; {KEY_ADVICE}")
+        rule = "an endpoint needs ':' before each option, and cannot contain an RPC key"
+        raise ConfigError(f"--agent: {rule}; for a key, {KEY_ADVICE}")
     for escaped in re.findall(r":trustRoots=((?:\\.|[^:])*)", text):
         folder = re.sub(r"\\(.)", r"\1", escaped)  # Twisted's syntax needs C\: for a drive
         if not os.path.isabs(folder):  # anybody may have put certificates in the working directory

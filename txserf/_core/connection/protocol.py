@@ -84,7 +84,7 @@ CLOSE_TIMEOUT = 1.0
 # connection.
 _OTHER_PROTOCOLS = {b"HTTP/": "HTTP", b"SSH-": "SSH", b"\x15\x03": "TLS", b"-": "Redis"}
 
-_NOT_SERF_HINT = "is it another program or a TLS proxy?"
+_NOT_SERF_HINT = "is this Serf's gossip port, another program or a TLS proxy?"
 
 
 class _Phase(enum.Enum):

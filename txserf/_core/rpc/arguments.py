@@ -135,12 +135,14 @@ def _to_str_tuple(value: Any) -> tuple[str, ...]:
 
 
 def _to_str_dict(value: Any) -> dict[str, str]:
+    rule = "must be a dict of str to str"
     if not isinstance(value, Mapping):
-        raise TypeError(f"must be a dict of str to str, not {_type_name(value)}")
+        raise TypeError(f"{rule}, not {_type_name(value)}")
     for key, item in value.items():
-        if not isinstance(key, str) or not isinstance(item, str):
-            types = f"{_type_name(key)} to {_type_name(item)}"
-            raise TypeError(f"must be a dict of str to str, but contains {types}")
+        if not isinstance(key, str):
+            raise TypeError(f"{rule}, but the key {key!r} is {_type_name(key)}")
+        if not isinstance(item, str):
+            raise TypeError(f"{rule}, but the value of {key!r} is {_type_name(item)}")
     return {plain_str(key): plain_str(item) for key, item in value.items()}
 
 
