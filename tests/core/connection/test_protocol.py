@@ -136,7 +136,6 @@ class HandshakeTests(ProtocolCase):
             (b"SSH-2.0-OpenSSH_9.2p1\r\n", "the server speaks SSH"),
             (b"\x15\x03\x01\x00\x02\x02\x46", "the server speaks TLS"),
             (b"-ERR unknown command\r\n", "the server speaks Redis"),
-            (b"220 mail.example\r\n", "unexpected data instead of a header"),
         ]
         for data, expected in cases:
             with case(data, expected):

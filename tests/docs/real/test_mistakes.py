@@ -11,7 +11,7 @@ from pathlib import Path
 from twisted.internet.endpoints import TCP4ServerEndpoint
 from twisted.internet.protocol import Factory, Protocol
 
-from tests.helpers.agents import Agent
+from tests.helpers.agents import Agent, cluster, new_encrypt_key
 from tests.helpers.cli_process import PROGRAM
 from tests.helpers.documented_errors import MESSAGES
 from tests.helpers.in_reactor import fails, in_reactor, reactor
@@ -40,6 +40,14 @@ async def test_the_gossip_port_gives_the_documented_error(agent: Agent) -> None:
         "On another port, Docker may accept the connection for an agent that is down."
     )
     assert message == MESSAGES[cause]
+
+
+@in_reactor
+async def test_an_encrypted_gossip_port_gives_the_documented_error() -> None:
+    with cluster(1, encrypt=new_encrypt_key()) as (agent,):
+        message = await connect_error(agent.bind)
+    message = message.replace(agent.bind, "127.0.0.1:7946")
+    assert message == MESSAGES["Port 7946 is for gossip, and the agent encrypts it."]
 
 
 class BadRequestProtocol(Protocol):

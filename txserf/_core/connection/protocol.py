@@ -441,10 +441,10 @@ class SerfProtocol(CommandMethods, Protocol):
     def _handle_protocol_error(self, data: bytes, message: str) -> None:
         """Close the connection, because *data* breaks the rules of the protocol."""
         if self._socket_phase is _Phase.HANDSHAKE:
+            message += f"; {_NOT_SERF_HINT}"  # a gossip port with encryption also gets here
             for prefix, protocol_name in _OTHER_PROTOCOLS.items():
                 if data.startswith(prefix):
-                    message = f"the server speaks {protocol_name}"
-            message += "; it is not a Serf agent"
+                    message = f"the server speaks {protocol_name}; it is not a Serf agent"
         self._abort_with(ProtocolError(f"{self.host}: {message}"))
 
     # Closing
