@@ -720,6 +720,16 @@ def test_the_quickstart_prints_what_it_shows_from_its_first_block_to_its_last(
 
 
 @pytest.mark.subprocess
+@pytest.mark.parametrize("page", ["start.rst", "cli.rst"])
+def test_a_guide_for_the_demo_unsets_the_variables_of_a_real_cluster(
+    page: str, tmp_path: Path
+) -> None:
+    (unset,) = re.findall("``(unset .*?)``", (DOCS / page).read_text())
+    real_cluster = "export SERF_RPC_ADDR=prod SERF_RPC_AUTH=prod TXSERF_CLUSTER=prod"
+    assert "=prod\n" not in Terminals(tmp_path).run(f"{real_cluster}\n{unset}\nenv")
+
+
+@pytest.mark.subprocess
 def test_the_guides_select_nodes_and_answer_queries_on_the_demo(tmp_path: Path) -> None:
     """The demo has its own names, and its agents already answer the query ``load``."""
     on_agents = [block for block in blocks() if block.needs_agents]
