@@ -30,6 +30,7 @@ from tests.helpers.agents import (
     holds_in_time,
     new_encrypt_key,
 )
+from tests.helpers.code_blocks import documented_program
 from tests.helpers.paths import ROOT
 
 pytestmark = pytest.mark.linux  # Other systems have only one loopback address.
@@ -219,6 +220,29 @@ def test_an_agent_that_leaves_when_it_stops_replays_no_old_deploy(tmp_path: Path
         agent.wait_for_member("n1", "alive")
         assert holds_in_time(lambda: handles("v4"))
         assert "ran-v1" not in machine.log.read_text()
+
+
+@pytest.mark.slow_or_extra
+def test_the_check_after_an_upgrade_fails_if_txserf_or_its_agent_is_down(
+    fleet: list[Machine],
+) -> None:
+    check = documented_program("docs/restarts.rst", "txserf wait")
+    operator, _, upgraded = fleet
+    services = []
+    for machine in fleet:
+        machine.write("txserf.toml", machine.adapt(documented_file("/etc/txserf.toml")))
+        services.append(machine.start(machine.adapt(unit_command("txserf"))))
+        machine.wait_for_log("ready: handling")
+    operator.run(check)
+
+    services[-1].terminate()
+    services[-1].wait(HANG_TIMEOUT)
+    assert f"no answer from {upgraded.agent.name}" in operator.run(check, exit_code=3)
+
+    upgraded.agent.kill()
+    operator.agent.wait_for_member(upgraded.agent.name, "failed")
+    for command in check.replace("--timeout 60", "--timeout 2").splitlines():
+        operator.run(command, exit_code=3)
 
 
 @pytest.mark.subprocess
