@@ -37,7 +37,7 @@ def complete_member(ctx: Context, parameter: Parameter, prefix: str) -> list[str
     for name in ("agent", "cluster", "auth_key_file"):
         options[name] = ctx.params.get(name) or ctx.find_root().params.get(name)
 
-    # Bash splits HOST:PORT at the colon, so the RPC key would go to port 7373 or to a host "tls".
+    # Bash splits --agent at every colon. Its first part would lead the RPC key to the wrong agent.
     words = os.environ.get("COMP_WORDS", "").split()
     if options["agent"] and any(word.startswith(":") for word in words):
         return []

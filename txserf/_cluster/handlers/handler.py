@@ -150,7 +150,7 @@ class ScriptHandler:
     def handle(self, event: Event, context: Context) -> Deferred[bytes | None]:
         def spawn(node: LocalNode) -> Deferred[bytes]:
             reactor = cast(IReactor, context.clock)  # a test's Clock cannot run scripts
-            node = attrs.evolve(node, hosts=context.serf.hosts)  # a reload may have changed a key
+            node = attrs.evolve(node, hosts=context.serf.hosts)  # not cached: a reload changes keys
             return run_script(reactor, self.command, event, node, rpc_auth=self.rpc_auth)
 
         # As in Serf, a script without output does not answer.

@@ -18,12 +18,12 @@ _STATS_TIMEOUT = 2.0
 
 @attrs.frozen
 class LocalNode:
-    """The name and tags of the agent's own node, and the address of its RPC."""
+    """The name and tags of the agent's own node, its host, and all hosts of the `Serf`."""
 
     name: str
     tags: Mapping[str, str]
     agent: Host | None = attrs.field(default=None, eq=False)
-    hosts: tuple[Host, ...] = attrs.field(default=(), eq=False)  # all agents, for their RPC keys
+    hosts: tuple[Host, ...] = attrs.field(default=(), eq=False)  # their RPC keys are hidden, too
 
 
 class LocalNodeCache:

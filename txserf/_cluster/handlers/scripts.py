@@ -59,10 +59,10 @@ def run_script(
     """
     environment = processes.inherited_environment(rpc_auth)
     environment |= environment_variables(event, node, rpc_auth=rpc_auth)
-    # The txserf command would prefer this variable, and change the tags of another node.
+    # The txserf command would prefer this variable to $SERF_RPC_ADDR, and reach another agent.
     environment.pop(b"TXSERF_CLUSTER", None)
 
-    # A script can also read a key from a file. After a reload, the agent still has the old key.
+    # A script can read any key from its file. After a reload, only `node.agent` has the old key.
     rpc_keys = [host.auth_key for host in (node.agent, *node.hosts) if host is not None]
     rpc_keys.append(os.environ.get("SERF_RPC_AUTH"))
     stdin = standard_input(event)

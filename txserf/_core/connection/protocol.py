@@ -441,7 +441,7 @@ class SerfProtocol(CommandMethods, Protocol):
     def _handle_protocol_error(self, data: bytes, message: str) -> None:
         """Close the connection, because *data* breaks the rules of the protocol."""
         if self._socket_phase is _Phase.HANDSHAKE:
-            message += f"; {_NOT_SERF_HINT}"  # a gossip port with encryption also gets here
+            message += f"; {_NOT_SERF_HINT}"  # unless known below; it may be encrypted gossip
             for prefix, protocol_name in _OTHER_PROTOCOLS.items():
                 if data.startswith(prefix):
                     message = f"the server speaks {protocol_name}; it is not a Serf agent"

@@ -140,9 +140,9 @@ def _to_str_dict(value: Any) -> dict[str, str]:
         raise TypeError(f"{rule}, not {_type_name(value)}")
     for key, item in value.items():
         if not isinstance(key, str):
-            raise TypeError(f"{rule}, but the key {key!r} is {_type_name(key)}")
+            raise TypeError(f"{rule}, but the key {key!r} has the type {_type_name(key)}")
         if not isinstance(item, str):
-            raise TypeError(f"{rule}, but the value of {key!r} is {_type_name(item)}")
+            raise TypeError(f"{rule}, but the value of {key!r} has the type {_type_name(item)}")
     return {plain_str(key): plain_str(item) for key, item in value.items()}
 
 

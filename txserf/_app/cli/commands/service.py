@@ -157,5 +157,5 @@ def _apply_cluster_profile(values: dict[str, Any]) -> None:
 
     # --embedded and the configuration file take precedence over $TXSERF_CLUSTER.
     has_agents = values["embedded"] or "agent" in from_file or "embedded" in from_file
-    if values["cluster"] is not None or not has_agents:
+    if values["cluster"] is not None or not has_agents:  # this also refuses an empty name
         values["agent"], values["auth_key_file"] = resolve_agent_options(values)
