@@ -131,9 +131,10 @@ class ParsingTests(CommandLineCase):
             ("members -a fe80 :: 1 n", []),
             ("members --agent '127.0.0.1:737' n", ["127.0.0.1:737"]),
             ("query app : restart n", [None]),
+            ("query 'hi :)' -a h n", ["h"]),
         ):
             with case(line):
-                words = ["txserf", *line.split()]
+                words = ["txserf", *shlex.split(line, posix=False)]
                 environ = {"COMP_WORDS": "\n".join(words), "COMP_CWORD": str(len(words) - 1)}
                 self.patch(os, "environ", environ)
                 asked.clear()

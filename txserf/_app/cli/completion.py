@@ -31,6 +31,8 @@ def print_completion(program: click.Command, instruction: str) -> int:
 
 def complete_member(ctx: Context, parameter: Parameter, prefix: str) -> list[str]:
     """Ask the agent for the names of members that begin with *prefix*."""
+    from click.shell_completion import split_arg_string
+
     from txserf._app.cli.runner import run_in_reactor
 
     options: dict[str, object] = {"output": "names", "timeout": _TIMEOUT}
@@ -38,7 +40,7 @@ def complete_member(ctx: Context, parameter: Parameter, prefix: str) -> list[str
         options[name] = ctx.params.get(name) or ctx.find_root().params.get(name)
 
     # Bash splits --agent at every colon. Its first part would lead the RPC key to the wrong agent.
-    words = os.environ.get("COMP_WORDS", "").split()
+    words = split_arg_string(os.environ.get("COMP_WORDS", ""))
     if options["agent"] and any(word.startswith(":") for word in words):
         return []
 
