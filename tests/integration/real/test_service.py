@@ -222,6 +222,26 @@ async def test_a_script_shows_no_rpc_key_of_any_host_after_a_reload(
     assert result.responses == {agent.name: b"*** *** ***\n"}
 
 
+@in_reactor
+async def test_the_command_of_a_template_does_not_show_the_old_rpc_key_after_a_reload(
+    start_service: ServiceLauncher, tmp_path: Path
+) -> None:
+    def configure(text: str) -> None:
+        (tmp_path / "rpc.key").write_text(text)
+        (tmp_path / "source.j2").write_text(text)
+
+    configure("old-key")
+    with cluster(1, rpc_auth="old-key") as (agent,):
+        template = ("--template", "source.j2:result:grep -q old result || ! echo old-key new-key")
+        service = start_service("--agent", agent.rpc, "--auth-key-file", "rpc.key", *template)
+        await service.wait_for_log("the reload succeeded")
+
+        configure("new-key")
+        service.process.signalProcess("HUP")
+        await service.wait_for_log("exit code 1: ")
+    assert "exit code 1: *** ***" in service.log
+
+
 # -- shutdown
 
 

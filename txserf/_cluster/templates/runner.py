@@ -308,8 +308,9 @@ class TemplateRunner:
 
     async def _run_command(self, step: str, command: str) -> None:
         """Run a shell command. Raise `SerfError` if it fails or takes too long."""
-        reactor = cast(IReactor, self.view.serf.clock)
-        rpc_keys = [host.auth_key for host in self.view.serf.hosts]
+        serf = self.view.serf  # after a reload, only its connected host has the old RPC key
+        reactor = cast(IReactor, serf.clock)
+        rpc_keys = [host.auth_key for host in (serf.connected_host, *serf.hosts) if host]
         problem = await run_command(
             reactor, command, constant.HANDLER_TIMEOUT, background="allow", rpc_keys=rpc_keys
         )
