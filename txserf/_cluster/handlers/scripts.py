@@ -29,9 +29,6 @@ from txserf.errors import InvalidRequest
 _VARIABLE_CHARACTERS = frozenset(string.ascii_uppercase + string.digits)
 _SHELL_CHARACTERS = frozenset("'\"\\$`;&|<>(){}*?[~=")
 
-# The "::" makes clients fail. With "", they would send the RPC key to 127.0.0.1:7373.
-_UNUSABLE_ADDRESS = "pass-your-agent-explicitly::"
-
 # Shebang lines that cannot work with CRLF. Others may work, as ``#!/usr/bin/perl -w`` does.
 _BROKEN_CRLF_SHEBANG = re.compile(
     rb"""\#!\s*
@@ -83,7 +80,8 @@ def environment_variables(
         "SERF_EVENT": event.type,
         "SERF_SELF_NAME": node.name,
         "SERF_SELF_ROLE": node.tags.get("role", ""),
-        "SERF_RPC_ADDR": _UNUSABLE_ADDRESS,
+        # The "::" makes clients fail. With "", they would send the RPC key to 127.0.0.1:7373.
+        "SERF_RPC_ADDR": "pass-your-agent-explicitly::",  # replaced below for plain TCP
     }
 
     agent = node.agent

@@ -212,9 +212,7 @@ def plain_address(host: Host) -> str | None:
     # A program can give any label to an endpoint of its own, even if that endpoint uses TLS.
     is_from_twisted = type(host.endpoint).__module__ == "twisted.internet.endpoints"
     tcp = re.fullmatch(r"tcp:\[?(?P<address>.+?)\]?:(?P<port>\d+)", host.label)
-    if tcp and is_from_twisted:
-        return address_label(tcp["address"], int(tcp["port"]))
-    return None
+    return address_label(tcp["address"], int(tcp["port"])) if tcp and is_from_twisted else None
 
 
 def may_switch_nodes(hosts: Sequence[Host]) -> bool:
