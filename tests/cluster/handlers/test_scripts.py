@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import attrs
 import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, clientFromString
@@ -45,7 +44,7 @@ from txserf._cluster.handlers.scripts import (
     run_script,
     standard_input,
 )
-from txserf._core.connection.hosts import Host
+from txserf._core.connection.hosts import Host, parse_hosts
 from txserf._core.rpc.filters import parse_filter
 from txserf._support import processes
 from txserf._support.processes import ScriptFailed, inherited_environment
@@ -186,7 +185,8 @@ class InputTests(SynchronousTestCase):
         )
 
     def rpc_variables(self, agent: Host, *, rpc_auth: bool) -> dict[bytes, bytes]:
-        node = LocalNode("n1", {}, attrs.evolve(agent, auth_key="s3cret"))
+        (agent_with_key,) = parse_hosts(agent, auth_key="s3cret")
+        node = LocalNode("n1", {}, agent_with_key)
         variables = environment_variables(UserEvent("a"), node, rpc_auth=rpc_auth)
         return {name: value for name, value in variables.items() if name.startswith(b"SERF_RPC")}
 
