@@ -41,6 +41,7 @@ INDEPENDENT = {frozenset(pair) for line in _LINES if "|" in line for pair in com
 # The namespaces of the log are public, and do not follow the folders.
 NAMESPACES = {
     "callback_group": "serf",
+    "waiters": "system",
     "output": "system",
     "session": "connection",
     "membership": "cluster",

@@ -21,6 +21,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from txserf._support.reactors import running_loop
+from txserf._support.waiters import spawn
 from txserf.errors import InvalidRequest
 
 T = TypeVar("T")
@@ -198,7 +199,7 @@ class CallbackChain(Generic[T]):
         self._items.extend(items)
         if not self.busy:
             self.busy = True
-            Deferred.fromCoroutine(self._drain())
+            spawn(self._drain())
 
         while self.limit is not None and len(self._items) > self.limit:
             self._items.popleft()

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator
-from typing import Generic, TypeVar
+from collections.abc import Coroutine, Iterator
+from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
+
+from txserf._support.log import Logger
+
+_log = Logger(namespace="txserf.system")
 
 T = TypeVar("T")
 
@@ -46,6 +50,16 @@ class Waiters(Generic[T]):
             if waiter in self._waiting:
                 del self._waiting[waiter]
                 yield waiter
+
+
+def spawn(work: Coroutine[Any, Any, None], *expected: type[Exception]) -> Deferred[None]:
+    """Start work that nobody awaits. Log an error now, and not at some garbage collection."""
+
+    def failed(failure: Failure) -> None:
+        if not failure.check(*expected):
+            _log.failure("a background task failed", failure)
+
+    return Deferred.fromCoroutine(work).addErrback(failed)
 
 
 def shield(deferred: Deferred[T]) -> Deferred[T]:

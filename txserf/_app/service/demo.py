@@ -17,6 +17,7 @@ from txserf._core.rpc.model import QueryEvent
 from txserf._core.serf.serf import Serf
 from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, time_of_day
+from txserf._support.waiters import spawn
 from txserf.embedded import EmbeddedCluster
 from txserf.embedded._agent import EmbeddedAgent
 from txserf.errors import Disconnected
@@ -102,8 +103,7 @@ class Demo(Service):
         """Start the first deploy."""
         super().startService()
         if not self._is_quiet:
-            self._simulation = Deferred.fromCoroutine(self._simulate())
-            self._simulation.addErrback(Failure.trap, CancelledError, Disconnected)
+            self._simulation = spawn(self._simulate(), CancelledError, Disconnected)
 
     def stopService(self) -> Deferred[None]:
         """Close the cluster."""

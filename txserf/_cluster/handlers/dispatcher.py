@@ -19,6 +19,7 @@ from txserf._cluster.handlers.task import HandlerTask, Result, describe
 from txserf._core.connection.protocol import CLOSE_TIMEOUT
 from txserf._core.rpc.model import Event, QueryEvent, UserEvent
 from txserf._support.log import Logger
+from txserf._support.waiters import spawn
 
 _log = Logger(namespace="txserf.handlers")
 
@@ -121,7 +122,7 @@ class Dispatcher:
                 # A reload may have replaced the routes while the event waited.
                 handlers = self.routes.handlers(event, is_existing)
                 if handlers:
-                    Deferred.fromCoroutine(self._handle(event, handlers, queue))
+                    spawn(self._handle(event, handlers, queue))
         finally:
             queue.is_starting = False
         self._on_progress()

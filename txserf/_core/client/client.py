@@ -25,7 +25,7 @@ from txserf._support.callbacks import Callback, check_callables, close_at_exit
 from txserf._support.checks import check_seconds
 from txserf._support.reactors import ReactorLike
 from txserf._support.tracebacks import hides_arguments, warn_at_caller
-from txserf._support.waiters import shield
+from txserf._support.waiters import shield, spawn
 from txserf.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -458,7 +458,7 @@ class Client(BaseClient):
         return self
 
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
-        Deferred.fromCoroutine(self.__aexit__(exc_type))
+        spawn(self.__aexit__(exc_type))
 
     async def __aenter__(self) -> Client:
         return self

@@ -61,7 +61,7 @@ from txserf._support.log import Logger
 from txserf._support.reactors import ReactorLike, time_source
 from txserf._support.reasons import reason_text
 from txserf._support.tracebacks import hides_arguments
-from txserf._support.waiters import Waiters
+from txserf._support.waiters import Waiters, spawn
 from txserf.errors import (
     AuthenticationError,
     Closed,
@@ -196,7 +196,7 @@ class SerfProtocol(CommandMethods, Protocol):
         # ``connectionMade`` may have rejected the peer. A socket still sends what is written after
         # ``loseConnection()``, and the handshake contains the RPC key.
         if self.close_reason is None and not is_disconnecting(transport):
-            Deferred.fromCoroutine(self._serve())
+            spawn(self._serve())
 
     def _refuse_second_connection(self, transport: ITransport) -> None:
         # This does not raise, because an endpoint would then wait forever.
@@ -269,7 +269,7 @@ class SerfProtocol(CommandMethods, Protocol):
                 handshake_calls=handshake_calls,
             )
             # Do not wait for the setup, because the agent may also freeze during it.
-            Deferred.fromCoroutine(self._become_ready(connection))
+            spawn(self._become_ready(connection))
             await self._agent_heartbeat.check_periodically()
         except SerfError as reason:
             self._abort_with(reason)

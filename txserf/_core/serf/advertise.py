@@ -22,7 +22,7 @@ from txserf._support.log import Logger
 from txserf._support.reactors import ShutdownTrigger
 from txserf._support.reasons import reason_text
 from txserf._support.text import encodable
-from txserf._support.waiters import Waiters, shield
+from txserf._support.waiters import Waiters, shield, spawn
 from txserf.errors import Closed, ConnectionLost, Disconnected, RequestTimeout, RpcError, SerfError
 
 _log = Logger(namespace="txserf.serf")
@@ -297,7 +297,7 @@ class Advertiser:
             advertisement.notify(reason)
 
     def _check(self, advertisement: AdvertisementState) -> None:
-        Deferred.fromCoroutine(self._set_missing_tags(advertisement))
+        spawn(self._set_missing_tags(advertisement))
 
     async def _set_missing_tags(self, advertisement: AdvertisementState) -> None:
         """Set missing tags. A new advertisement also replaces other values."""

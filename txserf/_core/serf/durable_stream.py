@@ -16,12 +16,12 @@ from functools import partial
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
-from twisted.python.failure import Failure
 
 from txserf._core.rpc.model import Gap, QueryEvent, UserEvent
 from txserf._core.serf.serf import Serf, parts_of
 from txserf._core.serf.streams import EventStream
 from txserf._core.session.state import SerfState
+from txserf._support.waiters import spawn
 from txserf.errors import AuthenticationError, RpcError, SerfError
 
 # Seconds for which a replaced stream stays open, because the agent may still have events for it.
@@ -119,8 +119,7 @@ class DurableStream:
 
         self._replacing.cancel()
         if self._streams:
-            self._replacing = Deferred.fromCoroutine(self._replace_with(stream))
-            self._replacing.addErrback(Failure.trap, CancelledError, SerfError)
+            self._replacing = spawn(self._replace_with(stream), CancelledError, SerfError)
 
         self._streams[stream] = Counter()
         stream.add_callback(partial(self._received, stream))

@@ -28,7 +28,7 @@ from txserf._core.session.state import SerfState
 from txserf._support.callbacks import Callback
 from txserf._support.log import Logger
 from txserf._support.reasons import reason_text
-from txserf._support.waiters import Waiters
+from txserf._support.waiters import Waiters, spawn
 from txserf.errors import Closed, ConnectionLost, SerfError
 
 _log = Logger(namespace="txserf.serf")
@@ -175,7 +175,7 @@ class MemberWatcher:
         if self._is_running:
             self._wakeup.fire(None)
         else:
-            Deferred.fromCoroutine(self._run())
+            spawn(self._run())
 
     async def _run(self) -> None:
         """Read the list whenever it is due, and ``stats`` in between."""

@@ -17,7 +17,6 @@ from functools import partial
 from itertools import islice, takewhile
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from txserf._core.connection.exchange import Exchange
 from txserf._core.connection.factory import clock_of
@@ -29,6 +28,7 @@ from txserf._core.session.dedicated_connections import DedicatedConnections
 from txserf._core.session.factory import SessionFactory
 from txserf._core.session.tag_changes import change_tags
 from txserf._support.reasons import reason_text
+from txserf._support.waiters import spawn
 from txserf.errors import ConnectError, SerfError
 
 # The number of connections for each command whose order does not matter.
@@ -135,7 +135,7 @@ class CommandQueues:
             if not self._take_waiting(job):
                 return
             queue.jobs.append(job)
-            Deferred.fromCoroutine(self._run(job, shared))
+            spawn(self._run(job, shared))
 
     def _take_waiting(self, job: _Job) -> list[Exchange]:
         """Move the next exchange, or all next changes of tags, into a job, and return them."""
