@@ -240,6 +240,8 @@ class RouterService(Service):
     def observer(self, observer: Observer) -> None:
         for name in ("arrived", "duplicate", "resumed", "ended"):
             method = getattr(observer, name, None)
+            if not callable(method):
+                raise InvalidRequest(f"the observer has no {name}(); derive it from Observer")
             is_mock = type(method) is not method.__class__  # a Mock with a spec can look async
             if not is_mock and iscoroutinefunction(method):
                 raise InvalidRequest(f"the observer's {name}() would never run; remove its 'async'")
