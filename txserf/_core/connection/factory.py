@@ -55,13 +55,20 @@ from txserf._core.connection.route import Route, find_route
 from txserf._core.connection.timeouts import check_timeouts
 from txserf._core.connection.transports import factory_of, peer_of
 from txserf._core.rpc import commands
-from txserf._support.checks import check_seconds, require_init
+from txserf._support.checks import check_seconds, check_time_limit, require_init
 from txserf._support.log import Logger
 from txserf._support.reactors import IReactor, ReactorLike, reactor_or_global
 from txserf._support.reasons import failures_text, reason_text
 from txserf._support.tracebacks import hides_arguments
 from txserf._support.waiters import Waiters
-from txserf.errors import AuthenticationError, Closed, ConnectError, RequestTimeout, SerfError
+from txserf.errors import (
+    AuthenticationError,
+    Closed,
+    ConnectError,
+    InvalidHostURL,
+    RequestTimeout,
+    SerfError,
+)
 
 _log = Logger(namespace="txserf.connection")
 
@@ -147,11 +154,14 @@ class SerfClientFactory(ReconnectingClientFactory):
         connect_timeout: float | None = None,
         heartbeat: float | None = None,
     ) -> None:
-        check_timeouts(connect_timeout, heartbeat)
         if connect_timeout is not None:
             self.connect_timeout = connect_timeout
         if heartbeat is not None:
             self.heartbeat = heartbeat
+
+        class_hosts = getattr(type(self), "hosts", None)
+        if hosts is None and isinstance(class_hosts, (str, list, tuple, Host)) and class_hosts:
+            raise InvalidHostURL("pass hosts to the constructor; it cannot be a class attribute")
 
         #: The agents to which the factory may connect, as a tuple of `Host`.
         self.hosts = parse_hosts(hosts, auth_key=auth_key)
@@ -169,6 +179,11 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._last_host = self.hosts[0]  # later, the host of the latest connection
         self._final_error: SerfError | None = None  # why the factory has given up
         self._waiters: Waiters[SerfProtocol] = Waiters()
+
+        # A subclass may have set these, even to a method, whose repr needs the whole factory.
+        check_timeouts(self.connect_timeout, self.heartbeat)
+        check_time_limit(self.initialDelay, "initialDelay")
+        check_time_limit(self.maxDelay, "maxDelay")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}: {self._summary}>"

@@ -247,6 +247,12 @@ class SerfProtocol(CommandMethods, Protocol):
         return connect_timeout_or_default(self._connect_timeout)
 
     def _get_heartbeat_interval(self) -> float:
+        try:
+            check_timeouts(None, self._heartbeat_interval)
+        except SerfError as reason:  # the program has assigned it to its factory
+            _log.error("{reason}; using the default", reason=reason_text(reason))
+            self._heartbeat_interval = None
+
         can_fail_over = self._owner_settings.can_fail_over()
         return heartbeat_or_default(self._heartbeat_interval, can_fail_over=can_fail_over)
 
