@@ -189,6 +189,15 @@ class LayerTests(SynchronousTestCase):
                 users.append(path)
         self.assertEqual(users, [])
 
+    def test_no_module_starts_a_coroutine_and_discards_its_deferred(self) -> None:
+        discarded = []
+        for path, _, tree in modules("Deferred"):
+            for node in ast.walk(tree):
+                if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call):
+                    if ast.unparse(node.value.func) in ("Deferred.fromCoroutine", "ensureDeferred"):
+                        discarded.append(f"{path}:{node.lineno}")
+        self.assertEqual(discarded, [], "use spawn(), which logs an error immediately")
+
     def test_loggers_are_global_and_named_after_their_package(self) -> None:
         """A logger in a class takes the name of the class, whatever namespace it was given."""
         wrong = []

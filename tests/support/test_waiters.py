@@ -1,11 +1,11 @@
-"""What a waiter may do to the others, and to what it waits for."""
+"""What a waiter may do to the others, and to what it waits for; and work without a waiter."""
 
 from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from txserf._support.waiters import Waiters, shield
+from txserf._support.waiters import Waiters, shield, spawn
 
 
 class WaitersTests(SynchronousTestCase):
@@ -24,6 +24,24 @@ class WaitersTests(SynchronousTestCase):
         self.waiters.fire(1)
         self.waiters.fire(2)
         self.assertEqual(self.successResultOf(again), 2)
+
+
+class SpawnTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        async def work() -> None:
+            await self.step
+
+        self.step: Deferred[None] = Deferred()
+        self.task = spawn(work(), CancelledError)
+
+    def test_an_error_is_logged_although_the_deferred_is_still_referenced(self) -> None:
+        self.step.errback(ValueError())
+        self.assertEqual(len(self.flushLoggedErrors(ValueError)), 1)
+
+    def test_an_expected_error_is_not_logged(self) -> None:
+        self.task.cancel()
+        self.successResultOf(self.task)
+        self.assertEqual(self.flushLoggedErrors(), [])
 
 
 class ShieldTests(SynchronousTestCase):

@@ -1,4 +1,4 @@
-"""Deferreds that wait for the same thing."""
+"""Deferreds that wait for the same thing, and work that nobody waits for."""
 
 from __future__ import annotations
 
@@ -53,12 +53,13 @@ class Waiters(Generic[T]):
 
 
 def spawn(work: Coroutine[Any, Any, None], *expected: type[Exception]) -> Deferred[None]:
-    """Start work that nobody awaits. Log an error now, and not at some garbage collection."""
+    """Start work that nobody awaits, and log its error immediately, unless it is *expected*."""
 
     def failed(failure: Failure) -> None:
         if not failure.check(*expected):
             _log.failure("a background task failed", failure)
 
+    # Without an errback, Twisted would log the error only at a garbage collection.
     return Deferred.fromCoroutine(work).addErrback(failed)
 
 

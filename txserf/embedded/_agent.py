@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from txserf._support.log import Logger
+from txserf._support.waiters import spawn
 from txserf.embedded._agent_process import AgentConfig, AgentProcess
 from txserf.embedded._keyring import Keyring
 from txserf.embedded._membership import MembershipState
@@ -258,4 +259,4 @@ class EmbeddedAgent:
         self._process = None
         for port in self._ports:
             if not port.stopped:
-                Deferred.fromCoroutine(port.close())
+                spawn(port.close())
