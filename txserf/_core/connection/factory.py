@@ -28,6 +28,7 @@ import itertools
 import math
 from collections.abc import Callable, Sequence
 from functools import partial
+from inspect import isdatadescriptor
 from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -118,7 +119,9 @@ class SerfClientFactory(ReconnectingClientFactory):
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param connect_timeout: see `connect_timeout`.
     :param heartbeat: see `heartbeat`.
-    :raises InvalidHostURL: immediately, if the host list is not valid.
+    :raises InvalidHostURL: immediately, if the host list is not valid, or only a class attribute.
+    :raises InvalidRequest: if `connect_timeout`, `heartbeat`, ``initialDelay`` or ``maxDelay`` is
+        not valid, also as a class attribute.
     """
 
     #: Seconds to look up a name, and again to connect, for the handshake, and for the answer to a
@@ -159,9 +162,10 @@ class SerfClientFactory(ReconnectingClientFactory):
         if heartbeat is not None:
             self.heartbeat = heartbeat
 
+        # The default agent would silently replace a class's hosts. A property or a slot is fine.
         class_hosts = getattr(type(self), "hosts", None)
-        if hosts is None and isinstance(class_hosts, (str, list, tuple, Host)) and class_hosts:
-            raise InvalidHostURL("pass hosts to the constructor; it cannot be a class attribute")
+        if hosts is None and class_hosts and not isdatadescriptor(class_hosts):
+            raise InvalidHostURL("hosts cannot be a class attribute; pass it to the constructor")
 
         #: The agents to which the factory may connect, as a tuple of `Host`.
         self.hosts = parse_hosts(hosts, auth_key=auth_key)
@@ -180,7 +184,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._final_error: SerfError | None = None  # why the factory has given up
         self._waiters: Waiters[SerfProtocol] = Waiters()
 
-        # A subclass may have set these, even to a method, whose repr needs the whole factory.
+        # Check these last: if one is a method by mistake, its error shows the factory's repr.
         check_timeouts(self.connect_timeout, self.heartbeat)
         check_time_limit(self.initialDelay, "initialDelay")
         check_time_limit(self.maxDelay, "maxDelay")

@@ -248,9 +248,9 @@ class SerfProtocol(CommandMethods, Protocol):
 
     def _get_heartbeat_interval(self) -> float:
         try:
-            check_timeouts(None, self._heartbeat_interval)
-        except SerfError as reason:  # the program has assigned it to its factory
-            _log.error("{reason}; using the default", reason=reason_text(reason))
+            check_timeouts(connect_timeout=None, heartbeat=self._heartbeat_interval)
+        except SerfError as error:  # no constructor checks ``factory.heartbeat = ...``
+            _log.error("{reason}; using the default for {host}", reason=str(error), host=self.host)
             self._heartbeat_interval = None
 
         can_fail_over = self._owner_settings.can_fail_over()
