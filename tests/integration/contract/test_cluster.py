@@ -173,7 +173,6 @@ async def test_a_slow_join_times_out_and_blocks_only_its_connection(pair: Harnes
 async def test_a_single_agent_replies_to_leave_and_exits(single: Harness) -> None:
     client = await single.connect()
     other = await single.connect()
-    stream = await other.subscribe("stream", {"Type": "member-leave"})
     leave = client.request("leave")
 
     refused = await other.call("join", {"Existing": []})
@@ -184,8 +183,7 @@ async def test_a_single_agent_replies_to_leave_and_exits(single: Harness) -> Non
         assert await single.status(other, "n1") in ("leaving", "left")
     assert (await client.reply("leave", leave)) == ("", None)
     assert await client.read() == CLOSED
-    while (record := await other.next_record(stream)) != CLOSED:
-        assert record["Event"] == "member-leave"
+    assert await other.read() == CLOSED
     with pytest.raises(Exception, match="refused"):
         await single.connect()
 

@@ -31,8 +31,7 @@ async def test_a_monitor_sends_old_and_new_lines_until_stopped(single: Harness) 
     await client.check_call("event", {"Name": "late"})
     await other.find_record(other_seq, lambda record: "user-event: late" in record["Log"])
     await client.check_call("stop", {"Stop": UNUSED_SEQ})
-    for record in client.records[seq]:
-        assert "late" not in record["Log"]
+    assert not [record for record in client.records[seq] if "late" in record["Log"]]
 
 
 @pytest.mark.parametrize(
@@ -57,14 +56,11 @@ async def test_a_monitor_omits_lower_levels(single: Harness) -> None:
     seq = await client.subscribe("monitor", {"LogLevel": "WARN"})
     await client.check_call("event", {"Name": "x"})
     bad.request("unheard-of")
-    await client.find_record(
-        seq,
-        lambda record: "[ERR]" in record["Log"] and "'unheard-of' not recognized" in record["Log"],
-    )
-    await client.check_call("stop", {"Stop": UNUSED_SEQ})
-    for record in client.records[seq]:
-        assert "[INFO]" not in record["Log"]
-        assert "[DEBUG]" not in record["Log"]
+    line = ""
+    while "'unheard-of' not recognized" not in line:
+        line = (await client.next_record(seq))["Log"]
+        assert "[WARN]" in line or "[ERR]" in line
+    assert "[ERR]" in line
 
 
 @on_agents
