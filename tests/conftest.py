@@ -13,6 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
+from zope.interface import provider
 
 from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, find_serf, restart_dead_agents
 from tests.helpers.time_control import control_time as control_time  # a fixture
@@ -59,6 +61,28 @@ def check_shared_agents() -> Iterator[None]:
     # The test's own clusters are closed by now, so only the shared ones are left.
     restarted = restart_dead_agents()
     assert not restarted, "a shared agent died; see the captured stderr for its log"
+
+
+@pytest.fixture(autouse=True)
+def check_logged_assertions(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """Fail the test if an assertion has failed in a callback, whose errors txserf only logs."""
+    errors: list[BaseException | None] = []
+
+    @provider(ILogObserver)
+    def observe(event: LogEvent) -> None:
+        if failure := event.get("log_failure"):
+            errors.append(failure.value)
+
+    globalLogPublisher.addObserver(observe)
+    yield
+    globalLogPublisher.removeObserver(observe)
+
+    # txserf.blocking writes to ``logging`` instead.
+    records = caplog.get_records("call") + caplog.get_records("teardown")
+    errors += [record.exc_info[1] for record in records if record.exc_info]
+    for error in errors:
+        if isinstance(error, (AssertionError, pytest.fail.Exception)):
+            raise error
 
 
 @pytest.fixture

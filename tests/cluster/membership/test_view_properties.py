@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-import unittest
-
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.property_tests import settings
 from tests.helpers.view_case import ChangeRecorder, names_of
@@ -31,8 +36,9 @@ def has_a_role(value: str | None) -> bool:
 class ViewMachine(RuleBasedStateMachine):
     """Nodes join, fail, leave and change their tags, and connections are lost, at any point."""
 
-    def __init__(self) -> None:
+    def __init__(self, test: SynchronousTestCase) -> None:
         super().__init__()
+        self.test = test
         self.clock = Clock()
         self.cluster = EmbeddedCluster(self.clock, nodes=len(NODES), seed=1)
         self.serf = self.new_serf(*AGENTS)
@@ -146,6 +152,8 @@ class ViewMachine(RuleBasedStateMachine):
         self.check_full_view()
         self.check_filtered_view()
         self.close_and_check_timers()
+        # The recorders are listeners, so the view only logs their failed assertions.
+        assert self.test.flushLoggedErrors() == []
 
     def end_all_faults(self) -> None:
         for agent in self.cluster.agents.values():
@@ -187,11 +195,7 @@ class ViewMachine(RuleBasedStateMachine):
         assert leftover == []
 
 
-class ViewPropertyTests(ViewMachine.TestCase):  # type: ignore[misc, valid-type]  # generated
-    settings = settings(
-        max_examples=25,
-        stateful_step_count=25,
-    )
-
-
-assert issubclass(ViewPropertyTests, unittest.TestCase)
+class ViewPropertyTests(SynchronousTestCase):
+    def test_a_view_and_its_listeners_agree_with_the_agent(self) -> None:
+        limits = settings(max_examples=25, stateful_step_count=25)
+        run_state_machine_as_test(lambda: ViewMachine(self), settings=limits)
