@@ -349,10 +349,12 @@ def test_another_thread_sees_no_empty_view_during_the_first_read(blocking_serf: 
         return asked.wait()
 
     view = ClusterView(blocking_serf, tags={"role": hold_first_read})
-    threading.Thread(target=view.when_ready).start()
+    first_reader = threading.Thread(target=view.when_ready)
+    first_reader.start()
     reading.wait()
     threading.Timer(0.1, asked.set).start()  # a correct select() waits for this
     assert view.select() == blocking_serf.members()
+    first_reader.join()
 
 
 def test_a_view_follows_changes(blocking_serf: Serf, blocking_cluster: EmbeddedCluster) -> None:
