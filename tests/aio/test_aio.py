@@ -430,10 +430,11 @@ def run_scenarios(run_loop: Callable[[Coroutine[None, None, None]], None]) -> No
     print("done")
 
 
-def run_program(program: str) -> tuple[str, str]:
+def run_program(program: str, exit_code: int = 0) -> tuple[str, str]:
     """Run a program in a new process, and return its standard output and standard error."""
     argv = [sys.executable, "-W", "error", "-c", f"import asyncio, txserf\n{program}"]
     process = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True)
+    assert process.returncode == exit_code, process.stdout + process.stderr
     return process.stdout, process.stderr
 
 
@@ -487,14 +488,14 @@ asyncio.run(call())
 
 
 @pytest.mark.parametrize(
-    "interruption",
+    ("interruption", "exit_code"),
     [
-        "asyncio.get_running_loop().call_soon(sys.exit)",
-        "raise KeyboardInterrupt",  # as after Ctrl-C on Python 3.10
+        ("asyncio.get_running_loop().call_soon(sys.exit)", 0),
+        ("raise KeyboardInterrupt", -signal.SIGINT),  # as after Ctrl-C on Python 3.10
     ],
 )
 def test_an_event_whose_handler_is_interrupted_by_the_exit_is_not_saved(
-    interruption: str, tmp_path: Path
+    interruption: str, exit_code: int, tmp_path: Path
 ) -> None:
     program = f"""
 import sys
@@ -516,17 +517,18 @@ async def main():
 
 asyncio.run(main())
 """
-    _, log = run_program(program)
+    _, log = run_program(program, exit_code)
     saved, _ = StateFile(tmp_path / "state").read()
     assert [event.ltime for event in saved] == [1], log
 
 
 def test_an_open_serf_is_refused_on_another_loop() -> None:
-    _, log = run_program("""
+    program = """
 serf = txserf.aio.Serf(txserf.embedded.EmbeddedCluster().endpoints())
 asyncio.run(serf.ping())
 asyncio.run(serf.ping())
-""")
+"""
+    _, log = run_program(program, exit_code=1)
     assert MESSAGES["Two event loops share a ``Serf``."] in log
 
 

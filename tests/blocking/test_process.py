@@ -113,7 +113,7 @@ def test_a_child_leaves_the_streams_and_tags_of_its_parent_alone(
                 except txserf.Disconnected as error:
                     print(error)
                 sys.exit()
-            os.wait()
+            assert os.wait()[1] == 0
             assert serf.me().tags == {"role": "web"}
             assert next(stream).name == "n1"
     """)
@@ -134,7 +134,7 @@ def test_a_child_does_not_keep_the_connection_of_its_parent_open(
         if os.fork() == 0:
             assert sockets() == before
         else:
-            os.wait()
+            assert os.wait()[1] == 0
     """)
 
 
@@ -194,6 +194,7 @@ def test_a_normal_exit_withdraws_the_tags(
         child = multiprocessing.get_context("fork").Process(target=advertise, args=["child"])
         child.start()
         child.join()
+        assert child.exitcode == 0
         assert serf.me().tags == {"parent": "1"}
     """)
     assert blocking_serf.me().tags == {}
@@ -356,5 +357,5 @@ def test_it_survives_a_late_monkey_patch_and_a_fork_under_gevent(
         for _ in range(100):
             serf.ping()
         if child:
-            os.waitpid(child, 0)
+            assert os.waitpid(child, 0)[1] == 0
     """)

@@ -97,6 +97,7 @@ def run_command(argv: list[str], folder: Path, environ: dict[str, str], until: s
 
     if until:
         assert until in output, output
+        assert process.returncode in (0, -signal.SIGINT), output
     else:
         assert process.returncode == 0, output
     assert "Traceback" not in output, output
@@ -460,7 +461,7 @@ def test_the_documented_service_of_a_factory_waits_for_its_agent(
         service.wait_for_output("subscribed")
         agent.serf("event", "-coalesce=false", "deploy")
         service.wait_for_output("event 'deploy'")
-        service.terminate()
+        assert service.terminate() == -signal.SIGTERM
         assert "this program closed the connection" in service.output
 
 
@@ -479,7 +480,7 @@ def test_the_documented_service_of_a_factory_recovers_after_its_agent_had_anothe
         auth_agent.rpc_auth = key
         auth_agent.restart()
         assert holds_in_time(lambda: service.output.count("subscribed") == 2), service.output
-        service.terminate()
+        assert service.terminate() == -signal.SIGTERM
 
 
 @pytest.mark.parametrize("state", ["up", "down", "frozen"])
@@ -493,7 +494,7 @@ def test_the_documented_goodbye_lets_a_service_stop(
             service.wait_for_output("cannot connect")
         elif state == "frozen":
             agent.pause()
-        service.terminate()
+        assert service.terminate() == -signal.SIGTERM
 
     assert ("cannot say goodbye" in service.output) == (state == "frozen")
     if state == "up":
@@ -519,7 +520,7 @@ def test_the_documented_plugin_answers_a_query(plugin_folder: Path, agent: Agent
     with run_program(*command, folder=plugin_folder, agents=[]) as service:
         service.wait_for_output("connected to")
         assert holds_in_time(lambda: "pong" in agent.serf("query", "-timeout=1s", "ping"))
-        service.terminate()
+        assert service.terminate() == -signal.SIGTERM
 
 
 @pytest.mark.subprocess

@@ -86,7 +86,8 @@ class ImportTests(SynchronousTestCase):
 
     def test_a_coroutine_that_still_waits_at_the_exit_can_name_an_error(self) -> None:
         argv = [sys.executable, "-c", _EXIT_DURING_A_WAIT]
-        self.assertEqual(subprocess.run(argv, cwd=ROOT, capture_output=True).stderr, b"")
+        process = subprocess.run(argv, cwd=ROOT, capture_output=True)
+        self.assertEqual((process.returncode, process.stderr), (0, b""))
 
     def test_no_import_installs_a_reactor(self) -> None:
         statement = "import txserf; [getattr(txserf, name) for name in txserf.__all__]"
@@ -111,13 +112,14 @@ sys.meta_path.insert(0, Finder)
         "from twisted.internet.task import react; react(lambda _: txserf.Serf().members())",
         "import asyncio, txserf.aio; asyncio.run(txserf.aio.Serf().members())",
         "import txserf.blocking; txserf.blocking.Serf().members()",
-        "from txserf._app.cli.main import main; main(['members'])",
+        "from txserf._app.cli.main import main; sys.exit(main(['members']))",
         "import txserf.service; txserf.service.Options",
     ],
     ids=["twisted", "aio", "blocking", "command", "twistd"],
 )
 def test_without_service_identity_a_call_says_what_to_install(program: str) -> None:
     argv = [sys.executable, "-c", _BREAK_ENDPOINTS + program]
-    errors = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True).stderr
-    assert "pip install service_identity" in errors
-    assert "RequestTimeout" not in errors
+    process = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True)
+    assert process.returncode == 1, process.stderr
+    assert "pip install service_identity" in process.stderr
+    assert "RequestTimeout" not in process.stderr

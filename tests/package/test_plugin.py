@@ -24,4 +24,4 @@ def test_twistd_lists_the_plugin_without_importing_txserf(tmp_path: Path) -> Non
     result = subprocess.run(
         [sys.executable, "-c", _LIST_PLUGINS], cwd=tmp_path, capture_output=True, text=True
     )
-    assert result.stdout == "True False\n", result.stderr
+    assert (result.returncode, result.stdout) == (0, "True False\n"), result.stderr

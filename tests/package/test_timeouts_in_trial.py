@@ -66,7 +66,7 @@ class RouterTests(TestCase):
 
 
 def run_trial(folder: Path, module: str) -> str:
-    """Run a module of tests, and return trial's output."""
+    """Run a module in which a test fails, and return trial's output."""
     (folder / "test_it.py").write_text(module)
     trial = subprocess.run(
         [sys.executable, "-m", "twisted.trial", "test_it"],
@@ -76,6 +76,7 @@ def run_trial(folder: Path, module: str) -> str:
         text=True,
         timeout=HANG_TIMEOUT,
     )
+    assert trial.returncode == 1, trial.stdout + trial.stderr
     return trial.stdout
 
 

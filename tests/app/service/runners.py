@@ -13,8 +13,10 @@ TWISTD = ["-c", "from twisted.scripts.twistd import run; run()"]
 TWIST = ["-m", "twisted"]
 
 
-def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+def run_python(
+    directory: Path, *arguments: str, exit_code: int = 0
+) -> subprocess.CompletedProcess[str]:
+    result = subprocess.run(
         [sys.executable, *arguments],
         cwd=directory,
         env={**os.environ, "PYTHONPATH": python_path(directory)},
@@ -22,3 +24,5 @@ def run_python(directory: Path, *arguments: str) -> subprocess.CompletedProcess[
         capture_output=True,
         text=True,
     )
+    assert result.returncode == exit_code, result
+    return result

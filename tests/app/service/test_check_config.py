@@ -24,23 +24,23 @@ router = txserf.Router()
 """
 
 
-def check(folder: Path, config: str) -> subprocess.CompletedProcess[str]:
+def check(folder: Path, config: str, exit_code: int = 0) -> subprocess.CompletedProcess[str]:
     (folder / "my.toml").write_text(config)
-    return run_python(folder, *CHECK, "--config", "my.toml")
+    return run_python(folder, *CHECK, "--config", "my.toml", exit_code=exit_code)
 
 
 def test_a_valid_file_needs_neither_its_port_nor_its_state_file(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         result = check(tmp_path, f'state = "state"\nhttp = {taken.getsockname()[1]}')
-    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stderr == ""
     assert result.stdout == "my.toml: the configuration is valid\n"
     assert [file.name for file in tmp_path.iterdir()] == ["my.toml"]
 
 
 @pytest.mark.parametrize("config", ["not TOML", 'handler = ["./missing.sh"]'])
 def test_the_error_names_the_file_once(tmp_path: Path, config: str) -> None:
-    result = check(tmp_path, config)
-    assert (result.returncode, result.stdout) == (2, "")
+    result = check(tmp_path, config, exit_code=2)
+    assert result.stdout == ""
     assert result.stderr.count("my.toml") == 1
 
 
@@ -48,7 +48,6 @@ def test_the_warnings_of_the_loader_are_printed(tmp_path: Path) -> None:
     (tmp_path / "key").write_text("s3cret")
     (tmp_path / "key").chmod(0o644)
     result = check(tmp_path, 'auth-key-file = "key"')
-    assert result.returncode == 0
     assert result.stderr.count("can be opened by other users") == 1
 
 
@@ -57,10 +56,9 @@ def test_a_thread_of_the_app_does_not_change_the_exit_code(
     tmp_path: Path, app: str, exit_code: int
 ) -> None:
     (tmp_path / "ops.py").write_text(APP_WITH_A_THREAD)
-    assert check(tmp_path, f'app = "{app}"').returncode == exit_code
+    check(tmp_path, f'app = "{app}"', exit_code=exit_code)
 
 
 def test_the_check_requires_a_file(tmp_path: Path) -> None:
-    result = run_python(tmp_path, *CHECK)
-    assert result.returncode == 2
+    result = run_python(tmp_path, *CHECK, exit_code=2)
     assert "--check-config needs --config FILE" in result.stderr

@@ -83,10 +83,14 @@ raise SystemExit(main())
 
 
 def run_app(
-    folder: Path, start: str, thread_timeout: float = 1000, runner: list[str] = RUN
+    folder: Path,
+    start: str,
+    thread_timeout: float = 1000,
+    runner: list[str] = RUN,
+    exit_code: int = 0,
 ) -> subprocess.CompletedProcess[str]:
     (folder / "ops.py").write_text(APP.format(start=start, thread_timeout=thread_timeout))
-    return run_python(folder, *runner, *OPTIONS)
+    return run_python(folder, *runner, *OPTIONS, exit_code=exit_code)
 
 
 @pytest.mark.parametrize(
@@ -100,15 +104,13 @@ def run_app(
     ],
 )
 def test_a_normal_end_skips_no_cleanup(start: str, exit_code: int, tmp_path: Path) -> None:
-    result = run_app(tmp_path, start)
-    assert result.returncode == exit_code
+    result = run_app(tmp_path, start, exit_code=exit_code)
     assert result.stderr.endswith("] cleaned up\n")
 
 
 @pytest.mark.parametrize("runner", [[*TWISTD, "-n"], TWIST], ids=["twistd", "twist"])
 def test_a_plugin_that_fails_cleans_up_and_exits_with_1(runner: list[str], tmp_path: Path) -> None:
-    result = run_app(tmp_path, "buffer_output() or fail()", runner=[*runner, "txserf"])
-    assert result.returncode == 1
+    result = run_app(tmp_path, "buffer_output() or fail()", runner=[*runner, "txserf"], exit_code=1)
     assert "buffered" in result.stdout
     assert (tmp_path / "app.log").read_text() == "buffered\n"
     assert not (tmp_path / "twistd.pid").exists()
@@ -116,8 +118,7 @@ def test_a_plugin_that_fails_cleans_up_and_exits_with_1(runner: list[str], tmp_p
 
 def test_one_signal_ends_a_service_that_is_already_stopping(tmp_path: Path) -> None:
     start = "reactor.addSystemEventTrigger('before', 'shutdown', send, signal.SIGTERM) and fail()"
-    result = run_app(tmp_path, start)
-    assert result.returncode == 128 + signal.SIGTERM
+    result = run_app(tmp_path, start, exit_code=128 + signal.SIGTERM)
     assert "received SIGTERM while stopping" in result.stderr
 
 
@@ -132,8 +133,7 @@ def test_an_app_that_starts_logging_does_not_flood_the_log(tmp_path: Path) -> No
 def test_an_ignored_signal_stays_ignored(tmp_path: Path) -> None:
     ignoring = "import runpy, signal; signal.signal(signal.SIGINT, signal.SIG_IGN)"
     runner = ["-c", f"{ignoring}; runpy.run_module('txserf', run_name='__main__')", "run"]
-    result = run_app(tmp_path, "send(signal.SIGINT, signal.SIGTERM)", runner=runner)
-    assert result.returncode == 0
+    run_app(tmp_path, "send(signal.SIGINT, signal.SIGTERM)", runner=runner, exit_code=0)
 
 
 @pytest.mark.parametrize(
@@ -145,8 +145,7 @@ def test_an_ignored_signal_stays_ignored(tmp_path: Path) -> None:
     ],
 )
 def test_a_thread_that_hangs_is_abandoned(start: str, tmp_path: Path) -> None:
-    result = run_app(tmp_path, start, thread_timeout=0.1)
-    assert result.returncode == 1
+    result = run_app(tmp_path, start, thread_timeout=0.1, exit_code=1)
     assert result.stderr.count("threads did not end") == 1
     assert "Traceback" not in result.stderr
 
@@ -160,26 +159,25 @@ def test_a_thread_that_hangs_is_abandoned(start: str, tmp_path: Path) -> None:
 )
 def test_slow_cleanup_can_finish(cleanup: str, tmp_path: Path) -> None:
     result = run_app(tmp_path, f"{cleanup} and send(signal.SIGTERM)", thread_timeout=2)
-    assert result.returncode == 0
     assert "cleaned up" in result.stderr
 
 
 def test_a_thread_of_the_application_does_not_hide_a_failed_start(tmp_path: Path) -> None:
     (tmp_path / "ops.py").write_text(WITHOUT_ROUTER)
-    result = run_python(tmp_path, *RUN, *OPTIONS)
-    assert result.returncode == 1
+    result = run_python(tmp_path, *RUN, *OPTIONS, exit_code=1)
     assert "does not define router" in result.stderr
     assert "threads did not end" in result.stderr
 
 
 def test_twistd_reports_a_deleted_working_directory(tmp_path: Path) -> None:
-    result = run_python(tmp_path, "-c", IN_DELETED_FOLDER, "-n", "txserf", "--embedded", "1")
+    result = run_python(
+        tmp_path, "-c", IN_DELETED_FOLDER, "-n", "txserf", "--embedded", "1", exit_code=1
+    )
     assert "the working directory was deleted" in result.stderr
     assert "Traceback" not in result.stderr
 
 
 def test_a_command_does_not_wait_for_the_resolver(tmp_path: Path) -> None:
     arguments = ["members", "--agent", "serf.invalid:7373", "--timeout", "0.5"]
-    result = run_python(tmp_path, "-c", SLOW_RESOLVER, *arguments)
-    assert result.returncode == 1
+    result = run_python(tmp_path, "-c", SLOW_RESOLVER, *arguments, exit_code=1)
     assert "still looking up serf.invalid:7373" in result.stderr

@@ -119,8 +119,9 @@ react(main)
 def test_a_port_in_use_fails_the_start(runner: list[str], option: str, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = str(listener.getsockname()[1])
-        result = run_python(tmp_path, *runner, "txserf", "--embedded", "1", option, port)
-    assert result.returncode == 1
+        result = run_python(
+            tmp_path, *runner, "txserf", "--embedded", "1", option, port, exit_code=1
+        )
     assert f"127.0.0.1:{port}" in result.stderr
     assert "Traceback" not in result.stderr
 
@@ -143,7 +144,6 @@ def test_in_an_application_the_service_changes_nothing_global(tmp_path: Path) ->
     (tmp_path / "ops.py").write_text("import txserf\nrouter = txserf.Router()")
     (tmp_path / "mine.tac").write_text(APPLICATION)
     result = run_python(tmp_path, *TWISTD, "-ny", "mine.tac")
-    assert result.returncode == 0
     assert "unchanged: True" in result.stdout
     assert "own SIGTERM: True" in result.stdout
 
@@ -161,7 +161,6 @@ def test_another_plugin_keeps_its_process(runner: list[str], tmp_path: Path) -> 
     (plugins / "shop_plugin.py").write_text(documented_program("docs/service.rst", "ServiceMaker"))
 
     result = run_python(tmp_path, *runner, "shop", "--currency", "CHF", "--embedded", "1")
-    assert result.returncode == 0, result.stderr
     assert result.stdout == "running: 1, <Handlers.SIG_DFL: 0>"
 
 

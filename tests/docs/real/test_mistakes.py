@@ -88,6 +88,7 @@ def test_a_stale_pid_file_stops_twistd_but_not_txserf_run(tmp_path: Path) -> Non
     (tmp_path / "twistd.pid").write_text(str(os.getpid()))
     twistd = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()", "-n", "txserf"]
     refused = subprocess.run(twistd, cwd=tmp_path, capture_output=True, text=True)
+    assert refused.returncode == 1
     first_line, _, _ = (refused.stdout + refused.stderr).partition("\n")
     message = first_line.replace(str(os.getpid()), "1")
     assert message == MESSAGES["``twistd`` found an old pid file in a container."]
@@ -103,4 +104,5 @@ def test_a_stale_pid_file_stops_twistd_but_not_txserf_run(tmp_path: Path) -> Non
         assert process.stdout is not None
         assert process.stdout.readline().startswith("This is a simulated cluster of 1 agent")
         process.terminate()
+        assert process.wait() == 0
     assert (tmp_path / "twistd.pid").read_text() == str(os.getpid())

@@ -236,7 +236,7 @@ def test_the_check_after_an_upgrade_fails_if_txserf_or_its_agent_is_down(
     operator.run(check)
 
     services[-1].terminate()
-    services[-1].wait(HANG_TIMEOUT)
+    assert services[-1].wait(HANG_TIMEOUT) == 0
     assert f"no answer from {upgraded.agent.name}" in operator.run(check, exit_code=3)
 
     upgraded.agent.kill()

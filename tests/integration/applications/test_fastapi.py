@@ -37,5 +37,5 @@ def test_the_fixture_serf_works_with_pytest_asyncio(tmp_path: Path) -> None:
     )
     with run_program(sys.executable, "-m", "pytest", "-s", folder=tmp_path, agents=[]) as program:
         program.wait_for_output("2 passed")
-        program.process.wait()
+        assert program.process.wait() == 0, program.output
         assert "Traceback" not in program.output

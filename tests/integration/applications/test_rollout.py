@@ -65,7 +65,7 @@ class RolloutTests(TestCase):
 def test_it_passes_its_tests_with_trial(tmp_path: Path) -> None:
     serf_binary()  # skips this test if there is none
     with run_program("trial", __name__, folder=tmp_path, agents=[]) as trial:
-        trial.process.wait()
+        assert trial.process.wait() == 0, trial.output
         assert "PASSED (successes=2)" in trial.output
 
 

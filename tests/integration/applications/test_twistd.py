@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -34,7 +35,7 @@ def test_a_tac_file_lists_the_members_and_answers_queries(tmp_path: Path, agent:
         assert holds_in_time(lambda: "1 alive" in agent.serf("query", "-timeout=1s", "members"))
         assert member_names() == ["n1"]
         program.process.terminate()
-        program.process.wait()
+        assert program.process.wait() == -signal.SIGTERM, program.output
         assert "Server Shut Down" in program.output
         assert "Traceback" not in program.output
 
@@ -55,6 +56,6 @@ def test_a_draining_service_still_answers_when_another_node_has_seen_the_withdra
         assert holds_in_time(lambda: "http=" not in far.serf("members")), program.output
         with urlopen(f"http://127.0.0.1:{port}/") as response:
             assert response.read() == b"hello\n"
-        program.process.wait()
+        assert program.process.wait() == -signal.SIGTERM, program.output
         assert "Server Shut Down" in program.output
         assert "Traceback" not in program.output

@@ -103,6 +103,7 @@ class Faults:
                 node.rpc("query", {"Name": "slow", "FilterNodes": [node.name]})
             finally:
                 events.terminate()
+        assert events.returncode == 128 + signal.SIGTERM, node.log("events.log")
 
     def choose(self, *, at_least: int, at_most: int) -> list[Node]:
         return self.random.sample(self.lab.nodes, self.random.randint(at_least, at_most))

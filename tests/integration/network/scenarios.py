@@ -158,7 +158,7 @@ def full_restart(lab: Lab) -> None:
     wait_until(n1.handled)
 
     n1.service.terminate()
-    n1.service.wait(HANG_TIMEOUT)
+    assert n1.service.wait(HANG_TIMEOUT) == 0
     n1.stop_agent()
     n2.stop_agent()
     n1.start_agent()

@@ -213,7 +213,10 @@ def start():
     opened.wait()
     threading.Thread(target=report).start()
 
-multiprocessing.get_context("fork").Process(target=start).start()
+child = multiprocessing.get_context("fork").Process(target=start)
+child.start()
+child.join()
+assert child.exitcode == 0
 """
 
 MEMBERSHIP = """
@@ -258,6 +261,16 @@ OVERLAPPING = {
     "blocking-client-in-daemon": ([BLOCKING_CLIENT_IN_DAEMON], None),
 }
 
+#: The exit codes of the programs in `OVERLAPPING` that end by their signal. The others exit with 0.
+EXIT_CODES = {
+    "events": -signal.SIGINT,
+    "page": -signal.SIGINT,
+    "twistd": -signal.SIGTERM,
+    "aio": -signal.SIGINT,
+    "blocking": -signal.SIGINT,
+    "blocking-client": -signal.SIGINT,
+}
+
 #: Programs that follow the members, and therefore need no stream.
 WITHOUT_STREAM = {
     "library": ["-c", MEMBERSHIP],
@@ -273,6 +286,7 @@ class Node:
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self._folder = folder
         self._stack = stack
+        (folder / "output").touch()
         script = f"cd '{folder}'; while test -e hold; do touch running; sleep 0.05; done"
         agents = cluster(1, rpc_auth="s3cret", encrypt=new_encrypt_key(), event_handlers=[script])
         self.agent: Agent = stack.enter_context(agents)[0]
@@ -340,7 +354,9 @@ class Node:
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
     with ExitStack() as stack:
-        yield Node(tmp_path, stack)
+        node = Node(tmp_path, stack)
+        yield node
+    assert "Exception in thread" not in node.output, node.output  # the exit code does not show it
 
 
 @pytest.mark.parametrize("name", OVERLAPPING)
@@ -349,7 +365,7 @@ def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, n
         pytest.skip("this Python cannot start a thread after the main thread has ended")
     program = node.end_during_script(name)
     node.release_script()
-    program.wait()
+    assert program.wait() == EXIT_CODES.get(name, 0), node.output
     node.assert_handles_events()
     assert node.output.count("-event-handler") == (2 if name == "two-serfs" else 1)
     assert "Unhandled" not in node.output
@@ -374,7 +390,7 @@ def test_a_router_handles_the_events_that_a_script_holds_back_at_sigterm(node: N
 def test_a_second_ctrl_c_ends_the_wait(node: Node, name: str) -> None:
     program = node.end_during_script(name)
     program.send_signal(signal.SIGINT)
-    program.wait()
+    assert program.wait() == -signal.SIGINT, node.output
 
 
 def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
@@ -382,7 +398,7 @@ def test_a_twisted_program_keeps_its_own_handler_of_ctrl_c(node: Node) -> None:
     program.send_signal(signal.SIGINT)
     assert holds_in_time(lambda: node.output.count("Received SIGINT") == 2), node.output
     node.release_script()
-    program.wait()
+    assert program.wait() == 0, node.output
     node.assert_handles_events()
 
 
@@ -403,13 +419,14 @@ def test_a_worker_of_gunicorn_that_is_replaced_waits_for_the_script(node: Node) 
     finally:
         server.terminate()  # a killed server would leave its worker behind
         server.wait()
+    assert server.returncode == 0, node.output
 
 
 @pytest.mark.linux
 def test_a_thread_of_a_child_process_keeps_its_stream_after_the_target(node: Node) -> None:
     program = node.start(["-c", PRELUDE + CHILD_WITH_THREAD], until="the target has returned")
     node.agent.serf("event", "-coalesce=false", "deploy")
-    program.wait()
+    assert program.wait() == 0, node.output
     assert "received deploy" in node.output
 
 

@@ -105,7 +105,9 @@ def test_a_dead_agent_shows_its_log_and_later_tests_get_a_new_one(tmp_path: Path
     (tmp_path / "test_crash.py").write_text(TESTS_WITH_A_CRASH)
     options = ["-p", "tests.conftest", "-rA", f"--rootdir={tmp_path}"]
     argv = [sys.executable, "-m", "pytest", *options, str(tmp_path)]
-    output = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True).stdout
+    result = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    output = result.stdout
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED, output
 
     for name in ("n1", "n2"):
         assert re.search(rf"<Agent {name}: .* died with code -9. Its log ends:\n==> Start", output)

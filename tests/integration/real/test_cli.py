@@ -353,7 +353,7 @@ def test_a_command_that_has_left_out_lines_fails(agent: Agent) -> None:
 def test_a_closed_pipe_ends_a_command_quietly(shared_cluster: list[Agent]) -> None:
     command = f'"{sys.executable}" -m txserf monitor -a {shared_cluster[0].rpc} -o jsonl | head -1'
     with subprocess.Popen(
-        ["sh", "-c", command],
+        ["bash", "-o", "pipefail", "-c", command],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -367,7 +367,7 @@ def test_a_closed_pipe_ends_a_command_quietly(shared_cluster: list[Agent]) -> No
         assert holds_in_time(ends_after_another_line)
         printed, errors = process.communicate()
     assert printed.count("\n") == 1
-    assert errors == ""
+    assert (process.returncode, errors) == (128 + signal.SIGPIPE, "")
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
@@ -396,6 +396,7 @@ def test_an_error_of_the_input_is_not_blamed_on_the_output(tmp_path: Path) -> No
         command = [sys.executable, "-m", "txserf", "event", "deploy", "-"]
         result = subprocess.run(command, stdin=file, capture_output=True)
     assert result.stderr == b"txserf: cannot read standard input: Bad file descriptor\n"
+    assert result.returncode == 1
 
 
 # -- completion
@@ -426,6 +427,7 @@ def test_bash_completes_commands_names_of_members_and_statuses(
     environ = os.environ | {"SERF_RPC_ADDR": shared_cluster[0].rpc, "PATH": path}
     result = subprocess.run(["bash", "-c", script], env=environ, capture_output=True, text=True)
     assert (result.stdout, result.stderr) == ("show\nn1 n2\nleaving left\n", "")
+    assert result.returncode == 0
 
 
 # -- run and demo
@@ -446,5 +448,6 @@ def test_the_demo_tells_its_story_and_serves_the_page() -> None:
             assert b"<html" in response.read()
         process.terminate()
         _, log = process.communicate()
+    assert process.returncode == 0, log
     assert "#info" not in log
     assert "Version 2.4.1 is deployed" in output.splitlines()[3]

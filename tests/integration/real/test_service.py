@@ -114,7 +114,7 @@ async def test_the_json_log_records_events_without_payloads_or_keys(
     await service.wait_for_log(" handled in ")
 
     service.process.signalProcess("TERM")
-    await service.ended
+    assert await service.ended == 0, service.log
 
     (record,) = [record for record in service.logged_records if "result" in record]
     assert (record["type"], record["result"]) == ("user", "failed")
@@ -149,6 +149,8 @@ async def test_a_blocked_log_delays_neither_events_nor_shutdown(
 
     service.process.signalProcess("TERM")
     assert await deferToThread(holds_in_time, lambda: service.process.pid is None)
+    service.process.resumeProducing()
+    assert await service.ended == 0
 
 
 @in_reactor
@@ -285,7 +287,7 @@ async def test_on_sigterm_running_handlers_are_finished(
             await service.wait_for_log("Received SIGTERM")
             fifo.write("done")
         assert (await answer).responses == {"n1": b"done"}
-    await service.ended
+    assert await service.ended == 0, service.log
     assert "query 'slow' (LTime 1) handled in" in service.log
 
 
@@ -380,7 +382,7 @@ async def test_systemd_is_notified_of_start_reload_and_stop(
 
     service.process.signalProcess("TERM")
     await wait_for_notification(systemd, "STOPPING=1")
-    await service.wait_for_exit()
+    assert await service.ended == 0, service.log
 
 
 @pytest.mark.parametrize("http", [[], ["--http", ANY_PORT]], ids=["plain", "http"])

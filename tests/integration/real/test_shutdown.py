@@ -240,6 +240,7 @@ def test_a_handler_that_stops_the_reactor_still_answers(two_agents: list[Agent])
         with blocking.Serf(two_agents[0].rpc) as serf:
             result = serf.query("quit", expect=1, timeout=HANG_TIMEOUT)
     assert result.responses == {"n1": b"goodbye"}
+    assert program.returncode == 0
 
 
 def answer_and_exit(code: str, agent: Agent, folder: Path) -> str:

@@ -184,7 +184,7 @@ serf.ping()
 if os.fork() == 0:
     serf.set_tags({"process": "child"})
     os._exit(0)
-os.wait()
+assert os.wait()[1] == 0
 print(serf.me().tags["process"], serf.connections)
 """
 

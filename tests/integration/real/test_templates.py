@@ -66,7 +66,7 @@ async def test_a_file_follows_the_members_and_a_reload_replaces_the_template(
 
     assert (tmp_path / "a").read_text() == "n1 "
     service.process.signalProcess("TERM")
-    await service.ended
+    assert await service.ended == 0, service.log
     assert "Traceback" not in service.log
 
 
@@ -131,8 +131,9 @@ async def test_haproxy_prefers_the_members_that_are_alive(
         await wait_for_backends({"n2"})  # Only its agent has died, so it is a backup.
     finally:
         service.process.signalProcess("TERM")
-        await service.ended
+        exit_code = await service.ended
         for pid in pids.read_text().split():
             os.kill(int(pid), signal.SIGKILL)
         for site in sites:
             await site.stopListening()
+    assert exit_code == 0, service.log
