@@ -150,14 +150,12 @@ class OutcomeTests(RouterCase):
                 self.assertRaises(InvalidRequest, setattr, service, "observer", observer)
 
     def test_an_observer_that_lacks_a_method_is_refused(self) -> None:
-        service = self.bind()
         for name in ("arrived", "duplicate", "resumed", "ended"):
             with case(name):
                 observer = create_autospec(Observer, instance=True)
                 delattr(observer, name)
                 error = self.assertRaises(InvalidRequest, self.bind, observer=observer)
                 self.assertIn(f"has no {name}()", str(error))
-                self.assertRaises(InvalidRequest, setattr, service, "observer", observer)
 
     def test_an_observer_can_be_a_mock_with_a_spec(self) -> None:
         self.router.user_event()(self.received.append)

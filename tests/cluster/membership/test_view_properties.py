@@ -197,5 +197,7 @@ class ViewMachine(RuleBasedStateMachine):
 
 class ViewPropertyTests(SynchronousTestCase):
     def test_a_view_and_its_listeners_agree_with_the_agent(self) -> None:
-        limits = settings(max_examples=25, stateful_step_count=25)
-        run_state_machine_as_test(lambda: ViewMachine(self), settings=limits)
+        run_state_machine_as_test(
+            lambda: ViewMachine(self),  # type: ignore[arg-type]  # it accepts any factory
+            settings=settings(max_examples=25, stateful_step_count=25),
+        )

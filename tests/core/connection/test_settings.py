@@ -51,7 +51,8 @@ class SettingsTests(FactoryCase):
         factory.start()
         agent = self.a.accept_and_handshake()
         self.clock.advance(3)
-        agent.reply(agent.expect_request("stop"))
+        agent.reply(agent.expect_request("stop").seq)
+        self.assertFalse(agent.closed_by_client)
 
         self.clock.pump([3, 5, 0])  # the second heartbeat gets no answer
         self.assertTrue(agent.closed_by_client)
