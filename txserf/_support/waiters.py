@@ -53,7 +53,7 @@ class Waiters(Generic[T]):
 
 
 def spawn(work: Coroutine[Any, Any, None], *expected: type[Exception]) -> Deferred[None]:
-    """Start work that nobody awaits, and log its error immediately, unless it is *expected*."""
+    """Start a coroutine that nobody awaits. Log its error, except for the *expected* types."""
 
     def failed(failure: Failure) -> None:
         if not failure.check(*expected):

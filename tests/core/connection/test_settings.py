@@ -37,7 +37,7 @@ class SettingsTests(FactoryCase):
             with case(hosts):
                 factory_class = subclass_with(hosts=hosts)
                 error = self.assertRaises(InvalidHostURL, factory_class)
-                self.assertIn("pass it to the constructor", str(error))
+                self.assertIn("hosts cannot be a class attribute", str(error))
                 self.assertEqual(factory_class("db2:7373").hosts, (Host("db2"),))
 
     def test_a_placeholder_or_a_slot_for_the_hosts_is_accepted(self) -> None:

@@ -241,7 +241,7 @@ class RouterService(Service):
         for name in ("arrived", "duplicate", "resumed", "ended"):
             method = getattr(observer, name, None)
             if not callable(method):
-                raise InvalidRequest(f"the observer has no {name}(); derive it from Observer")
+                raise InvalidRequest(f"the observer has no {name}(); subclass Observer")
             is_mock = type(method) is not method.__class__  # a Mock with a spec can look async
             if not is_mock and iscoroutinefunction(method):
                 raise InvalidRequest(f"the observer's {name}() would never run; remove its 'async'")

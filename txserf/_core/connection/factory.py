@@ -119,9 +119,9 @@ class SerfClientFactory(ReconnectingClientFactory):
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param connect_timeout: see `connect_timeout`.
     :param heartbeat: see `heartbeat`.
-    :raises InvalidHostURL: immediately, if the host list is not valid, or only a class attribute.
+    :raises InvalidHostURL: if the host list is not valid, or is set only as a class attribute.
     :raises InvalidRequest: if `connect_timeout`, `heartbeat`, ``initialDelay`` or ``maxDelay`` is
-        not valid, also as a class attribute.
+        not valid. Class attributes are checked, too.
     """
 
     #: Seconds to look up a name, and again to connect, for the handshake, and for the answer to a
@@ -162,10 +162,10 @@ class SerfClientFactory(ReconnectingClientFactory):
         if heartbeat is not None:
             self.heartbeat = heartbeat
 
-        # The default agent would silently replace a class's hosts. A property or a slot is fine.
+        # A class attribute would be silently ignored below. A property or a slot is fine.
         class_hosts = getattr(type(self), "hosts", None)
         if hosts is None and class_hosts and not isdatadescriptor(class_hosts):
-            raise InvalidHostURL("hosts cannot be a class attribute; pass it to the constructor")
+            raise InvalidHostURL("hosts cannot be a class attribute; pass hosts= to the factory")
 
         #: The agents to which the factory may connect, as a tuple of `Host`.
         self.hosts = parse_hosts(hosts, auth_key=auth_key)
@@ -184,7 +184,8 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._final_error: SerfError | None = None  # why the factory has given up
         self._waiters: Waiters[SerfProtocol] = Waiters()
 
-        # Check these last: if one is a method by mistake, its error shows the factory's repr.
+        # If a setting is a method by mistake, the error contains the factory's repr.
+        # That repr needs the attributes above, so check the settings last.
         check_timeouts(self.connect_timeout, self.heartbeat)
         check_time_limit(self.initialDelay, "initialDelay")
         check_time_limit(self.maxDelay, "maxDelay")

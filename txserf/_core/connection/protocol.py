@@ -249,9 +249,9 @@ class SerfProtocol(CommandMethods, Protocol):
     def _get_heartbeat_interval(self) -> float:
         try:
             check_timeouts(connect_timeout=None, heartbeat=self._heartbeat_interval)
-        except SerfError as error:  # no constructor checks ``factory.heartbeat = ...``
+        except SerfError as error:  # ``factory.heartbeat = ...`` bypasses the constructor
             _log.error("{reason}; using the default for {host}", reason=str(error), host=self.host)
-            self._heartbeat_interval = None
+            self._heartbeat_interval = None  # this is valid, so a connection logs only once
 
         can_fail_over = self._owner_settings.can_fail_over()
         return heartbeat_or_default(self._heartbeat_interval, can_fail_over=can_fail_over)
