@@ -103,6 +103,8 @@ def test_a_stale_pid_file_stops_twistd_but_not_txserf_run(tmp_path: Path) -> Non
     ) as process:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("This is a simulated cluster of 1 agent")
+        # The greeting comes before the reactor handles signals, but the members come later.
+        assert any(" member web-01 " in line for line in process.stdout)
         process.terminate()
         assert process.wait() == 0
     assert (tmp_path / "twistd.pid").read_text() == str(os.getpid())

@@ -24,6 +24,7 @@ def test_the_sample_tests_for_fastapi_and_for_pytest_asyncio_pass(tmp_path: Path
     (tmp_path / "conftest.py").write_text("from twisted.internet import reactor  # it never runs")
     with run_program(sys.executable, "-m", "pytest", folder=tmp_path, agents=[]) as program:
         program.wait_for_output("5 passed")
+        assert program.process.wait() == 0, program.output
 
 
 @pytest.mark.subprocess

@@ -369,6 +369,7 @@ def test_a_program_with_an_overlapping_stream_waits_for_the_script(node: Node, n
     node.assert_handles_events()
     assert node.output.count("-event-handler") == (2 if name == "two-serfs" else 1)
     assert "Unhandled" not in node.output
+    assert "a background task failed" not in node.output
 
 
 def test_a_router_handles_the_events_that_a_script_holds_back_at_sigterm(node: Node) -> None:
