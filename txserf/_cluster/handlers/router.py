@@ -266,7 +266,7 @@ class Router(Generic[T]):
         :param state: a file in which handled events are remembered, so that they are recognized
             after a restart. ``startService()`` locks it, and raises `SerfError` if it is in use or
             not writable.
-        :param observer: an `Observer`, which receives reports about events and handlers.
+        :param observer: receives reports about events and handlers, for example for metrics.
         :raises InvalidRequest: for an invalid argument, or if the handlers need *any_node*.
         """
         if not isinstance(serf, Serf):
