@@ -15,7 +15,15 @@ from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time, ne
 from tests.helpers.code_blocks import documented_program, with_addresses
 from tests.helpers.in_reactor import in_reactor, wait_for
 from tests.helpers.program import run_program
-from txserf import ConnectionLost, RpcError, SerfClientFactory, SerfProtocol, StopReceiveData
+from txserf import (
+    Closed,
+    ConnectionLost,
+    QueryError,
+    RpcError,
+    SerfClientFactory,
+    SerfProtocol,
+    StopReceiveData,
+)
 
 GOSSIP_KEY = new_encrypt_key()
 
@@ -68,6 +76,35 @@ async def test_a_protocol_receives_its_own_event(protocol: SerfProtocol) -> None
     await protocol.event("deploy", "v2")
     assert (await events.get())["Payload"] == b"v2"
     await protocol.stop(reply.seq)
+
+
+@in_reactor
+async def test_a_late_answer_on_the_next_connection_does_not_reach_another_query(
+    protocol: SerfProtocol,
+) -> None:
+    queries: DeferredQueue[dict[str, Any]] = DeferredQueue()
+    records: DeferredQueue[dict[str, Any]] = DeferredQueue()
+
+    async def receive_query(protocol: SerfProtocol) -> int:
+        await protocol.stream("query", on_record=queries.put)
+        asking = protocol.query(
+            "job", RequestAck=False, on_record=records.put, timeout=HANG_TIMEOUT
+        )
+        asking.addErrback(lambda failure: failure.trap(Closed))
+        return int((await queries.get())["ID"])
+
+    late_ids = []
+    for _ in range(2):
+        late_ids.append(await receive_query(protocol))
+        protocol.close()
+        protocol = await protocol.factory.when_connected()
+
+    current_id = await receive_query(protocol)
+    for late_id in late_ids:
+        with pytest.raises(QueryError, match="No pending queries"):
+            await protocol.respond(late_id, "late")
+    await protocol.respond(current_id, "in time")
+    assert (await records.get())["Payload"] == b"in time"
 
 
 @in_reactor

@@ -94,9 +94,6 @@ class QueuedCommand(Exchange):
 
     def records_received(self, *bodies: dict[str, Any]) -> None:
         assert self._request is not None
-        for body in bodies:
-            if isinstance(body.get("ID"), int):  # only an incoming query has an ID
-                body["ID"] = self.batch.session.query_ids.for_program(body["ID"])
         responses = [ResponseStreamResult(self._request, "", body) for body in bodies]
         if not self._is_watched:
             self.batch.responses += responses

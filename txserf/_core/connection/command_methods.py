@@ -202,7 +202,7 @@ class CommandMethods:
     def respond(
         self, ID: int, Payload: bytes | str = b"", *, timeout: float | None = None
     ) -> Deferred[Reply]:
-        """Answer a query. Take the *ID* from a stream of this connection."""
+        """Answer a query. An *ID* from an earlier connection fails with `QueryError`."""
         return self.call("respond", {"ID": ID, "Payload": Payload}, timeout=timeout)
 
     @hides_arguments

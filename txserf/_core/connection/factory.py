@@ -52,6 +52,7 @@ from txserf._core.connection.hosts import (
 )
 from txserf._core.connection.policy import FailoverPolicy
 from txserf._core.connection.protocol import Loss, OpenConnection, ProtocolSettings, SerfProtocol
+from txserf._core.connection.query_ids import QueryIDs
 from txserf._core.connection.route import Route, find_route
 from txserf._core.connection.timeouts import check_timeouts
 from txserf._core.connection.transports import factory_of, peer_of
@@ -174,6 +175,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         self._assigned_key: str | None = None  # see `auth_key`
         self._key_advice = "pass it as auth_key=, or set $SERF_RPC_AUTH"
         self._next_seq: Callable[[], int] = itertools.count().__next__
+        self._query_ids = QueryIDs()  # of the latest connection
         self._factory_listener = FactoryListener()  # a session replaces this
         self._policy = FailoverPolicy(self, self._hosts_in_use)
         self._attempt = Attempt()
@@ -294,6 +296,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         else:  # with an endpoint, only the transport knows the address
             host = dialled_host(peer_of(protocol.transport, protocol.host), self.hosts[0].auth_key)
 
+        self._query_ids = QueryIDs(self._query_ids)
         settings = self._protocol_settings(
             host, self.auth_key, self._policy.time_share, route.needs_tls
         )
@@ -309,6 +312,7 @@ class SerfClientFactory(ReconnectingClientFactory):
             connect_timeout=self.connect_timeout,
             heartbeat=self.heartbeat,
             next_seq=self._next_seq,
+            query_ids=self._query_ids,
             key_advice=self._key_advice,
             can_fail_over=lambda: len(self._hosts_in_use()) > 1,
             handshake_share=handshake_share,

@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 
 from txserf import constant
 from txserf._core.connection.exchange import Exchange, Reply
+from txserf._core.connection.query_ids import QueryIDs
 from txserf._core.connection.raw_calls import RawCall
 from txserf._core.rpc import codec, commands
 from txserf._support.reactors import runs_in_another_thread
@@ -36,7 +37,12 @@ class Multiplexer:
     """
 
     def __init__(
-        self, transport: Any, host: str, clock: IReactorTime, next_seq: Callable[[], int]
+        self,
+        transport: Any,
+        host: str,
+        clock: IReactorTime,
+        next_seq: Callable[[], int],
+        query_ids: QueryIDs,
     ) -> None:
         self.host = host
         self.is_open = False
@@ -48,6 +54,7 @@ class Multiplexer:
         self._clock = clock
         self._connecting_thread = threading.get_ident()
         self._next_seq = next_seq
+        self._query_ids = query_ids
         self._is_closed = False
         self._framer = codec.Framer(codec.HANDSHAKE_SIZE_LIMIT)
         self._objects: deque[bytes] = deque()  # received, but not processed yet
@@ -120,6 +127,10 @@ class Multiplexer:
                 exchange.seq = self._next_seq()
             exchange.connection = self
             self.calls[exchange.seq] = exchange
+            # `Serf` decodes its records itself, so its IDs were never renumbered.
+            if exchange.command is commands.RESPOND and not exchange.decodes_bodies:
+                agent_id = self._query_ids.for_agent(exchange.values["ID"])
+                exchange.packed_body = commands.RESPOND.body({**exchange.values, "ID": agent_id})
             header = exchange.command.prefix + codec.pack(exchange.seq)
             self._unsent.append(header + exchange.packed_body)
 
@@ -288,7 +299,8 @@ class Multiplexer:
         if stream.decodes_bodies:
             stream.records_received(*records)
         else:
-            stream.records_received(*map(codec.read_map, records))
+            decoded = map(codec.read_map, records)
+            stream.records_received(*map(self._query_ids.for_program, decoded))
 
 
 def _write_immediately(transport: Any, data: bytes) -> None:

@@ -46,6 +46,7 @@ from txserf._core.connection.exchange import Exchange, Reply
 from txserf._core.connection.heartbeat import Heartbeat, connection_lost_error
 from txserf._core.connection.hosts import Host
 from txserf._core.connection.multiplexer import Multiplexer
+from txserf._core.connection.query_ids import QueryIDs
 from txserf._core.connection.raw_calls import RawCall, RawStream
 from txserf._core.connection.timeouts import (
     HostTimer,
@@ -229,8 +230,10 @@ class SerfProtocol(CommandMethods, Protocol):
             self._heartbeat_interval = settings.heartbeat
 
     def _create_parts(self) -> None:
-        next_seq = self._owner_settings.next_seq
-        self._multiplexer = Multiplexer(self.transport, self.host, self._time_source, next_seq)
+        settings = self._owner_settings
+        self._multiplexer = Multiplexer(
+            self.transport, self.host, self._time_source, settings.next_seq, settings.query_ids
+        )
         self._agent_heartbeat = Heartbeat(
             self._multiplexer,
             abort=self._abort_with,
@@ -590,6 +593,7 @@ class ProtocolSettings:
     heartbeat: float | None = None
     # All connections share the counter, because a request keeps its Seq when it is sent again.
     next_seq: Callable[[], int] = attrs.Factory(lambda: itertools.count().__next__)
+    query_ids: QueryIDs = attrs.Factory(QueryIDs)
     key_advice: str = "pass it as auth_key="  # only a factory reads $SERF_RPC_AUTH
     can_fail_over: Callable[[], bool] = lambda: False  # the hosts may change at any time
     handshake_share: float = 1  # the part of ``connect_timeout`` for the handshake

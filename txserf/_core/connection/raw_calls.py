@@ -1,5 +1,5 @@
 """
-The exchanges behind ``SerfProtocol.call``. They return what the agent sends, and are never retried.
+The exchanges behind ``SerfProtocol.call``. They return plain dicts, and are never retried.
 
 A `RawCall` has one reply. A `RawStream` also passes the records that follow to callbacks, and a
 `RawQuery` is a stream that the agent ends. The ``RawTagChange`` for ``tags`` is in ``tags.py``.

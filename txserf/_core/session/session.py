@@ -31,7 +31,6 @@ from txserf._core.session.command_queues import CommandQueues
 from txserf._core.session.deadlines import Deadlines
 from txserf._core.session.dedicated_connections import DedicatedConnections
 from txserf._core.session.factory import SessionFactory
-from txserf._core.session.query_ids import QueryIDs
 from txserf._core.session.state import SerfState
 from txserf._support.checks import check_seconds
 from txserf._support.reactors import IReactor, ReactorLike
@@ -60,7 +59,6 @@ class Session(FactoryListener):
     :ivar factory: keeps the shared connection open, and knows about the hosts.
     :ivar deadlines: the deadlines of exchanges and batches.
     :ivar script_guard: delays the end of a stream while that could crash the agent.
-    :ivar query_ids: the IDs of the queries that a `Client` receives.
     :ivar close_count: grows with every `close` and `disconnect`. A flag would not do, because the
         next request opens the session again.
     """
@@ -92,7 +90,6 @@ class Session(FactoryListener):
         self.script_guard = ScriptGuard(
             self.factory, self.dedicated_connections, self.fail, cautious
         )
-        self.query_ids = QueryIDs()
         self.close_count = 0
 
         self._waiting: dict[Exchange, None] = {}  # an ordered set; they wait for a connection
@@ -226,9 +223,6 @@ class Session(FactoryListener):
                 batch.append(stats)
             elif exchange.command is commands.STOP:
                 self._guard_stop(exchange)
-            elif exchange.command is commands.RESPOND:
-                agent_id = self.query_ids.for_agent(exchange.values["ID"])
-                exchange.packed_body = commands.RESPOND.body({**exchange.values, "ID": agent_id})
             if exchange.needs_dedicated_connection:
                 dedicated.append(exchange)
             else:
@@ -286,7 +280,6 @@ class Session(FactoryListener):
     def connection_made(self) -> None:
         """Send the waiting exchanges on the new connection."""
         self._has_failed_call = False
-        self.query_ids.connection_made()
         self._report_connection()
         self._send_waiting()
 

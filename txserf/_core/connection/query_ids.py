@@ -1,0 +1,35 @@
+"""
+IDs of queries that stay unique after a reconnect.
+
+An agent counts from 1 on every connection, so a late ``respond`` would answer another query. If the
+program has seen the IDs 1 to 3, it therefore sees the next connection's 1 as 4.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+_UNKNOWN_ID = 0  # agents refuse it like the ID of an expired query
+
+
+class QueryIDs:
+    """
+    Translates between the IDs of one connection and those that the program sees.
+
+    :param previous: those of the factory's previous connection.
+    """
+
+    def __init__(self, previous: QueryIDs | None = None) -> None:
+        self._offset = 0 if previous is None else previous._highest
+        self._highest: int = self._offset  # that the program has seen
+
+    def for_program(self, record: dict[str, Any]) -> dict[str, Any]:
+        if isinstance(record.get("ID"), int):  # only an incoming query has an ID
+            record["ID"] += self._offset
+            self._highest = max(self._highest, record["ID"])
+        return record
+
+    def for_agent(self, program_id: int) -> int:
+        if program_id <= self._offset:
+            return _UNKNOWN_ID
+        return program_id - self._offset
