@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass
 from typing import Any
 
 from twisted.logger import LogLevel, formatEvent
@@ -39,6 +40,31 @@ class SettingsTests(FactoryCase):
                 error = self.assertRaises(InvalidHostURL, factory_class)
                 self.assertIn("hosts cannot be a class attribute", str(error))
                 self.assertEqual(factory_class("db2:7373").hosts, (Host("db2"),))
+
+    def test_hosts_that_are_set_before_the_constructor_runs_are_refused(self) -> None:
+        @dataclass(eq=False)
+        class WithField(SerfClientFactory):
+            hosts: Any
+
+            def __post_init__(self) -> None:
+                super().__init__()
+
+        class AssignsFirst(SerfClientFactory):
+            def __init__(self, hosts: Any) -> None:
+                self.hosts = hosts
+                super().__init__()
+
+        class WithSlot(AssignsFirst):
+            __slots__ = ["hosts"]
+
+        for factory_class in (WithField, AssignsFirst, WithSlot):
+            with case(factory_class):
+                error = self.assertRaises(InvalidHostURL, factory_class, "db1:7373")
+                self.assertIn("pass hosts= to", str(error))
+
+    def test_a_property_for_the_hosts_is_accepted(self) -> None:
+        hosts = property(lambda self: (Host("db1"),), lambda self, value: None)
+        self.assertEqual(subclass_with(hosts=hosts)().hosts, (Host("db1"),))
 
     def test_a_placeholder_or_a_slot_for_the_hosts_is_accepted(self) -> None:
         self.assertEqual(subclass_with(hosts=())().hosts, (Host(),))

@@ -28,7 +28,6 @@ import itertools
 import math
 from collections.abc import Callable, Sequence
 from functools import partial
-from inspect import isdatadescriptor
 from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -120,7 +119,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param connect_timeout: see `connect_timeout`.
     :param heartbeat: see `heartbeat`.
-    :raises InvalidHostURL: if the host list is not valid, or is set only as a class attribute.
+    :raises InvalidHostURL: if the host list is not valid, or is set only as an attribute.
     :raises InvalidRequest: if `connect_timeout`, `heartbeat`, ``initialDelay`` or ``maxDelay`` is
         not valid. Class attributes are checked, too.
     """
@@ -163,10 +162,11 @@ class SerfClientFactory(ReconnectingClientFactory):
         if heartbeat is not None:
             self.heartbeat = heartbeat
 
-        # A class attribute would be silently ignored below. A property or a slot is fine.
-        class_hosts = getattr(type(self), "hosts", None)
-        if hosts is None and class_hosts and not isdatadescriptor(class_hosts):
-            raise InvalidHostURL("hosts cannot be a class attribute; pass hosts= to the factory")
+        # The default agent would silently replace these hosts. A property decides for itself.
+        is_property = isinstance(getattr(type(self), "hosts", None), property)
+        if hosts is None and not is_property and getattr(self, "hosts", None):
+            message = "hosts cannot be a class attribute or a field, or be assigned first"
+            raise InvalidHostURL(f"{message}; pass hosts= to SerfClientFactory.__init__()")
 
         #: The agents to which the factory may connect, as a tuple of `Host`.
         self.hosts = parse_hosts(hosts, auth_key=auth_key)
