@@ -108,6 +108,15 @@ class InputTests(ActionCase):
                 self.assertEqual(client.transport.value(), b"")
                 self.assertTrue(client.transport.disconnecting)
 
+    def test_input_after_a_bad_request_takes_no_memory(self) -> None:
+        """Unlike a plain socket, TLS continues to deliver input while the connection closes."""
+        client = self.new_client()
+        client.send("garbage\r\n")
+        self.assertEqual(client.response.status, 400)
+
+        client.send("a\r\n" * 1000)
+        self.assertEqual(client.protocol.clearLineBuffer(), b"")
+
     def test_a_long_pipeline_is_cut_short(self) -> None:
         client = self.new_client()
         client.protocol.pauseProducing()

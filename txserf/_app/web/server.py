@@ -145,6 +145,11 @@ class LimitedChannel(HTTPChannel):
 
     # -- input
 
+    def dataReceived(self, data: bytes) -> None:
+        # After ``loseConnection()``, TLS continues to read, and Twisted would buffer all of it.
+        if not self.transport.disconnecting:
+            super().dataReceived(data)
+
     def lineReceived(self, line: bytes) -> None:
         # Folded headers are obsolete (RFC 9112, 5.2), and maxHeaders does not count their lines.
         # Twisted before 26.10 accepts a bare CR or LF, which a proxy may read as the end of a line.
