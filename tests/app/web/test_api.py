@@ -66,6 +66,13 @@ class MembersTests(WebCase):
         error = self.get("/members?status=live").json["error"]
         self.assertIn("use alive", error.replace("none, ", ""))
 
+    def test_excluding_a_tag_is_refused_instead_of_selecting_nobody(self) -> None:
+        for path in ("/members?", "/coordinates?", "/sd?port=80&"):
+            with case(path):
+                response = self.get(f"{path}tag.canary!=yes")
+                self.assertEqual(response.status, 400)
+                self.assertIn("!= is not supported", response.json["error"])
+
     def test_a_hostile_pattern_for_long_tags_does_not_backtrack(self) -> None:
         """Backtracking would compare 400 billion characters, so the test would hang."""
         with mock.patch(
