@@ -64,6 +64,18 @@ runner._THREAD_TIMEOUT = 1
 threading.Thread(target=threading.Event().wait).start()
 """
 
+# It exits with 1 if the service runs long enough to handle an event.
+INTERRUPTED_START = """
+import os, signal, txserf
+from twisted.internet import defer, reactor
+
+router = txserf.Router()
+router.member_event("join", existing=True)(lambda event: os._exit(1))
+
+def press_ctrl_c():
+    signal.raise_signal(signal.SIGINT)
+"""
+
 IN_DELETED_FOLDER = """
 import os, sys
 from twisted.scripts.twistd import run
@@ -128,6 +140,19 @@ def test_an_app_that_starts_logging_does_not_flood_the_log(tmp_path: Path) -> No
     (tmp_path / "ops.py").write_text(f"{app}\n{start_logging}")
     result = run_python(tmp_path, *RUN, *OPTIONS)
     assert result.stderr.count("Received SIGTERM") == 1
+
+
+@pytest.mark.parametrize(
+    ("hook", "exit_code"),
+    [
+        ("txserf.Serf.startService = lambda _: defer.execute(press_ctrl_c)", -signal.SIGINT),
+        ("reactor.addSystemEventTrigger('before', 'startup', press_ctrl_c)", 0),
+    ],
+    ids=["services", "reactor"],
+)
+def test_ctrl_c_during_the_start_is_not_lost(hook: str, exit_code: int, tmp_path: Path) -> None:
+    (tmp_path / "ops.py").write_text(INTERRUPTED_START + hook)
+    run_python(tmp_path, *RUN, *OPTIONS, exit_code=exit_code)
 
 
 def test_an_ignored_signal_stays_ignored(tmp_path: Path) -> None:

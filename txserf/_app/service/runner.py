@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from types import FrameType
-from typing import NoReturn
+from typing import Any, NoReturn, cast
 
 from twisted.application.service import Application
 from twisted.logger import ILogObserver, globalLogBeginner
@@ -47,12 +47,13 @@ def run_service(context: ServiceContext) -> int:
     service.setServiceParent(application)
     globalLogBeginner.beginLoggingTo([application.getComponent(ILogObserver)])
 
-    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # the reactor replaces only Python's own
-        signal.signal(signal.SIGINT, signal.default_int_handler)
     service.startService()
     signals = StopSignals(lambda: bool(service.running))
     reactor.callWhenRunning(signals.install)
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
+    # Until now, Ctrl-C has killed the process, because a Deferred would swallow KeyboardInterrupt.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # the reactor would leave it like that
+        signal.signal(signal.SIGINT, cast(Any, reactor).sigInt)
     reactor.run()
 
     if context.has_failed:
