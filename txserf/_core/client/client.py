@@ -270,12 +270,10 @@ class Client(BaseClient):
         every loss. Otherwise, a loss ends all pending requests, and the next request connects
         again.
     :param reactor: makes connections and measures time; the default is the global reactor.
-    :param connect_timeout: seconds to connect, and again for the handshake. The default is
-        `constant.CONNECT_TIMEOUT`. With several hosts, :ref:`the first round of attempts
-        <silent-hosts>` gives each host except the last a quarter of this time.
-    :param heartbeat: seconds between two checks of the connection. The default is
-        `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
-        checks off, but the connection is still checked when a call times out.
+    :param connect_timeout: seconds for each step of connecting. The default is
+        `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection, or ``math.inf`` for no regular
+        checks. See `constant.HEARTBEAT` for the default.
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 

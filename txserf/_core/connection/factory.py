@@ -110,9 +110,9 @@ class SerfClientFactory(ReconnectingClientFactory):
     after a failed first round or a loss; None means no limit. After a round in which
     `SerfProtocol.connectionReady` has failed, the delay is at least ten seconds.
 
-    The :ref:`first round <silent-hosts>` gives each host except the last a quarter of
-    `connect_timeout`. If one of these times out and no host answers, the round is repeated with the
-    full time. This repetition does not count toward ``maxRetries``.
+    The :ref:`first round <silent-hosts>` gives some hosts only a part of `connect_timeout`. If one
+    of these times out and no host answers, the round is repeated with the full time. This
+    repetition does not count toward ``maxRetries``.
 
     :param hosts: a host list, see :doc:`/connecting`.
     :param auth_key: the RPC key for hosts without their own; the default is ``$SERF_RPC_AUTH``.
@@ -124,13 +124,10 @@ class SerfClientFactory(ReconnectingClientFactory):
         not valid. Class attributes are checked, too.
     """
 
-    #: Seconds to look up a name, and again to connect, for the handshake, and for the answer to a
-    #: heartbeat. If None, `constant.CONNECT_TIMEOUT`. With several hosts, :ref:`the first round of
-    #: attempts <silent-hosts>` gives each host except the last a quarter of this time.
+    #: Seconds for each step of connecting. If None, `constant.CONNECT_TIMEOUT`.
     connect_timeout: float | None = None
-    #: Seconds between two checks of the connection. If None, `constant.HEARTBEAT`, or a tenth of it
-    #: with several hosts. ``math.inf`` turns the regular checks off, but the connection is still
-    #: checked when a call times out.
+    #: Seconds between two checks of the connection, or ``math.inf`` for no regular checks. If None,
+    #: see `constant.HEARTBEAT`.
     heartbeat: float | None = None
 
     # Twisted's own attributes

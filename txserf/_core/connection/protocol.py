@@ -119,9 +119,8 @@ class SerfProtocol(CommandMethods, Protocol):
     :param reactor: measures time; the default is the global reactor.
     :param connect_timeout: seconds for the handshake, and for the answer to a heartbeat. The
         default is `constant.CONNECT_TIMEOUT`.
-    :param heartbeat: seconds between two checks of the connection. The default is
-        `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
-        checks off, but the connection is still checked when a call times out.
+    :param heartbeat: seconds between two checks of the connection, or ``math.inf`` for no regular
+        checks. See `constant.HEARTBEAT` for the default.
     """
 
     transport: Any

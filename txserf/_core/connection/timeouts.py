@@ -41,7 +41,7 @@ def connect_timeout_or_default(seconds: float | None) -> float:
 
 def heartbeat_or_default(seconds: float | None, *, can_fail_over: bool) -> float:
     """
-    Return the argument if it was passed, else the constant, or a tenth of it for several hosts.
+    Return the argument if it was passed, else the constant, shortened for several hosts.
 
     With a single host, there is nowhere to go, and closing a connection early only loses events.
     """

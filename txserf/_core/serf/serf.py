@@ -112,13 +112,10 @@ class Serf(Service):
     :param reactor: makes connections and measures time; the default is the global reactor.
     :param timeout: seconds for each call, unless you pass ``timeout`` to the call. The default is
         `constant.SERF_TIMEOUT`.
-    :param connect_timeout: seconds to connect, and again for the handshake. The default is
-        `constant.CONNECT_TIMEOUT`. With several hosts, :ref:`the first round of attempts
-        <silent-hosts>` gives each host except the last a quarter of this time, so that a silent
-        host does not hold up the next one.
-    :param heartbeat: seconds between two checks of the connection. The default is
-        `constant.HEARTBEAT`, or a tenth of it with several hosts. ``math.inf`` turns the regular
-        checks off, but the connection is still checked when a call times out.
+    :param connect_timeout: seconds for each step of connecting. The default is
+        `constant.CONNECT_TIMEOUT`.
+    :param heartbeat: seconds between two checks of the connection, or ``math.inf`` for no regular
+        checks. See `constant.HEARTBEAT` for the default.
     :raises InvalidHostURL: immediately, if the host list is not valid.
     """
 
