@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.command_arguments import REQUIRED
-from tests.helpers.fakes import DONE, answer
 from tests.helpers.loop_cases import case
 from tests.helpers.property_tests import given, settings
 from txserf._core.rpc import arguments, codec, commands
@@ -294,15 +293,6 @@ class MayCloseTests(SynchronousTestCase):
 
 
 class ReplyTests(SynchronousTestCase):
-    def test_only_a_query_has_an_end_marker(self) -> None:
-        streams = [command for command in commands.TABLE if command.streams]
-        fields = {command.name: (command.end_marker, command.sender_field) for command in streams}
-        self.assertEqual(
-            fields, {"query": ("done", "From"), "stream": ("", ""), "monitor": ("", "")}
-        )
-        self.assertEqual(DONE["Type"], "done")
-        self.assertEqual(answer("n1")["From"], "n1")
-
     def test_an_agents_error_is_converted_with_the_details_of_its_body(self) -> None:
         keys = {"Messages": {"n1": "bad"}, "Keys": None, "NumNodes": 2, "NumErr": 1, "NumResp": 2}
         reply = KeyReply({}, {"n1": "bad"}, 2, 1, 2)

@@ -277,15 +277,14 @@ class Multiplexer:
 
     def _handle_record(self, stream: Exchange, packed_header: bytes, packed_body: bytes) -> None:
         """Pass a record to its stream. Only the records of a query end with a marker."""
-        command = stream.command
         records = [packed_body]
-        if command.end_marker:
+        if stream.command is commands.QUERY:
             fields = codec.read_map(packed_body)
-            if fields.get("Type") == command.end_marker:
+            if fields.get("Type") == "done":
                 assert stream.seq is not None
                 del self._streams[stream.seq]
                 stream.at_last_record = True
-            elif not fields.get(command.sender_field):
+            elif not fields.get("From"):
                 return  # around a query's deadline, agents send records without a sender
         else:
             # Delivering consecutive records together takes half as long as one at a time.

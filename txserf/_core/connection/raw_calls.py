@@ -183,7 +183,7 @@ class RawQuery(RawStream):
             super().reply_received(error, body)
 
     def _before_last_callback(self, record: Mapping[str, Any]) -> None:
-        self._last_record_was_delivered = record.get("Type") == self.command.end_marker
+        self._last_record_was_delivered = record.get("Type") == "done"
 
     def _callbacks_done(self) -> None:
         was_stopped = self.done  # `Multiplexer.drop` sets this after `StopReceiveData`

@@ -84,10 +84,6 @@ class Command:
     :ivar decode: decodes the body of a reply, or raises `ProtocolError`.
     :ivar decode_record: decodes a record, or raises `ProtocolError`.
     :ivar error: the class that the typed API uses for an agent's error.
-    :ivar end_marker: the ``Type`` of the last record. It is empty if the stream continues until
-        ``stop``.
-    :ivar sender_field: the field with the sender of a record. Records without a sender have no
-        meaning and are ignored.
     :ivar succeeded: returns whether the command worked, given the body of a reply without an error;
         None if it always did.
     :ivar may_close: returns whether these arguments can make the agent close the connection instead
@@ -112,8 +108,6 @@ class Command:
     decode: Callable[[bytes], Any] = _no_body
     decode_record: Callable[[bytes], Any] = _no_body
     error: type[RpcError] = RpcError
-    end_marker: str = ""
-    sender_field: str = ""
     succeeded: Callable[[Mapping[str, Any]], bool] | None = None
     may_close: Callable[[Mapping[str, Any]], bool] | None = None
     close_message: str = "the agent closed the connection"
@@ -121,7 +115,7 @@ class Command:
     def __attrs_post_init__(self) -> None:
         self.prefix = codec.request_prefix(self.name)
         self.streams = self.reply is ResponseShape.RECORDS
-        self.subscribes = self.streams and not self.end_marker
+        self.subscribes = self.streams and self.name != "query"  # the agent ends a query by itself
         self.has_secret = any(arg.secret for arg in self.args)
         self._has_body = self.reply in (ResponseShape.BODY, ResponseShape.ALWAYS_BODY)
         self._has_body_after_error = self.reply is ResponseShape.ALWAYS_BODY
@@ -417,8 +411,6 @@ QUERY = Command(
     mutates=True,
     decode_record=decoders.read_query_record,
     error=QueryError,
-    end_marker="done",
-    sender_field="From",  # around the deadline, agents may send records without a sender
 )
 RESPOND = Command(
     "respond",
