@@ -193,8 +193,8 @@ def _count(number: int, noun: str) -> str:
     return f"{number} {noun}s"
 
 
-def _first_names(agents: list[EmbeddedAgent], limit: int = 3) -> str:
-    names = ", ".join(agent.name for agent in agents[:limit])
-    if len(agents) > limit:
-        return f"{names} and {len(agents) - limit} more"
+def _first_names(agents: list[EmbeddedAgent]) -> str:
+    names = ", ".join(agent.name for agent in agents[:3])
+    if len(agents) > 3:
+        return f"{names} and {len(agents) - 3} more"
     return names
