@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from typing import Any
 
-_UNKNOWN_ID = 0  # agents refuse it like the ID of an expired query
-
 
 class QueryIDs:
     """
     Translates between the IDs of one connection and those that the program sees.
 
-    :param previous: those of the factory's previous connection.
+    :param previous: the IDs of the factory's previous connection.
     """
 
     def __init__(self, previous: QueryIDs | None = None) -> None:
@@ -30,6 +28,5 @@ class QueryIDs:
         return record
 
     def for_agent(self, program_id: int) -> int:
-        if program_id <= self._offset:
-            return _UNKNOWN_ID
-        return program_id - self._offset
+        """Return 0 for an ID of an earlier connection. Agents refuse 0 like an expired query."""
+        return max(program_id - self._offset, 0)
