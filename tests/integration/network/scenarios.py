@@ -15,6 +15,7 @@ import sys
 import time
 
 from tests.helpers.agents import HANG_TIMEOUT
+from tests.helpers.code_blocks import documented_program
 from tests.integration.network.lab import ALL_TRAFFIC, Lab, wait_until
 
 DEPLOYS = ["v1", "v2", "v3"]
@@ -72,6 +73,24 @@ def isolated_agent(lab: Lab) -> None:
     wait_until(lambda: FILE_IS_KEPT in n1.log("txserf.log"))
     time.sleep(5)  # The last failure must not change the file either.
     assert n1.file() == complete, n1.file()
+
+
+def death_in_partition(lab: Lab) -> None:
+    """The manual's program names a member that dies during an isolation, and no healthy one."""
+    n1, *_, n5 = lab.start_cluster(5)
+    program = documented_program("docs/reliability.rst", "is gone").replace("127.0.0.1", n1.address)
+    # The program prints nothing at its start, so let it say when it knows the members.
+    program = program.replace("while True:", 'print("ready", flush=True)\n        while True:')
+    n1.spawn("program.log", sys.executable, "-c", program)
+    wait_until(lambda: "ready" in n1.log("program.log"))
+
+    lab.partition([n1])
+    n5.stop_agent()
+    wait_until(lambda: "the agent reaches no other member" in n1.log("program.log"))
+    wait_until(lambda: "n5" not in n1.alive() and len(n1.alive()) < 4)  # a healthy peer, too
+    lab.heal()
+    wait_until(lambda: "'n5' is gone" in n1.log("program.log"))
+    assert n1.log("program.log").count("is gone") == 1, n1.log("program.log")
 
 
 def dead_machines(lab: Lab) -> None:
@@ -209,6 +228,7 @@ SCENARIOS = {
         rolling_upgrade,
         member_handlers,
         isolated_agent,
+        death_in_partition,
         dead_machines,
         late_events,
         lonely_agent,
