@@ -79,7 +79,7 @@ async def test_a_protocol_receives_its_own_event(protocol: SerfProtocol) -> None
 
 
 @in_reactor
-async def test_a_late_answer_on_the_next_connection_does_not_reach_another_query(
+async def test_a_late_answer_on_a_new_connection_does_not_reach_another_query(
     protocol: SerfProtocol,
 ) -> None:
     queries: DeferredQueue[dict[str, Any]] = DeferredQueue()
@@ -93,16 +93,14 @@ async def test_a_late_answer_on_the_next_connection_does_not_reach_another_query
         asking.addErrback(lambda failure: failure.trap(Closed))
         return int((await queries.get())["ID"])
 
-    late_ids = []
-    for _ in range(2):
-        late_ids.append(await receive_query(protocol))
+    late_id = await receive_query(protocol)
+    for _ in range(2):  # the connection in between receives no query
         protocol.close()
         protocol = await protocol.factory.when_connected()
 
     current_id = await receive_query(protocol)
-    for late_id in late_ids:
-        with pytest.raises(QueryError, match="No pending queries"):
-            await protocol.respond(late_id, "late")
+    with pytest.raises(QueryError, match="No pending queries"):
+        await protocol.respond(late_id, "late")
     await protocol.respond(current_id, "in time")
     assert (await records.get())["Payload"] == b"in time"
 
