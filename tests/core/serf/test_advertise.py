@@ -243,7 +243,11 @@ class ChangingValueTests(AdvertiseCase):
         for name, step in steps.items():
             with case(name):
                 step()
-                self.publish(range(80))
+                self.publish(range(79))
+                # On some Pythons, a cycle of frames keeps dropped advertisements until a garbage
+                # collection. txserf then forgets them when the next value is advertised.
+                gc.collect()
+                self.publish([79])
                 self.assertLess(count_advertisements() - before, 10)
 
         self.cluster.recover("n1")
