@@ -104,6 +104,32 @@ def imported(tree: ast.AST) -> Iterator[str]:
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
+def full_names(tree: ast.AST) -> set[str]:
+    """Return the full names of all imports and attributes, even if an import has an alias."""
+    origins = {}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            for alias, name in zip(node.names, imported(node), strict=True):
+                origins[alias.asname or alias.name] = name
+
+    names = set(origins.values())
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Attribute):
+            first, _, rest = ast.unparse(node).partition(".")
+            names.add(f"{origins.get(first, first)}.{rest}")
+    return names
+
+
+def chained_calls(node: ast.expr) -> list[str]:
+    """Return the functions in a chain of calls: ``["f", "g"]`` for ``module.f(x).g(y)``."""
+    match node:
+        case ast.Call(func=ast.Attribute(value=owner, attr=name)):
+            return [*chained_calls(owner), name]
+        case ast.Call(func=ast.Name(id=name)):
+            return [name]
+    return []
+
+
 def is_in(name: str, package: str) -> bool:
     return name == package or name.startswith(f"{package}.")
 
@@ -183,18 +209,24 @@ class LayerTests(SynchronousTestCase):
         self.assertEqual(users, {"_core/rpc/codec.py"})
 
     def test_every_module_uses_the_logger_that_escapes(self) -> None:
-        users = []
-        for path, _, tree in modules("twisted.logger"):
-            if "twisted.logger.Logger" in imported(tree):
-                users.append(path)
-        self.assertEqual(users, [])
+        unescaped = {"twisted.logger.Logger", "twisted.python.log", "logging.getLogger"}
+        users = set()
+        for path, _, tree in modules():
+            if any(is_in(name, other) for name in full_names(tree) for other in unescaped):
+                users.add(path)
+        # These two pass on events that are already escaped.
+        self.assertEqual(users, {"_support/log.py", "blocking/_log.py"})
 
     def test_no_module_starts_a_coroutine_and_discards_its_deferred(self) -> None:
+        """This misses a Deferred that is assigned or passed on, but never gets an errback."""
+        starts = {"fromCoroutine", "ensureDeferred", "maybeDeferred", "as_deferred"}
+        errbacks = {"addErrback", "addCallbacks", "addBoth"}
         discarded = []
-        for path, _, tree in modules("Deferred"):
+        for path, _, tree in modules():
             for node in ast.walk(tree):
-                if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call):
-                    if ast.unparse(node.value.func) in ("Deferred.fromCoroutine", "ensureDeferred"):
+                if isinstance(node, ast.Expr):
+                    calls = set(chained_calls(node.value))
+                    if calls & starts and not calls & errbacks:
                         discarded.append(f"{path}:{node.lineno}")
         self.assertEqual(discarded, [], "use spawn(), which logs an error immediately")
 
@@ -204,7 +236,7 @@ class LayerTests(SynchronousTestCase):
         for path, name, tree in modules("Logger("):
             at_module = {node.value for node in tree.body if isinstance(node, ast.Assign)}
             for node in ast.walk(tree):
-                if isinstance(node, ast.Call) and ast.unparse(node.func) == "Logger":
+                if isinstance(node, ast.Call) and re.match(r"(log\.)?Logger\(", ast.unparse(node)):
                     in_support = is_in(name, "_support")
                     package = (name if in_support else layer_of(name)).rpartition(".")[2]
                     expected = f"Logger(namespace='txserf.{NAMESPACES.get(package, package)}')"
