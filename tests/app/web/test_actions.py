@@ -336,7 +336,8 @@ class AuthorizationTests(ActionCase):
         self.assertEqual(self.monitor.event_counts["user"], 0)
 
     def test_reprs_do_not_contain_the_token(self) -> None:
-        self.assertNotIn(TOKEN, repr(self.site) + repr(self.site.resource))
+        for owner in (self.app, self.site, self.site.resource):
+            self.assertNotIn(TOKEN, repr(owner) + repr(vars(owner)))
 
     def test_a_request_with_parameters_is_refused(self) -> None:
         self.assertEqual(self.post_and_wait("/event?token=x", ACTION_BODIES["/event"]).status, 400)

@@ -315,6 +315,11 @@ class ExpositionTests(MetricsCase):
         self.assertTrue(body.endswith(b"# EOF\n"))
 
     @pytest.mark.subprocess
-    def test_importing_txserf_does_not_import_prometheus_client(self) -> None:
-        check = "import sys, txserf, txserf.service; sys.exit('prometheus_client' in sys.modules)"
-        subprocess.run([sys.executable, "-c", check], check=True, cwd=ROOT)
+    def test_the_service_does_not_import_prometheus_client_or_another_extra(self) -> None:
+        program = (
+            "import sys, txserf._app.web.app, txserf._app.web.service\n"
+            "from txserf.service import Options, makeService\n"
+            "print(*sys.modules)"
+        )
+        loaded = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True)
+        self.assertEqual({"prometheus_client", "jinja2", "re2"} & set(loaded.split()), set())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 
 from tests.helpers.fakes import MEMBER
 from tests.helpers.log import Log
@@ -266,11 +266,13 @@ class FakeAgentTests(SerfCase):
         self.successResultOf(stopped)
         self.assertEqual(self.recorder.pop_changes(), [])
 
-    def test_cancelling_the_stop_logs_no_error(self) -> None:
+    def test_waiting_calls_fail_even_if_the_stop_is_cancelled(self) -> None:
+        ready = self.view.when_ready()
         stopped = self.view.stopService()
         stopped.cancel()
+        self.failureResultOf(stopped, CancelledError)
         self.clock.advance(0)
-        self.assertEqual(self.flushLoggedErrors(), [])
+        self.failureResultOf(ready, Disconnected)
 
     def test_undelivered_changes_are_delivered_after_a_restart(self) -> None:
         self.send_members(self.member("n1"))

@@ -347,7 +347,7 @@ async def test_the_rtt_matrix_has_a_row_and_a_column_for_each_member(
     assert header.split() == ["n1", "n2"]
     assert [row.split()[0] for row in rows] == ["n1", "n2"]
     for row in rows:
-        assert all(re.fullmatch(r"\d+\.\d{3}", cell) for cell in row.split()[1:]), row
+        assert re.fullmatch(r"n\d( +\d+\.\d{3}){2}", row)
 
 
 @in_reactor
