@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import re
+import weakref
 from itertools import permutations
 from unittest import mock
 
@@ -113,6 +115,19 @@ class LifecycleTests(RouterCase):
         self.advance(0.5)
         self.send("after")
         self.assertEqual(self.received_names(), ["after"])
+
+    def test_a_stopped_service_is_freed_while_its_serf_stays_open(self) -> None:
+        self.router.user_event()(self.received.append)
+        service = self.router.bind(self.serf)
+        service.startService()
+        self.advance(0.5)
+        service.stopService()
+        self.advance(0.5)
+
+        reference = weakref.ref(service)
+        del service
+        gc.collect()
+        self.assertIsNone(reference())
 
     def test_the_service_resubscribes_when_its_serf_restarts(self) -> None:
         self.router.user_event()(self.received.append)

@@ -90,6 +90,16 @@ class NextHostTests(ClientCase):
         agent.lose()
         self.assertEqual(self.hosts_tried_next(client), [1])
 
+    def test_a_failure_on_an_earlier_connection_does_not_count_against_a_host(self) -> None:
+        client, agent = self.connect_client()
+        waiting = client.event(Name="deploy").request()
+        agent.lose()
+        self.error_of(waiting, ConnectionLost)
+
+        client.connect()
+        self.hosts[1].accept_and_handshake().lose()
+        self.assertEqual(self.hosts_tried_next(client), [1])
+
     def test_a_host_that_only_answers_on_its_shared_connection_is_skipped(self) -> None:
         for closes in (True, False):
             with case(closes):
