@@ -256,6 +256,15 @@ def test_a_program_that_answers_queries_has_one_host() -> None:
     assert [block.location for block in answering if ":7373," in block.code] == []
 
 
+def test_a_program_that_asks_for_its_own_node_has_one_host() -> None:
+    """While its first agent is down, it would get the name of another node."""
+    asking = [block for block in blocks() if ".me()" in block.code]
+    assert asking
+    for block in asking:
+        assert ":7373," not in block.code, block.location
+        assert block.marker != "run: body", block.location  # its serf has two hosts
+
+
 def test_every_block_has_a_language() -> None:
     # The README is read by tools that do not know Sphinx's directives.
     for page in MANUAL:
