@@ -3,8 +3,8 @@ Print the members that fail and those that come back, until you stop the program
 
     SERF_RPC_ADDR=10.0.0.1,10.0.0.2 python health_watcher.py
 
-If the agent dies, it connects to the next one and compares the members, so that it misses no
-failure.
+If the agent dies, it connects to the next one and compares the members. A member that this agent
+does not list becomes "unknown": it has failed, or the agent has restarted and not rejoined yet.
 """
 
 from __future__ import annotations
@@ -31,6 +31,12 @@ class StatusPrinter:
                 self.status[member.name] = member.status
                 print(f"{member.name!r} ({member.address}): {old} -> {member.status}", flush=True)
 
+    def replace(self, members: list[txserf.Member]) -> None:
+        """Take over a complete list. A restarted agent does not list members that failed before."""
+        for name in sorted(self.status.keys() - {member.name for member in members}):
+            print(f"{name!r}: {self.status.pop(name)} -> unknown", flush=True)
+        self.update(members)
+
 
 async def main(reactor: IReactorCore) -> None:
     printer = StatusPrinter()
@@ -44,7 +50,7 @@ async def main(reactor: IReactorCore) -> None:
         async for event in events:
             if isinstance(event, txserf.Gap):
                 print(f"{event.resumed_at - event.lost_at:.1f} s without an agent", flush=True)
-                printer.update(await serf.members())
+                printer.replace(await serf.members())
             elif isinstance(event, txserf.MemberEvent):
                 printer.update(event.members)
 

@@ -200,6 +200,22 @@ async def test_the_health_watcher_prints_failures_even_if_its_agent_dies(
 
 
 @in_reactor
+async def test_the_health_watcher_prints_a_member_that_its_restarted_agent_does_not_list(
+    two_agents: list[Agent], programs: list[Program]
+) -> None:
+    near, far = two_agents
+    watcher = Program("health_watcher.py", agents=[near])
+    programs.append(watcher)
+    await watcher.wait_for_output("'n2' .*: unknown -> alive")
+
+    near.kill()
+    far.kill()
+    near.start()
+    await watcher.wait_for_output("'n2': alive -> unknown")
+    await watcher.interrupt()
+
+
+@in_reactor
 async def test_the_hosts_file_has_the_members_that_are_alive(
     two_agents: list[Agent], programs: list[Program], tmp_path: Path
 ) -> None:
