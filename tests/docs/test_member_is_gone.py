@@ -22,8 +22,8 @@ class MemberIsGoneTests(SynchronousTestCase):
         self.cluster = EmbeddedCluster(self.clock, nodes=5, seed=1)
         self.printed: list[str] = []
 
-    def start_program(self) -> None:
-        source = PROGRAM.replace('"127.0.0.1:7373"', "hosts, reactor=reactor")
+    def start_program(self, source: str = PROGRAM) -> None:
+        source = source.replace('"127.0.0.1:7373"', "hosts, reactor=reactor")
         namespace: dict[str, Any] = {
             "hosts": [self.cluster.agents["n1"].endpoint()],
             "print": lambda *words, flush: self.printed.append(" ".join(words)),
@@ -86,6 +86,15 @@ class MemberIsGoneTests(SynchronousTestCase):
         self.cluster.recover("n5")
         self.run_for(90)
         self.assertEqual(self.printed, [])
+
+    def test_a_member_that_returns_during_a_slow_action_is_not_named(self) -> None:
+        self.start_program(PROGRAM.replace("# act here", "; await deferLater(reactor, 30)"))
+        self.cluster.fail("n4")
+        self.cluster.fail("n5")
+        self.run_for(70)
+        self.cluster.recover("n5")
+        self.run_for(60)
+        self.assertEqual(self.printed, ["'n4' is gone"])
 
     def test_members_that_failed_or_left_before_the_start_are_named(self) -> None:
         self.cluster.fail("n4")
