@@ -71,7 +71,12 @@ class EventScheduler(ReconfigurableBaseScheduler):
 
 
 def alive(builder, workers, request):
-    """Choose a worker whose machine has not failed. Workers are named after their Serf nodes."""
+    """
+    Choose a worker whose machine is not listed as failed. Name workers after their Serf nodes.
+
+    A worker that the agent does not list is accepted, so builds also run without Serf. If all
+    workers are listed as failed, even wrongly, the build may wait until the next one is requested.
+    """
     failed = {member.name for member in view.select(status="failed")}
     for candidate in workers:
         if candidate.worker.workername not in failed:
