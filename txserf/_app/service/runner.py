@@ -51,8 +51,8 @@ def run_service(context: ServiceContext) -> int:
     signals = StopSignals(lambda: bool(service.running))
     reactor.callWhenRunning(signals.install)
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
-    # Until now, Ctrl-C has killed the process, because a Deferred would swallow KeyboardInterrupt.
-    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # the reactor would leave it like that
+    # Up to here, Ctrl-C kills the process, because a Deferred would swallow a KeyboardInterrupt.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # the reactor does not replace SIG_DFL
         signal.signal(signal.SIGINT, cast(Any, reactor).sigInt)
     reactor.run()
 

@@ -69,7 +69,7 @@ def parse_parameters(request: Request, *known: str) -> dict[str, list[str]]:
     for name, value in pairs:
         is_tag = name.startswith("tag.") and "tag.NAME" in known
         if is_tag and name.endswith("!"):  # the command line has !=, so people try it here
-            raise HTTPError(http.BAD_REQUEST, "!= is not supported; use tag.NAME=VALUE")
+            raise HTTPError(http.BAD_REQUEST, "!= is not supported; list the values that you want")
         if name not in known and not is_tag:
             raise HTTPError(http.BAD_REQUEST, f"there is no parameter {name!r}{_hint(name, known)}")
         parameters.setdefault(name, []).append(value)

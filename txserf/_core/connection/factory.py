@@ -124,7 +124,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         not valid. Class attributes are checked, too.
     """
 
-    #: Seconds for each step of connecting. If None, `constant.CONNECT_TIMEOUT`.
+    #: Seconds for each step of connecting or a heartbeat. If None, `constant.CONNECT_TIMEOUT`.
     connect_timeout: float | None = None
     #: Seconds between two checks of the connection, or ``math.inf`` for no regular checks. If None,
     #: see `constant.HEARTBEAT`.
@@ -162,7 +162,7 @@ class SerfClientFactory(ReconnectingClientFactory):
         # The default agent would silently replace these hosts. A property decides for itself.
         is_property = isinstance(getattr(type(self), "hosts", None), property)
         if hosts is None and not is_property and getattr(self, "hosts", None):
-            message = "hosts cannot be a class attribute or a field, or be assigned first"
+            message = "hosts cannot be a class attribute, or be set before the constructor runs"
             raise InvalidHostURL(f"{message}; pass hosts= to SerfClientFactory.__init__()")
 
         #: The agents to which the factory may connect, as a tuple of `Host`.
