@@ -144,7 +144,7 @@ class AdvertisementTests(AdvertiseCase):
         self.assertFalse(advertisement.is_set)
         self.assertEqual(self.visible_tags(), {})
 
-    def test_the_later_value_wins_until_it_is_withdrawn(self) -> None:
+    def test_a_later_advertisement_takes_a_tag_over_for_good(self) -> None:
         earlier = self.serf.advertise({"load": "low"})
         later = self.serf.advertise({"load": "high"})
         self.wait_for(earlier.when_set())
@@ -157,16 +157,7 @@ class AdvertisementTests(AdvertiseCase):
 
         self.wait_for(later.withdraw())
         self.clock.pump([0.1] * 5)
-        self.assertEqual(self.visible_tags(), {"load": "low"})
-
-    def test_a_value_is_set_if_its_override_ends_before_the_agent_has_answered(self) -> None:
-        self.delay_answers(0.3)
-        ready = self.serf.advertise({"state": "ready"})
-        busy = self.serf.advertise({"state": "busy"})
-        self.clock.pump([0.01] * 10)
-        self.wait_for(busy.withdraw())
-        self.assertEqual(self.visible_tags(), {"state": "ready"})
-        self.assertTrue(ready.is_set)
+        self.assertEqual(self.visible_tags(), {})
 
     def test_a_broadcast_that_times_out_is_not_a_refusal(self) -> None:
         async def time_out(process: object) -> None:
@@ -208,6 +199,20 @@ class AdvertisementTests(AdvertiseCase):
         self.assertFalse(refused.is_set)
         self.assertEqual(self.visible_tags(), {"a": "1", "b": "2"})
 
+    def test_a_lost_tag_that_no_longer_fits_is_not_reported_as_set(self) -> None:
+        advertisement = self.serf.advertise({"big": "w" * 200})
+        self.wait_for(advertisement.when_set())
+        self.wait_for(self.serf.set_tags({"filler": "w" * 400}, delete=["big"]))
+        self.assertFalse(advertisement.is_set)
+
+    def test_a_withdrawal_that_has_succeeded_deletes_nothing_if_it_is_repeated(self) -> None:
+        advertisement = self.serf.advertise({"role": "web"})
+        self.wait_for(advertisement.when_set())
+        self.wait_for(advertisement.withdraw())
+        self.wait_for(self.make_other_serf().set_tags({"role": "web"}))
+        self.assertIsNone(self.wait_for(advertisement.withdraw()))
+        self.assertEqual(self.visible_tags(), {"role": "web"})
+
     def test_a_refused_advertisement_is_retried_after_reconnecting(self) -> None:
         self.wait_for(self.serf.set_tags({"filler": "w" * 400}))
         advertisement = self.serf.advertise({"big": "w" * 200})
@@ -243,24 +248,12 @@ class ChangingValueTests(AdvertiseCase):
         for name, step in steps.items():
             with case(name):
                 step()
-                self.publish(range(79))
-                # On some Pythons, a cycle of frames keeps dropped advertisements until a garbage
-                # collection. txserf then forgets them when the next value is advertised.
-                gc.collect()
-                self.publish([79])
+                self.publish(range(80))
                 self.assertLess(count_advertisements() - before, 10)
 
         self.cluster.recover("n1")
         self.clock.pump([0.1] * 100)
         self.assertEqual(self.visible_tags(), {"load": "79"})
-
-    def test_earlier_values_are_freed_when_the_program_drops_them_later(self) -> None:
-        before = count_advertisements()
-        advertisements = [self.serf.advertise({"load": str(load)}) for load in range(20)]
-        self.clock.pump([0.1] * 20)
-        advertisements.clear()
-        self.clock.pump([0.1] * 20)
-        self.assertEqual(count_advertisements() - before, 1)
 
     def test_a_value_that_changes_in_every_turn_of_the_reactor_is_published(self) -> None:
         async def publish_without_pause() -> dict[str, str]:
@@ -380,14 +373,6 @@ class ReplacedValueTests(AdvertiseCase):
             self.clock.pump([0.3] * steps)
             self.wait_for(later.withdraw(), within=8)
         self.assertTrue(self.advertisement.is_set)
-        self.assert_warnings()
-
-    def test_an_earlier_value_of_the_program_is_not_logged_after_a_short_override(self) -> None:
-        self.serf.advertise({"state": "ready"})
-        busy = self.serf.advertise({"state": "busy"})
-        self.clock.advance(0.01)
-        self.wait_for(busy.withdraw())
-        self.assertEqual(self.visible_tags()["state"], "ready")
         self.assert_warnings()
 
 

@@ -76,11 +76,11 @@ class Scenario:
     # The steps
 
     def advertise(self, number: int) -> None:
-        self._advertised.append((TAGS[number], self.serf.advertise(TAGS[number])))
+        self._take_over(TAGS[number], self.serf.advertise(TAGS[number]))
 
     def advertise_and_drop(self, number: int) -> None:
         self.serf.advertise(TAGS[number])
-        self._advertised.append((TAGS[number], None))
+        self._take_over(TAGS[number], None)
 
     def withdraw(self, number: int) -> None:
         kept = [(tags, each) for tags, each in self._advertised if each is not None]
@@ -96,6 +96,12 @@ class Scenario:
         self.agent.drop_connections()
 
     # Helpers
+
+    def _take_over(self, tags: dict[str, str], advertisement: txserf.Advertisement | None) -> None:
+        for earlier, _ in self._advertised:
+            for tag in tags:
+                earlier.pop(tag, None)
+        self._advertised.append((dict(tags), advertisement))
 
     def _withdrawal_failed(self, failure: Failure) -> None:
         failure.trap(ConnectionLost)

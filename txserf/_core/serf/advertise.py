@@ -1,4 +1,10 @@
-"""Advertised tags, which are set again whenever the agent's node loses them."""
+"""
+Advertised tags, which are set again whenever the agent's node loses them.
+
+Each tag belongs to the advertisement that has named it last. Suppose a program advertises
+``role=web, load=1``, and then ``load=2``. The first advertisement now owns only ``role``.
+Withdrawing the second one deletes ``load``, and does not bring ``load=1`` back.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +12,8 @@ import copy
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any
-from weakref import WeakValueDictionary
 
+import attrs
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -42,21 +48,21 @@ class Advertisement:
     """
 
     def __init__(self, advertiser: Advertiser, state: AdvertisementState) -> None:
-        self.tags: Mapping[str, str] = state.tags
+        self.tags: Mapping[str, str] = dict(state.tags)
         self._advertiser = advertiser
         self._state = state
 
     def __repr__(self) -> str:
-        return repr(self._state)
+        return self._advertiser.describe(self._state)
 
     @property
     def is_set(self) -> bool:
         """
         Whether the agent is connected and its node had these tags at the last check.
 
-        Here and in `when_set`, a tag is ignored while a later advertisement overrides it.
+        Here and in `when_set`, a tag that a later advertisement has taken over may have any value.
         """
-        return self._state.is_set
+        return self._advertiser.is_set(self._state)
 
     def when_set(self, timeout: float | None = None) -> Deferred[None]:
         """
@@ -69,13 +75,13 @@ class Advertisement:
             `RequestTimeout`. txserf tries again later in these cases. It fails with `Disconnected`
             if the tags are withdrawn.
         """
-        return self._state.when_set(timeout)
+        return self._advertiser.when_set(self._state, timeout)
 
     def withdraw(self) -> Deferred[None]:
         """
         Delete the tags that still have the advertised value.
 
-        A tag stays if another advertisement of this `Serf` wants the same value.
+        A tag stays if a later advertisement of this `Serf` has taken it over.
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
         If another program advertises the same tag, that program sets it again within two seconds.
         The withdrawal continues if you stop waiting, and `Serf.close` gives the agent a second.
@@ -87,128 +93,274 @@ class Advertisement:
         return self._advertiser.withdraw(self._state)
 
 
+@attrs.frozen
+class _Comparison:
+    """The tags that an advertisement wanted, and those that the node of a connection had."""
+
+    connection: OpenConnection | None
+    wanted: Mapping[str, str]
+    node_tags: Mapping[str, str]
+
+    def tags_on(self, connection: OpenConnection) -> Mapping[str, str]:
+        """Return the node's tags, or nothing if they were read on another connection."""
+        return self.node_tags if connection is self.connection else {}
+
+    @property
+    def replaced(self) -> set[str]:
+        """The wanted tags that had another value."""
+        present = self.wanted.keys() & self.node_tags.keys()
+        return {tag for tag in present if self.node_tags[tag] != self.wanted[tag]}
+
+
+@attrs.define(eq=False)
 class AdvertisementState:
     """
     The state behind an `Advertisement`, which the `Advertiser` updates.
 
+    :ivar tags: all tags that the call has named, including those that were taken over.
     :ivar is_new: whether the tags were never set. Only then do they replace existing values.
-    :ivar connection: the connection to the agent that has these tags, if any.
-    :ivar checked: the connection and the node's tags after the last check.
-    :ivar replaced: the tags that had somebody else's value at the last check.
-    :ivar pending_check: the call of the check that is under way, if any.
+    :ivar last_check: the result of the last check that the agent has answered.
     """
 
-    def __init__(self, session: Session, tags: Mapping[str, str]) -> None:
-        self.tags = dict(tags)
-        self.is_new = True
-        self.is_withdrawn = False
-        self.connection: OpenConnection | None = None
-        self.checked: tuple[OpenConnection | None, Mapping[str, str]] | None = None
-        self.replaced: set[str] = set()
-        self.pending_check: Call | None = None
-        self._session = session
-        self._waiters: Waiters[None] = Waiters()
-
-    def __repr__(self) -> str:
-        names = encodable(", ".join(sorted(self.tags))) or "no tags"
-        if self.is_set:
-            return f"<Advertisement of {names}: its tags are set>"
-        return f"<Advertisement of {names}: its tags are not set>"
-
-    @property
-    def is_set(self) -> bool:
-        return self.connection is not None and self.connection is self._session.shared_connection
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether the program waits in `when_set`, or a check has left the queue."""
-        if self._waiters:
-            return True
-        # Cancelling a check that has begun could close the connection that sends the latest value.
-        check = self.pending_check
-        return check is not None and not self._session.command_queues.is_waiting(check)
-
-    def when_set(self, timeout: float | None) -> Deferred[None]:
-        if self.is_withdrawn:
-            return fail(Closed("the advertisement was withdrawn"))
-        if self.is_set:
-            return succeed(None)
-
-        return self._session.add_timeout(self._waiters.wait(), timeout, repr(self))
-
-    def notify(self, error: SerfError | None = None) -> None:
-        """Fire the Deferreds of `when_set` in a later turn, because they may withdraw the tags."""
-        self._session.clock.callLater(0, self._fire_waiters, error)
-
-    def cancel_check(self) -> None:
-        if self.pending_check is not None:
-            self.pending_check.result.cancel()
-
-    def _fire_waiters(self, error: SerfError | None) -> None:
-        if error is None:
-            self._waiters.fire(None)
-        else:
-            self._waiters.fail(error)
+    tags: Mapping[str, str]
+    is_new: bool = True
+    is_withdrawn: bool = False
+    last_check: _Comparison = _Comparison(None, {}, {})
 
 
 class Advertiser:
     """
     Keeps the tags of all advertisements of a `Serf` on its agent's node.
 
-    If two advertisements have the same tag, the later one wins until it is withdrawn.
-
-    Suppose a program advertises ``load=1``, then ``load=2``, and keeps neither `Advertisement`.
-    Only `close` can withdraw ``load=2``, so ``load=1`` can never apply again. We forget ``load=1``,
-    or else every new value would make the next one slower.
+    A check reads the node's tags and sets the missing ones. Every advertisement has its own checks,
+    so that it keeps its place among calls of ``set_tags``, and a refusal affects no other.
     """
 
     def __init__(self, session: Session, watcher: MemberWatcher) -> None:
         self._session = session
         self._watcher = watcher
-        self._subscriber = Subscriber(on_stats=self._stats_received, on_error=self._notify_all)
-        self._advertisements: list[AdvertisementState] = []
-        # The advertisements to which the program still has a reference.
-        self._referenced: WeakValueDictionary[AdvertisementState, Advertisement] = (
-            WeakValueDictionary()
-        )
-        # Our values that each host's node may have. Some may come from forgotten advertisements.
-        self._own_values: defaultdict[str | None, set[tuple[str, str]]] = defaultdict(set)
+        self._subscriber = Subscriber(on_stats=self._stats_received, on_error=self._polling_failed)
+        # A withdrawn advertisement owns its tags until they are deleted, so that it can try again.
+        self._owners: dict[str, AdvertisementState] = {}
+        # By tag and host, our values that the node may have. Some may come from earlier owners.
+        self._own_values: defaultdict[str, dict[str | None, set[str]]] = defaultdict(dict)
+        self._last_check = _Comparison(None, {}, {})  # of any advertisement
+        self._checks: dict[AdvertisementState, Call] = {}  # pending ones
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
+        self._waiters: Waiters[Mapping[AdvertisementState, SerfError]] = Waiters()
+        self._is_closed = False  # until the next `add`
         self._closing: Deferred[None] = succeed(None)  # all calls of `close` share one wait
         self._shutdown_trigger = ShutdownTrigger(self.close)
 
+    @property
+    def _advertisements(self) -> list[AdvertisementState]:
+        """The advertisements that want a tag, the oldest first."""
+        return [each for each in dict.fromkeys(self._owners.values()) if not each.is_withdrawn]
+
+    def _wanted_by(self, advertisement: AdvertisementState) -> dict[str, str]:
+        if advertisement.is_withdrawn:
+            return {}
+        tags = advertisement.tags
+        return {tag: value for tag, value in tags.items() if self._owners.get(tag) is advertisement}
+
+    # Setting tags
+
     def add(self, tags: Mapping[str, str]) -> Advertisement:
         """Start advertising *tags*."""
+        self._is_closed = False
         self._shutdown_trigger.add_to(self._session.clock)
-        self._forget_overridden()
-        state = AdvertisementState(self._session, tags)
-        advertisement = self._referenced[state] = Advertisement(self, state)
-        self._advertisements.append(state)
-        self._check(state)
-        self._watcher.subscribe(self._subscriber)
-        return advertisement
+        state = AdvertisementState(dict(tags))
+        for tag in tags:
+            self._owners.pop(tag, None)  # so that the oldest owner stays first
+            self._owners[tag] = state
+        self._cancel_needless_checks()
+        spawn(self._check(state))
+        if tags:
+            self._watcher.subscribe(self._subscriber)
+        return Advertisement(self, state)
+
+    def _cancel_needless_checks(self) -> None:
+        """Keep the queue short if a value changes faster than the agent answers."""
+        for advertisement, call in list(self._checks.items()):
+            # Cancelling a check that has begun could close the connection for the latest value.
+            if not self._wanted_by(advertisement) and self._session.command_queues.is_waiting(call):
+                call.result.cancel()
+
+    def _stats_received(self, stats: Stats) -> None:
+        """Check again if the connection, the wanted tags or the node's tags have changed."""
+        for advertisement in self._advertisements:
+            current = self._compare(advertisement, stats.get("tags", {}))
+            if current != advertisement.last_check and advertisement not in self._checks:
+                spawn(self._check(advertisement))
+
+    def _compare(
+        self, advertisement: AdvertisementState, node_tags: Mapping[str, str]
+    ) -> _Comparison:
+        connection = self._session.shared_connection
+        return _Comparison(connection, self._wanted_by(advertisement), dict(node_tags))
+
+    async def _check(self, advertisement: AdvertisementState) -> None:
+        """Set missing tags. A new advertisement also replaces other values."""
+        before = after = advertisement.last_check
+
+        def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
+            nonlocal before, after
+            missing = {}
+            for tag, value in self._wanted_by(advertisement).items():
+                self._record_own_value(tag, value, node_tags.get(tag))
+                if tag not in node_tags or (advertisement.is_new and node_tags[tag] != value):
+                    missing[tag] = value
+            before = self._compare(advertisement, node_tags)
+            after = self._compare(advertisement, {**node_tags, **missing})
+            return {"Tags": missing, "DeleteTags": ()}
+
+        call = self._checks[advertisement] = self._change_tags(compute_values)
+        try:
+            await call.result
+        except (CancelledError, ConnectionLost, RequestTimeout):
+            pass  # the next stats cause another check
+        except SerfError as error:
+            if isinstance(error, RpcError):
+                self._record_check(advertisement, before)
+                message = "the agent refused {what}: {why}"
+                _log.warn(message, what=self.describe(advertisement), why=reason_text(error))
+            self._wake_waiters(errors={advertisement: error})
+        else:
+            self._record_check(advertisement, after)
+            advertisement.is_new = False
+            self._wake_waiters(errors={})
+        finally:
+            del self._checks[advertisement]
+
+    def _record_check(self, advertisement: AdvertisementState, result: _Comparison) -> None:
+        """Record the result of a check, and warn about the values replaced since the last one."""
+        if not advertisement.is_new:
+            for tag in sorted(result.replaced - advertisement.last_check.replaced):
+                _log.warn(REPLACED_WARNING, tag=tag)
+        advertisement.last_check = self._last_check = result
+
+    def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
+        """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
+        connection = self._session.shared_connection
+        host = None if connection is None else connection.host
+        earlier = self._own_values[tag].get(host, set())
+        self._own_values[tag][host] = {value} | (earlier & {current})
+
+    def _change_tags(
+        self, compute_values: Callable[[Mapping[str, str]], Mapping[str, Any]]
+    ) -> Call:
+        """Queue a change now, but compute it from the tags that earlier changes leave."""
+        values = commands.TAGS.arguments({})
+        call = Call(self._session, commands.TAGS, values, self._session.timeout)
+        call.compute_values = compute_values
+        self._session.submit([call])
+        return call
+
+    # Waiting for tags
+
+    def describe(self, advertisement: AdvertisementState) -> str:
+        """Return the ``repr`` of an advertisement, which leaves out the values."""
+        names = encodable(", ".join(sorted(advertisement.tags))) or "no tags"
+        if self.is_set(advertisement):
+            return f"<Advertisement of {names}: its tags are set>"
+        return f"<Advertisement of {names}: its tags are not set>"
+
+    def is_set(self, advertisement: AdvertisementState) -> bool:
+        """See `Advertisement.is_set`."""
+        connection = self._session.shared_connection
+        if self._has_ended(advertisement) or connection is None:
+            return False
+        checked_tags = advertisement.last_check.tags_on(connection)
+        latest_tags = self._last_check.tags_on(connection)
+        has_values = self._wanted_by(advertisement).items() <= checked_tags.items()
+        return has_values and self._owners_for(advertisement).keys() <= latest_tags.keys()
+
+    def _owners_for(self, advertisement: AdvertisementState) -> dict[str, AdvertisementState]:
+        """Return the present owner of each of its tags, except for tags that were withdrawn."""
+        owners = {tag: self._owners.get(tag) for tag in advertisement.tags}
+        return {tag: owner for tag, owner in owners.items() if owner and not owner.is_withdrawn}
+
+    def _has_ended(self, advertisement: AdvertisementState) -> bool:
+        """Return whether it was withdrawn, or later owners have withdrawn all of its tags."""
+        has_lost_all = bool(advertisement.tags) and not self._owners_for(advertisement)
+        return advertisement.is_withdrawn or has_lost_all
+
+    def when_set(self, advertisement: AdvertisementState, timeout: float | None) -> Deferred[None]:
+        """See `Advertisement.when_set`."""
+        waiting = Deferred.fromCoroutine(self._wait_until_set(advertisement))
+        return self._session.add_timeout(waiting, timeout, self.describe(advertisement))
+
+    async def _wait_until_set(self, advertisement: AdvertisementState) -> None:
+        errors: Mapping[AdvertisementState, SerfError] = {}
+        while not self.is_set(advertisement):
+            if self._has_ended(advertisement):
+                raise Closed("the advertisement was withdrawn")
+            for owner in self._owners_for(advertisement).values():
+                if owner in errors:
+                    raise copy.copy(errors[owner])
+            errors = await self._waiters.wait()
+
+    def _polling_failed(self, reason: SerfError) -> None:
+        self._wake_waiters(errors=dict.fromkeys(self._advertisements, reason))
+
+    def _wake_waiters(self, errors: Mapping[AdvertisementState, SerfError]) -> None:
+        """Resume `_wait_until_set` in a later turn, because its callers may withdraw the tags."""
+        if self._waiters:
+            self._session.clock.callLater(0, self._waiters.fire, errors)
+
+    # Deleting tags
 
     def withdraw(self, *advertisements: AdvertisementState) -> Deferred[None]:
-        """Delete the tags of these advertisements, but keep those of the others."""
+        """Delete the tags that these advertisements own."""
         for advertisement in advertisements:
-            if not advertisement.is_withdrawn:
-                self._advertisements.remove(advertisement)
-                advertisement.is_withdrawn = True
-                advertisement.cancel_check()
-                advertisement.connection = None
-                advertisement.notify(Closed("the advertisement was withdrawn"))
-
-        tags = {item for each in advertisements for item in each.tags.items()}
-        if not self._advertisements:  # the node may still have a forgotten advertisement's value
-            tags.update(*self._own_values.values())
-        deleted = self._delete_tags(tags)
-        for other in self._advertisements:
-            other.checked = None  # a value that was overridden may apply again
+            advertisement.is_withdrawn = True
+            if advertisement in self._checks:  # a stuck check would use up the withdrawal's time
+                self._checks[advertisement].result.cancel()
+        self._wake_waiters(errors={})
         if self._advertisements:
-            self._watcher.poll()
-        else:
-            self._watcher.unsubscribe(self._subscriber)
+            return self._delete_tags(set(advertisements))
+
+        self._watcher.unsubscribe(self._subscriber)
+        return self._delete_tags(set(self._owners.values()))  # also repeats failed withdrawals
+
+    def _delete_tags(self, owners: set[AdvertisementState]) -> Deferred[None]:
+        """Delete the tags of *owners* that have our values, even if the Deferred is cancelled."""
+        if not self._session.factory.continueTrying:
+            return fail(Closed("this Serf is closed"))  # a request would connect again
+
+        ours = {(tag, value) for tag in self._tags_of(owners) for value in self._values_of(tag)}
+
+        def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
+            deleting = ours & node_tags.items()
+            for advertisement in self._advertisements:  # a value may be advertised again by now
+                deleting -= self._wanted_by(advertisement).items()
+            return {"Tags": {}, "DeleteTags": [tag for tag, _ in deleting]}
+
+        def forget_tags(_: object) -> None:
+            for tag in self._tags_of(owners):
+                del self._owners[tag]
+                self._own_values.pop(tag, None)
+
+        def forget_call(result: object) -> object:
+            del self._withdrawals[call]
+            return result
+
+        call = self._change_tags(compute_values)
+        self._withdrawals[call] = ours
+        call.result.addCallback(forget_tags).addBoth(forget_call)
+        deleted: Deferred[None] = shield(call.result)
+        call.result.addErrback(_log_deletion_failure)  # only if `deleted` was cancelled
         return deleted
+
+    def _tags_of(self, owners: set[AdvertisementState]) -> list[str]:
+        return [tag for tag, owner in self._owners.items() if owner in owners]
+
+    def _values_of(self, tag: str) -> set[str]:
+        """Return the advertised value of *tag*, and the earlier ones that a node may still have."""
+        advertised = self._owners[tag].tags[tag]
+        return {advertised}.union(*self._own_values[tag].values())
+
+    # Closing
 
     def close(self) -> Deferred[None]:
         """
@@ -217,7 +369,8 @@ class Advertiser:
         A call never finishes before an earlier one. Otherwise, a program that closes its `Serf`
         during the shutdown would only sometimes end before the reactor.
         """
-        if self._advertisements:
+        if self._owners and not self._is_closed:  # this also repeats a withdrawal that has failed
+            self._is_closed = True
             self.withdraw(*self._advertisements).addErrback(_log_deletion_failure)
         if self._closing.called:
             self._closing = Deferred.fromCoroutine(self._end_withdrawals())
@@ -272,142 +425,6 @@ class Advertiser:
     def _remove_shutdown_trigger(self, _: None) -> None:
         if not self._advertisements:
             self._shutdown_trigger.remove()
-
-    def _forget_overridden(self) -> None:
-        """Forget the advertisements that can never apply again."""
-        permanent_tags: set[str] = set()  # of later advertisements that cannot be withdrawn
-        for advertisement in self._advertisements[::-1]:
-            if advertisement in self._referenced:
-                continue
-            if advertisement.tags.keys() <= permanent_tags and not advertisement.is_busy:
-                self._advertisements.remove(advertisement)
-                advertisement.cancel_check()
-            permanent_tags.update(advertisement.tags)
-
-    def _stats_received(self, stats: Stats) -> None:
-        """Check the tags after every reconnect, and whenever those of the node have changed."""
-        self._forget_overridden()
-        current = (self._session.shared_connection, stats.get("tags", {}))
-        for advertisement in self._advertisements:
-            if advertisement.checked != current and advertisement.pending_check is None:
-                self._check(advertisement)
-
-    def _notify_all(self, reason: SerfError) -> None:
-        for advertisement in self._advertisements:
-            advertisement.notify(reason)
-
-    def _check(self, advertisement: AdvertisementState) -> None:
-        spawn(self._set_missing_tags(advertisement))
-
-    async def _set_missing_tags(self, advertisement: AdvertisementState) -> None:
-        """Set missing tags. A new advertisement also replaces other values."""
-        found: dict[str, str] = {}
-        wanted: dict[str, str] = {}
-        missing: dict[str, str] = {}
-
-        def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
-            nonlocal found, wanted, missing
-            found, wanted, missing = dict(node_tags), self._effective_tags(advertisement), {}
-            for tag, value in wanted.items():
-                self._record_own_value(tag, value, found.get(tag))
-                if tag not in found or (advertisement.is_new and found[tag] != value):
-                    missing[tag] = value
-            return {"Tags": missing, "DeleteTags": ()}
-
-        advertisement.pending_check = self._change_tags(compute_values)
-        try:
-            await advertisement.pending_check.result
-        except (CancelledError, ConnectionLost, RequestTimeout):
-            return  # the next stats cause another check
-        except SerfError as error:
-            if isinstance(error, RpcError):
-                message = "the agent refused {what!r}: {why}"
-                _log.warn(message, what=advertisement, why=reason_text(error))
-                advertisement.checked = (self._session.shared_connection, found)
-            advertisement.notify(error)
-            return
-        finally:
-            advertisement.pending_check = None
-
-        node_tags = found | missing
-        self._record_result(advertisement, node_tags)
-        if self._effective_tags(advertisement) != wanted:
-            advertisement.checked = None  # an override has begun or ended during the check
-        self._warn_if_replaced(advertisement, wanted, node_tags)
-
-    def _record_result(self, advertisement: AdvertisementState, node_tags: dict[str, str]) -> None:
-        """Record whether the node has the advertised tags."""
-        advertisement.is_new = False
-        advertisement.checked = (self._session.shared_connection, node_tags)
-        if self._effective_tags(advertisement).items() <= node_tags.items():
-            advertisement.connection = self._session.shared_connection
-            advertisement.notify()
-        else:
-            advertisement.connection = None
-
-    def _warn_if_replaced(
-        self, advertisement: AdvertisementState, wanted: dict[str, str], node_tags: dict[str, str]
-    ) -> None:
-        """Warn once about every tag in *wanted* that has somebody else's value."""
-        # A value that we are still withdrawing is ours, so it needs no warning.
-        ours = set(wanted.items()).union(*self._withdrawals.values())
-        replaced = {tag for tag in wanted if (tag, node_tags[tag]) not in ours}
-        for tag in sorted(replaced - advertisement.replaced):
-            _log.warn(REPLACED_WARNING, tag=tag)
-        advertisement.replaced = replaced
-
-    def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
-        """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
-        connection = self._session.shared_connection
-        values = self._own_values[None if connection is None else connection.host]
-        values -= {(name, old) for name, old in values if name == tag and old != current}
-        values.add((tag, value))
-
-    def _effective_tags(self, advertisement: AdvertisementState) -> dict[str, str]:
-        """Return the tags of an advertisement that no later one overrides."""
-        tags = advertisement.tags
-        return {tag: value for tag, value in tags.items() if self._latest(tag) is advertisement}
-
-    def _latest(self, tag: str) -> AdvertisementState:
-        return next(each for each in reversed(self._advertisements) if tag in each.tags)
-
-    def _delete_tags(self, tags: set[tuple[str, str]]) -> Deferred[None]:
-        """
-        Delete the tags that still have these values, even if the Deferred is cancelled.
-
-        Values that other advertisements want are left out just before the change is sent.
-        """
-        if not self._session.factory.continueTrying:
-            return fail(Closed("this Serf is closed"))  # a request would connect again
-
-        def compute_values(node_tags: Mapping[str, str]) -> Mapping[str, Any]:
-            unwanted = set(tags)
-            for advertisement in self._advertisements:
-                unwanted -= self._effective_tags(advertisement).items()
-            for values in self._own_values.values():  # `close` must still delete those that stay
-                values -= unwanted
-            return {"Tags": {}, "DeleteTags": [tag for tag, _ in unwanted & node_tags.items()]}
-
-        def forget(result: object) -> object:
-            del self._withdrawals[call]
-            return result
-
-        call = self._change_tags(compute_values)
-        self._withdrawals[call] = tags
-        call.result.addBoth(forget)
-        deleted: Deferred[None] = shield(call.result)
-        call.result.addErrback(_log_deletion_failure)  # only if `deleted` was cancelled
-        return deleted
-
-    def _change_tags(
-        self, compute_values: Callable[[Mapping[str, str]], Mapping[str, Any]]
-    ) -> Call:
-        """Queue a change now, but compute it from the tags that earlier changes leave."""
-        values = commands.TAGS.arguments({})
-        call = Call(self._session, commands.TAGS, values, self._session.timeout)
-        call.compute_values = compute_values
-        self._session.submit([call])
-        return call
 
 
 def _log_deletion_failure(failure: Failure) -> None:

@@ -455,13 +455,9 @@ class Serf(Service):
         If several programs advertise the same tag and one of them ends, the tag is missing for a
         second or two, until another program sets it again.
 
-        If you advertise a tag twice, the node gets the later value. If you withdraw that value, the
-        earlier one returns, even if you have not stored its `Advertisement`. The tag can be missing
-        for about a second in between.
-
-        You can call this method for every new value. You need the `Advertisement` only to wait for
-        it or to withdraw it; the tags stay without it. Keep at most the newest one, because every
-        one that you keep makes later calls slower.
+        You can call this method for every new value. Each call takes its tags over from the earlier
+        ones, so only the latest `Advertisement` of a tag can withdraw it. You need that object only
+        to wait for the tags or to withdraw them; they stay without it.
 
         :param tags: tags and their values.
         :param any_node: allow several hosts. After a failover, the next node gets the tags, but the
