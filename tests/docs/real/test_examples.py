@@ -384,7 +384,9 @@ async def test_the_web_client_uses_only_working_servers(
         assert output in ("200 n1\n200 n2\n" * 2, "200 n2\n200 n1\n" * 2)
 
         servers[0].kill()
-        assert await run_example(*arguments, agents=two_agents) == "200 n2\n" * 4
+        output = await run_example(*arguments, agents=two_agents)
+        warning = "txserf: avoiding member n1: connection refused"
+        assert sorted(output.splitlines()) == ["200 n2"] * 4 + [warning]
     finally:
         for server in servers:
             server.kill()

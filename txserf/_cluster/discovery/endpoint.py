@@ -31,6 +31,9 @@ _POLICIES = ("random", "round-robin", "nearest")
 
 _MAX_PORT = 65535
 
+# After these errors, the next member is tried. All others reach the caller.
+_CANNOT_CONNECT = (error.ConnectError, OSError)
+
 # Seconds for which a member is tried last after a failure, like nginx's fail_timeout.
 _FAIL_TIMEOUT = 10.0
 
@@ -135,7 +138,7 @@ class ServiceEndpoint:
                 label += f" ({host.label})"
                 with self._recording_failure(member.name):
                     return await attempt(member.name, host)
-            except (error.ConnectError, OSError) as reason:
+            except _CANNOT_CONNECT as reason:
                 failures.append((encodable(label), reason))
 
         if failures:
@@ -183,7 +186,9 @@ class ServiceEndpoint:
             self._avoid(name)
         try:
             yield
-        except Exception:  # also a cancellation, because the caller may time out before we do
+        except Exception as reason:  # also a cancellation, because the caller may time out first
+            if isinstance(reason, _CANNOT_CONNECT) and name not in self._avoid_until:
+                _log.warn("avoiding member {name}: {why}", name=name, why=reason_text(reason))
             self._avoid(name)
             raise
         self._avoid_until.pop(name, None)
