@@ -101,8 +101,11 @@ class StateFile:
             self._file.close()
             self._file = new_file
         # Truncating last means that a kill in between leaves too many events, and not too few.
+        data = b"\n".join([_HEADER, *lines]) + b"\n"
+        if size := self._file.seek(0, os.SEEK_END):  # fail before overwriting if the disk is full
+            self._write(b"\n" * (len(data) - size))
         self._file.seek(0)
-        self._write(b"\n".join([_HEADER, *lines]) + b"\n")
+        self._write(data)
         self._size_limit = self._file.truncate() + _MAX_GROWTH
 
     def _write(self, data: bytes) -> None:
