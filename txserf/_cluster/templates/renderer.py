@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping, Sized
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -146,6 +147,19 @@ def _is_safe(member: Member) -> bool:
     return not _CONTROL_CHARACTER.search("".join([*tags, *tags.values()]))
 
 
+def _eager(function: Callable[..., object]) -> Callable[..., object]:
+    """Let a filter return a list instead of an iterator, which is true even if it is empty."""
+
+    @functools.wraps(function)
+    def call(*args: object, **kwargs: object) -> object:
+        result = function(*args, **kwargs)
+        if isinstance(result, Iterator) and not isinstance(result, Sized):  # never use up ``loop``
+            return list(result)
+        return result
+
+    return call
+
+
 def _compile(source: Path) -> jinja2.Template:
     try:
         import jinja2
@@ -169,6 +183,7 @@ def _compile(source: Path) -> jinja2.Template:
         trim_blocks=True,
         lstrip_blocks=True,
     )
+    environment.filters = {name: _eager(function) for name, function in environment.filters.items()}
     try:
         return environment.get_template(source.name)
     except jinja2.TemplateSyntaxError as error:
