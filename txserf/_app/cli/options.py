@@ -58,7 +58,7 @@ def select_argument(function: Callable[..., Any]) -> Callable[..., Any]:
     description = cleandoc(function.__doc__ or "")
     function.__doc__ = (
         f"{description}\n\n"
-        "SELECT is a tag such as role=web or drain!=yes, a status such as failed, or a name. "
+        "SELECT is a tag such as role=web or 'drain!=.*', a status such as failed, or a name. "
         "Regular expressions work too."
     )
     add_argument = click.argument("select", nargs=-1, shell_complete=complete_selector)

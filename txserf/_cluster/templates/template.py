@@ -90,7 +90,7 @@ class Template(Service):
         if check is not None and "%s" not in check:  # the check would test the old file
             raise InvalidRequest(
                 "Template: check needs %s for the new file's name; "
-                "or test it after it is written: --reload 'nginx -t && ...'"
+                "leave out the check if your program can only test its installed files"
             )
         settle, at_most = _check_delays(settle, at_most)
         _check_mode(mode)
