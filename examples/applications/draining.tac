@@ -14,8 +14,13 @@ PAUSE = 3  # seconds
 
 
 class DrainingService(service.MultiService):
+    def startService(self):
+        super().startService()
+        self.advertisement = serf.advertise({"http": "8080"})
+
     def stopService(self):
-        # txserf withdraws the tags as soon as the shutdown begins, even if its service still runs.
+        withdrawn = self.advertisement.withdraw()
+        withdrawn.addErrback(lambda failure: print("cannot withdraw:", failure.getErrorMessage()))
         # Keep serving until the clients have noticed.
         return task.deferLater(reactor, PAUSE, super().stopService)
 
@@ -29,4 +34,3 @@ parent = DrainingService()
 parent.setServiceParent(application)
 serf.setServiceParent(parent)
 strports.service("tcp:8080", server.Site(root)).setServiceParent(parent)
-reactor.callWhenRunning(serf.advertise, {"http": "8080"})

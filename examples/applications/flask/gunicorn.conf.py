@@ -1,5 +1,6 @@
 """Settings of gunicorn for ``app.py``."""
 
+import math
 import threading
 import time
 
@@ -12,7 +13,10 @@ def follow_events():
     while True:
         try:
             # A gap also clears the cache, because an event may have been missed.
-            serf.stream("user:clear-cache", gaps=True).add_callback(on_clear_cache).when_done()
+            stream = serf.stream("user:clear-cache", gaps=True).add_callback(on_clear_cache)
+            stream.when_active(math.inf)
+            on_clear_cache("subscribing")
+            stream.when_done()
             return
         except AuthenticationError:  # a refused RPC key ends the stream, and txserf logs it
             time.sleep(5)
