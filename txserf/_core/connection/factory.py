@@ -536,7 +536,7 @@ class SerfClientFactory(ReconnectingClientFactory):
     @property
     def why_disconnected(self) -> str | None:
         """
-        The reason why `open_connection` is None, as for a health check; otherwise None.
+        The reason why `open_connection` is None; otherwise None.
 
         If the agent has refused a command of ``connectionReady``, this includes its message. Other
         errors of the setup appear only with their type, because their text may contain a secret.
