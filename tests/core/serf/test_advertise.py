@@ -23,6 +23,7 @@ from txserf.embedded import _member_commands as member_commands
 from txserf.embedded._errors import CommandError
 from txserf.errors import (
     AuthenticationError,
+    Closed,
     Disconnected,
     InvalidRequest,
     RequestTimeout,
@@ -144,21 +145,6 @@ class AdvertisementTests(AdvertiseCase):
         self.assertFalse(advertisement.is_set)
         self.assertEqual(self.visible_tags(), {})
 
-    def test_a_later_advertisement_takes_a_tag_over_for_good(self) -> None:
-        earlier = self.serf.advertise({"load": "low"})
-        later = self.serf.advertise({"load": "high"})
-        self.wait_for(earlier.when_set())
-        self.assertEqual(self.visible_tags(), {"load": "high"})
-
-        self.cluster.fail("n1")
-        self.cluster.recover("n1")
-        self.clock.pump([0.1] * 50)
-        self.assertEqual(self.visible_tags(), {"load": "high"})
-
-        self.wait_for(later.withdraw())
-        self.clock.pump([0.1] * 5)
-        self.assertEqual(self.visible_tags(), {})
-
     def test_a_broadcast_that_times_out_is_not_a_refusal(self) -> None:
         async def time_out(process: object) -> None:
             raise CommandError("timeout waiting for update broadcast")
@@ -213,6 +199,17 @@ class AdvertisementTests(AdvertiseCase):
         self.assertIsNone(self.wait_for(advertisement.withdraw()))
         self.assertEqual(self.visible_tags(), {"role": "web"})
 
+    def test_a_tag_is_withdrawn_although_the_agent_has_never_confirmed_it(self) -> None:
+        self.delay_answers(1000)
+        advertisement = self.serf.advertise({"role": "web"})
+        self.clock.pump([0.1] * 10)
+        self.assertEqual(self.cluster.agents["n1"].tags, {"role": "web"})
+        self.assertFalse(advertisement.is_set)
+
+        self.delay_answers(0)
+        self.assertIsNone(self.wait_for(advertisement.withdraw(), within=11))
+        self.assertEqual(self.visible_tags(), {})
+
     def test_a_refused_advertisement_is_retried_after_reconnecting(self) -> None:
         self.wait_for(self.serf.set_tags({"filler": "w" * 400}))
         advertisement = self.serf.advertise({"big": "w" * 200})
@@ -221,6 +218,85 @@ class AdvertisementTests(AdvertiseCase):
         self.cluster.agents["n1"].drop_connections()
         self.wait_for(advertisement.when_set(), within=60)
         self.assertEqual(self.visible_tags(), {"big": "w" * 200})
+
+
+class OwnershipTests(AdvertiseCase):
+    """A program names a tag in several calls."""
+
+    def test_withdrawing_the_newest_advertisement_puts_nothing_back(self) -> None:
+        for load in "123":
+            newest = self.serf.advertise({"smtp": "25", "load": load})
+            self.wait_for(newest.when_set())
+        self.assertIsNone(self.wait_for(newest.withdraw()))
+        self.assertEqual(self.visible_tags(), {})
+
+    def test_an_earlier_advertisement_withdraws_only_the_tags_that_it_still_owns(self) -> None:
+        earlier = self.serf.advertise({"role": "web", "http": "80"})
+        self.wait_for(self.serf.advertise({"role": "web"}).when_set())
+        self.wait_for(earlier.withdraw())
+        self.assertEqual(self.visible_tags(), {"role": "web"})
+
+    def test_an_earlier_advertisement_stays_set_while_a_new_value_is_sent(self) -> None:
+        earlier = self.serf.advertise({"role": "web", "load": "1"})
+        self.wait_for(earlier.when_set())
+        self.serf.advertise({"load": "2"})
+        self.assertTrue(earlier.is_set)
+
+    def test_a_repeated_value_is_not_set_until_the_agent_has_confirmed_it(self) -> None:
+        self.wait_for(self.serf.advertise({"role": "web"}).when_set())
+        self.assertFalse(self.serf.advertise({"role": "web"}).is_set)
+
+    def test_an_earlier_advertisement_waits_until_the_node_has_the_tag(self) -> None:
+        self.wait_for(self.serf.when_connected())
+        agent = self.cluster.agents["n1"]
+        for name, value in {"the first time": "web", "after a withdrawal": "db"}.items():
+            with case(name):
+                earlier = self.serf.advertise({"role": "web"})
+                later = self.serf.advertise({"role": value})
+                seen = earlier.when_set().addCallback(lambda _: dict(agent.tags))
+                self.assertEqual(self.wait_for(seen), {"role": value})
+                self.wait_for(later.withdraw())
+
+    def test_an_earlier_advertisement_reports_a_missing_rpc_key(self) -> None:
+        cluster = EmbeddedCluster(self.clock, nodes=1, auth_key="secret")
+        serf = txserf.Serf(cluster.endpoints(), reactor=self.clock)
+        self.addCleanup(serf.close)
+        earlier = serf.advertise({"role": "web"})
+        serf.advertise({"role": "web"})
+        self.assertTrue(self.wait_for(earlier.when_set()).check(AuthenticationError))
+
+    def test_close_ends_an_earlier_advertisement_for_good(self) -> None:
+        self.wait_for(self.serf.when_connected())
+        earlier = self.serf.advertise({"load": "1"})
+        waiting = earlier.when_set()
+        self.serf.advertise({"load": "2"})
+        self.serf.close()
+        self.assertTrue(self.wait_for(waiting).check(Closed))
+
+        self.serf.startService()
+        self.wait_for(self.serf.when_connected())
+        self.assertFalse(earlier.is_set)
+
+    def test_a_withdrawal_ends_the_wait_although_the_agent_is_down(self) -> None:
+        self.cluster.fail("n1")
+        earlier = self.serf.advertise({"load": "1"})
+        later = self.serf.advertise({"load": "2"})
+        waiting = earlier.when_set(math.inf)
+        for advertisement in earlier, later:
+            advertisement.withdraw().addErrback(lambda failure: failure.trap(Disconnected))
+        self.assertTrue(self.wait_for(waiting).check(Closed))
+
+    def test_close_repeats_a_withdrawal_that_has_failed(self) -> None:
+        self.wait_for(self.serf.advertise({"state": "starting"}).when_set())
+        ready = self.serf.advertise({"state": "ready"})
+        self.wait_for(ready.when_set())
+        self.cluster.agents["n1"].pause()
+        self.assertTrue(self.wait_for(ready.withdraw(), within=12).check(RequestTimeout))
+        self.cluster.agents["n1"].resume()
+        self.assertEqual(self.visible_tags(), {"state": "ready"})
+
+        self.wait_for(self.serf.close())
+        self.assertEqual(self.visible_tags(), {})
 
 
 def count_advertisements() -> int:
@@ -281,12 +357,6 @@ class ChangingValueTests(AdvertiseCase):
         self.cluster.recover("n1")
         self.clock.pump([0.1] * 50)
         self.assertEqual(self.visible_tags(), {"a": "3", "b": "1", "c": "5"})
-
-    def test_when_set_also_fires_for_a_value_that_is_overridden(self) -> None:
-        waiting = self.serf.advertise({"load": "first"}).when_set()
-        for load in range(5):
-            self.serf.advertise({"load": str(load)})
-        self.assertIsNone(self.wait_for(waiting))
 
     def test_close_deletes_an_early_value_that_the_node_still_has(self) -> None:
         self.wait_for(self.serf.advertise({"load": "early"}).when_set())
@@ -365,15 +435,6 @@ class ReplacedValueTests(AdvertiseCase):
         for value in "draining", "active", "draining":
             self.wait_for(self.operator.set_tags({"state": value}))
         self.assert_warnings("state", "state")
-
-    def test_a_later_value_of_the_program_is_not_logged_whenever_it_is_withdrawn(self) -> None:
-        self.delay_answers(1.5)  # so that checks wait in the queue
-        for steps in range(10):
-            later = self.serf.advertise({"state": "draining"})
-            self.clock.pump([0.3] * steps)
-            self.wait_for(later.withdraw(), within=8)
-        self.assertTrue(self.advertisement.is_set)
-        self.assert_warnings()
 
 
 class TwoProgramsTests(AdvertiseCase):

@@ -30,7 +30,7 @@ TAGS = [
 DELAYS = [0, 0.01, 0.05, 0.2, 0.5, 2]
 
 # Repeated steps are chosen more often.
-STEPS = [*["advertise"] * 3, "advertise_and_drop", *["withdraw"] * 3, *["wait"] * 4, "disconnect"]
+STEPS = [*["advertise"] * 4, *["withdraw"] * 3, *["wait"] * 4, "disconnect"]
 STEP_STRATEGY = st.tuples(st.sampled_from(STEPS), st.integers(0, 5))
 
 
@@ -47,8 +47,8 @@ class Scenario:
         self.serf = txserf.Serf([self.agent.endpoint()], reactor=self.clock)
         self.serf.factory.jitter = 0
         self.has_failed_withdrawal = False
-        # The oldest first. The program has dropped the `Advertisement` where there is None.
-        self._advertised: list[tuple[dict[str, str], txserf.Advertisement | None]] = []
+        # The advertisements that were not withdrawn, each with the tags that it still owns.
+        self._advertised: list[tuple[dict[str, str], txserf.Advertisement]] = []
         self._established: set[tuple[str, str]] = set()  # seen on the node, and wanted since then
 
     @property
@@ -76,17 +76,15 @@ class Scenario:
     # The steps
 
     def advertise(self, number: int) -> None:
-        self._take_over(TAGS[number], self.serf.advertise(TAGS[number]))
-
-    def advertise_and_drop(self, number: int) -> None:
-        self.serf.advertise(TAGS[number])
-        self._take_over(TAGS[number], None)
+        tags = TAGS[number]
+        for earlier, _ in self._advertised:
+            for tag in tags:
+                earlier.pop(tag, None)
+        self._advertised.append((dict(tags), self.serf.advertise(tags)))
 
     def withdraw(self, number: int) -> None:
-        kept = [(tags, each) for tags, each in self._advertised if each is not None]
-        if kept:
-            tags, advertisement = kept[number % len(kept)]
-            self._advertised.remove((tags, advertisement))
+        if self._advertised:
+            _, advertisement = self._advertised.pop(number % len(self._advertised))
             advertisement.withdraw().addErrback(self._withdrawal_failed)
 
     def wait(self, number: int) -> None:
@@ -96,12 +94,6 @@ class Scenario:
         self.agent.drop_connections()
 
     # Helpers
-
-    def _take_over(self, tags: dict[str, str], advertisement: txserf.Advertisement | None) -> None:
-        for earlier, _ in self._advertised:
-            for tag in tags:
-                earlier.pop(tag, None)
-        self._advertised.append((dict(tags), advertisement))
 
     def _withdrawal_failed(self, failure: Failure) -> None:
         failure.trap(ConnectionLost)
@@ -123,9 +115,9 @@ class AdvertisementPropertyTests(SynchronousTestCase):
         scenario.play(steps)
         scenario.run_for(10)
         if scenario.has_failed_withdrawal:
-            self.assertLessEqual(scenario.wanted.keys(), scenario.agent.tags.keys())
-            return
+            self.assertLessEqual(scenario.wanted.items(), scenario.agent.tags.items())
+        else:
+            self.assertEqual(scenario.agent.tags, scenario.wanted)
 
-        self.assertEqual(scenario.agent.tags, scenario.wanted)
         scenario.close()
         self.assertEqual(scenario.agent.tags, {})

@@ -83,12 +83,11 @@ class Advertisement:
 
         A tag stays if a later advertisement of this `Serf` has taken it over.
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
-        If another program advertises the same tag, that program sets it again within two seconds.
         The withdrawal continues if you stop waiting, and `Serf.close` gives the agent a second.
 
         :returns: a Deferred of None, which fires when the agent has deleted the tags. If it fails
             with `RequestTimeout` or `Disconnected`, the node may still have them. Call this method
-            again to repeat it.
+            again to repeat it; `Serf.close` also does.
         """
         return self._advertiser.withdraw(self._state)
 
@@ -100,10 +99,6 @@ class _Comparison:
     connection: OpenConnection | None
     wanted: Mapping[str, str]
     node_tags: Mapping[str, str]
-
-    def tags_on(self, connection: OpenConnection) -> Mapping[str, str]:
-        """Return the node's tags, or nothing if they were read on another connection."""
-        return self.node_tags if connection is self.connection else {}
 
     @property
     def replaced(self) -> set[str]:
@@ -144,7 +139,7 @@ class Advertiser:
         self._owners: dict[str, AdvertisementState] = {}
         # By tag and host, our values that the node may have. Some may come from earlier owners.
         self._own_values: defaultdict[str, dict[str | None, set[str]]] = defaultdict(dict)
-        self._last_check = _Comparison(None, {}, {})  # of any advertisement
+        self._last_checks: dict[str, _Comparison] = {}  # by tag, even if its owner has changed
         self._checks: dict[AdvertisementState, Call] = {}  # pending ones
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._waiters: Waiters[Mapping[AdvertisementState, SerfError]] = Waiters()
@@ -193,11 +188,9 @@ class Advertiser:
             if current != advertisement.last_check and advertisement not in self._checks:
                 spawn(self._check(advertisement))
 
-    def _compare(
-        self, advertisement: AdvertisementState, node_tags: Mapping[str, str]
-    ) -> _Comparison:
+    def _compare(self, advertisement: AdvertisementState, tags: Mapping[str, str]) -> _Comparison:
         connection = self._session.shared_connection
-        return _Comparison(connection, self._wanted_by(advertisement), dict(node_tags))
+        return _Comparison(connection, self._wanted_by(advertisement), node_tags=dict(tags))
 
     async def _check(self, advertisement: AdvertisementState) -> None:
         """Set missing tags. A new advertisement also replaces other values."""
@@ -237,7 +230,8 @@ class Advertiser:
         if not advertisement.is_new:
             for tag in sorted(result.replaced - advertisement.last_check.replaced):
                 _log.warn(REPLACED_WARNING, tag=tag)
-        advertisement.last_check = self._last_check = result
+        advertisement.last_check = result
+        self._last_checks.update(dict.fromkeys(result.wanted, result))
 
     def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
         """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
@@ -267,13 +261,18 @@ class Advertiser:
 
     def is_set(self, advertisement: AdvertisementState) -> bool:
         """See `Advertisement.is_set`."""
-        connection = self._session.shared_connection
-        if self._has_ended(advertisement) or connection is None:
+        if self._has_ended(advertisement) or self._session.shared_connection is None:
             return False
-        checked_tags = advertisement.last_check.tags_on(connection)
-        latest_tags = self._last_check.tags_on(connection)
-        has_values = self._wanted_by(advertisement).items() <= checked_tags.items()
-        return has_values and self._owners_for(advertisement).keys() <= latest_tags.keys()
+        return all(self._has_tag(advertisement, tag) for tag in self._owners_for(advertisement))
+
+    def _has_tag(self, advertisement: AdvertisementState, tag: str) -> bool:
+        """Return whether the node had *tag* when it was last checked on this connection."""
+        check = self._last_checks.get(tag)
+        if check is None or check.connection is not self._session.shared_connection:
+            return False
+        if self._owners[tag] is not advertisement:
+            return tag in check.node_tags  # its new owner chooses the value
+        return not advertisement.is_new and check.node_tags.get(tag) == advertisement.tags[tag]
 
     def _owners_for(self, advertisement: AdvertisementState) -> dict[str, AdvertisementState]:
         """Return the present owner of each of its tags, except for tags that were withdrawn."""
@@ -340,6 +339,7 @@ class Advertiser:
             for tag in self._tags_of(owners):
                 del self._owners[tag]
                 self._own_values.pop(tag, None)
+                self._last_checks.pop(tag, None)
 
         def forget_call(result: object) -> object:
             del self._withdrawals[call]
