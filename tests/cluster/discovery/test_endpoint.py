@@ -134,6 +134,30 @@ class ConnectTests(ConnectCase):
         self.refuse()
         self.assertEqual(self.ports, [8002, 8003, 8001])
 
+    def test_an_unreachable_member_is_logged_once_until_it_has_worked_again(self) -> None:
+        view = self.ready_view()
+        log = Log(self)
+        for outage in 1, 2:
+            for _ in range(3):
+                connecting = self.start_connecting(self.round_robin(view))
+                self.refuse()
+                self.accept(connecting)
+                self.run_for(11.0)
+            self.assertEqual(log.texts, ["avoiding member w1: connection refused"] * outage)
+            self.accept(self.start_connecting(self.round_robin(view)))
+
+    def test_a_refusal_is_also_logged_after_an_error_that_reached_the_caller(self) -> None:
+        view = self.ready_view()
+        log = Log(self)
+        timed_out = self.start_connecting(self.round_robin(view))
+        timed_out.cancel()
+        self.failureResultOf(timed_out)
+
+        self.run_for(11.0)
+        self.start_connecting(self.round_robin(view))
+        self.refuse()
+        self.assertEqual(log.texts, ["avoiding member w1: connection refused"])
+
     def test_only_one_caller_probes_a_member_after_a_timeout(self) -> None:
         view = self.ready_view()
         timed_out = self.start_connecting(self.round_robin(view))

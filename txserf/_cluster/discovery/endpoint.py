@@ -37,11 +37,10 @@ _CANNOT_CONNECT = (error.ConnectError, OSError)
 # Seconds for which a member is tried last after a failure, like nginx's fail_timeout.
 _FAIL_TIMEOUT = 10.0
 
-# For each view and port (or its tag): until when a member is tried last. Endpoints share this,
-# because many programs create a new endpoint for every connection.
-_avoided_members: WeakKeyDictionary[ClusterView, dict[object, dict[str, float]]] = (
-    WeakKeyDictionary()
-)
+# For each view and port (or its tag): until when a member is tried last, and who was logged as
+# unreachable. Endpoints share this, because many programs create one for every connection.
+_Avoided = tuple[dict[str, float], set[str]]
+_avoided_members: WeakKeyDictionary[ClusterView, dict[object, _Avoided]] = WeakKeyDictionary()
 
 
 @implementer(IStreamClientEndpoint)
@@ -94,7 +93,7 @@ class ServiceEndpoint:
         self._tags = {**tags, **more_tags}
         self._last_chosen: str | None = None  # a member's name, for round-robin
         avoided_by_port = _avoided_members.setdefault(view, {})
-        self._avoid_until = avoided_by_port.setdefault(port or port_tag, {})
+        self._avoid_until, self._logged = avoided_by_port.setdefault(port or port_tag, ({}, set()))
 
     def __repr__(self) -> str:
         return f"<ServiceEndpoint: {self._describe_tags()}>"
@@ -105,7 +104,7 @@ class ServiceEndpoint:
 
         It first waits until the view is ready. It tries every member at most once, for
         ``constant.CONNECT_TIMEOUT`` seconds. After a failed attempt, that member is tried last for
-        ten seconds.
+        ten seconds. An unreachable member causes one warning, until it has worked again.
 
         :returns: a Deferred of the protocol, which you can cancel. It fails with `NoMember` if no
             member is alive and has the tags, and with `ConnectError` if none of them could be
@@ -125,6 +124,7 @@ class ServiceEndpoint:
         for name in tuple(self._avoid_until):
             if name not in self._view.members:
                 del self._avoid_until[name]
+                self._logged.discard(name)
 
         by_distance: list[str] = []
         if self._policy == "nearest":
@@ -187,11 +187,13 @@ class ServiceEndpoint:
         try:
             yield
         except Exception as reason:  # also a cancellation, because the caller may time out first
-            if isinstance(reason, _CANNOT_CONNECT) and name not in self._avoid_until:
+            if isinstance(reason, _CANNOT_CONNECT) and name not in self._logged:
+                self._logged.add(name)
                 _log.warn("avoiding member {name}: {why}", name=name, why=reason_text(reason))
             self._avoid(name)
             raise
         self._avoid_until.pop(name, None)
+        self._logged.discard(name)
 
     def _avoid(self, name: str) -> None:
         self._avoid_until[name] = self._view.serf.clock.seconds() + _FAIL_TIMEOUT
