@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import resource
 import shutil
+from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
@@ -20,7 +22,7 @@ from tests.helpers.router_case import RouterCase
 from txserf import Closed, Member, QueryEvent, Router, Serf, SerfError, UserEvent
 from txserf._cluster.handlers.deduplication import Deduplicator
 from txserf._cluster.handlers.handler import ScriptHandler
-from txserf._cluster.handlers.state_file import StateFile
+from txserf._cluster.handlers.state_file import StateFile, event_line, members_line
 from txserf._core.rpc.model import Event
 from txserf._core.serf.watcher import Snapshot
 from txserf._support.processes import ScriptFailed
@@ -340,6 +342,24 @@ class FileTests(DeduplicatorCase):
         self.restart()
         self.assertEqual(list(filter(self.skips, events)), events[-2048:])
         self.assertLess(self.path.stat().st_size, 110_000)
+
+    def test_a_start_on_a_full_disk_keeps_the_saved_events(self) -> None:
+        events = [UserEvent("a", b"", ltime) for ltime in range(1, 6)]
+        self.handle(*events)
+        self.deduplicator.close()
+
+        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+        with closing(StateFile(self.path)) as file:
+            saved, _ = file.read()
+            more_members = members_line(set(range(100)))
+            resource.setrlimit(resource.RLIMIT_FSIZE, (self.path.stat().st_size + 10, limits[1]))
+            try:
+                self.assertRaises(OSError, file.rewrite, [more_members, *map(event_line, saved)])
+            finally:
+                resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+
+        self.restart()
+        self.assertEqual(list(filter(self.skips, events)), events)
 
     def test_a_foreign_file_is_rejected_and_not_modified(self) -> None:
         self.path.write_text("{}")

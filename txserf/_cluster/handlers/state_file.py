@@ -100,10 +100,12 @@ class StateFile:
             new_file = _open_state(self._path)
             self._file.close()
             self._file = new_file
-        # Truncating last means that a kill in between leaves too many events, and not too few.
         data = b"\n".join([_HEADER, *lines]) + b"\n"
-        if size := self._file.seek(0, os.SEEK_END):  # fail before overwriting if the disk is full
+        # Grow the file with empty lines first, so that a full disk cannot destroy saved events.
+        size = self._file.seek(0, os.SEEK_END)
+        if 0 < size < len(data):
             self._write(b"\n" * (len(data) - size))
+        # Truncating last means that a kill in between leaves too many events, and not too few.
         self._file.seek(0)
         self._write(data)
         self._size_limit = self._file.truncate() + _MAX_GROWTH
