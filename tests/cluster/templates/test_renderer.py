@@ -50,6 +50,27 @@ class RenderTests(TemplateCase):
         self.source.write_text("{{ env.update(ZONE='west') }}")
         self.assertIn("unsafe", str(self.start_template().error))
 
+    def test_a_guard_sees_that_a_filter_has_left_nobody(self) -> None:
+        self.file.write_text("old")
+        self.source.write_text(
+            "{% set up = select() | selectattr('name', 'eq', 'db') %}"
+            "{% if not up %}{{ fail('nobody') }}{% endif %}"
+        )
+        self.assertIn("nobody", str(self.start_template().error))
+        self.assertEqual(self.file.read_text(), "old")
+
+    def test_the_result_of_a_filter_can_be_used_twice(self) -> None:
+        self.source.write_text(
+            "{% set names = members | reverse %}{{ names | join }} {{ names | join }}"
+        )
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "n3n2n1 n3n2n1")
+
+    def test_a_filter_does_not_use_up_the_loop_variable(self) -> None:
+        self.source.write_text("{% for _ in members %}{{ (loop | default).index }}{% endfor %}")
+        self.start_template()
+        self.assertEqual(self.file.read_text(), "123")
+
     def test_an_address_is_text(self) -> None:
         self.source.write_text(
             "{{ [agent.address] }} {{ agent.address | tojson }} {{ agent.address == '127.0.0.1' }}"

@@ -61,8 +61,8 @@ class Template(Service):
         next change of a member, or else after a minute.
     :param reload: a shell command that runs when the service starts and after every write. It has
         the same time limit. If it fails, it is repeated like a check.
-    :param settle: wait for this many seconds without a change, and then render the file. Raise it
-        if a reload is expensive. With 0, the changes of one poll are still rendered together.
+    :param settle: wait for this many seconds without a change, and then render the file. This saves
+        reloads, but delays a drain. With 0, the changes of one poll are still rendered together.
     :param at_most: render the file after this many seconds, even if there are further changes.
     :param mode: the permissions of the file, such as 0o640. None: those of the old file, or 0o644
         for a new file. The owner and the group are those of the old file.
