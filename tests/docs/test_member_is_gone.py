@@ -96,6 +96,14 @@ class MemberIsGoneTests(SynchronousTestCase):
         self.run_for(60)
         self.assertEqual(self.printed, ["'n4' is gone"])
 
+    def test_an_action_that_raises_is_logged_and_not_repeated(self) -> None:
+        self.start_program(PROGRAM.replace("# act here", "; 1 / 0"))
+        self.cluster.fail("n4")
+        self.cluster.fail("n5")
+        self.run_for(150)
+        self.assertEqual(self.printed, ["'n4' is gone", "'n5' is gone"])
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 2)
+
     def test_members_that_failed_or_left_before_the_start_are_named(self) -> None:
         self.cluster.fail("n4")
         self.cluster.leave("n5")

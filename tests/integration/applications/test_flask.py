@@ -41,5 +41,6 @@ def test_a_worker_subscribes_again_after_its_agent_has_refused_it(
         server.wait_for_output("requires an RPC key")
         auth_agent.rpc_auth = None
         auth_agent.restart()
+        server.wait_for_output("cleared the cache after 'subscribing'")
         assert holds_in_time(clear_cache), server.output
         assert server.terminate() == 0
