@@ -17,7 +17,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has failed"
           description: >
-            Start its agent, or check its firewall. If it is gone for good, use txserf force-leave.
+            Start its agent, or check its firewall. If it is gone for good, run txserf force-leave
+            on a machine that still lists it.
 
       - alert: SerfAgentIsolated
         expr: serf_agent_isolated{job="txserf"} == 1

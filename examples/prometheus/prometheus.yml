@@ -17,9 +17,8 @@ scrape_configs:
     static_configs:
       - targets: ["127.0.0.1:9100"]
 
-  # Every member that has a tag "metrics", which is the port of its exporter. Add it to the
-  # existing tags in agent.json, so that it survives a restart:
-  #     "tags": {"role": "web", "metrics": "8000"}
+  # Every member that has a tag "metrics", which is the port of its exporter.
+  # docs/monitoring.rst shows how to set it, so that it survives a restart.
   # With ?port=8000 instead, every member has that port.
   # Do not use the port of txserf, because the dashboard would count its metrics twice.
   # Without "status", a failed member would disappear, and `up == 0` would not fire.

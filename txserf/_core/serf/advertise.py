@@ -60,7 +60,7 @@ class Advertisement:
         """
         Whether the agent is connected and its node had these tags at the last check.
 
-        Here and in `when_set`, a tag that a later advertisement has taken over may have any value.
+        Here and in `when_set`, a later advertisement may change or withdraw some of the tags.
         """
         return self._advertiser.is_set(self._state)
 
@@ -79,7 +79,7 @@ class Advertisement:
 
     def withdraw(self) -> Deferred[None]:
         """
-        Delete the tags that still have the advertised value.
+        Delete the tags that this advertisement still owns, unless their values were replaced.
 
         A tag stays if a later advertisement of this `Serf` has taken it over.
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
@@ -87,7 +87,7 @@ class Advertisement:
 
         :returns: a Deferred of None, which fires when the agent has deleted the tags. If it fails
             with `RequestTimeout` or `Disconnected`, the node may still have them. Call this method
-            again to repeat it; `Serf.close` also does.
+            again to retry. `Serf.close` also retries.
         """
         return self._advertiser.withdraw(self._state)
 
@@ -114,7 +114,7 @@ class AdvertisementState:
 
     :ivar tags: all tags that the call has named, including those that were taken over.
     :ivar is_new: whether the tags were never set. Only then do they replace existing values.
-    :ivar last_check: the result of the last check that the agent has answered.
+    :ivar last_check: the result of its last check, which decides whether to check or warn again.
     """
 
     tags: Mapping[str, str]
@@ -128,7 +128,7 @@ class Advertiser:
     Keeps the tags of all advertisements of a `Serf` on its agent's node.
 
     A check reads the node's tags and sets the missing ones. Every advertisement has its own checks,
-    so that it keeps its place among calls of ``set_tags``, and a refusal affects no other.
+    so that it stays in order with ``set_tags``, and refused tags block no other advertisement.
     """
 
     def __init__(self, session: Session, watcher: MemberWatcher) -> None:
@@ -139,7 +139,7 @@ class Advertiser:
         self._owners: dict[str, AdvertisementState] = {}
         # By tag and host, our values that the node may have. Some may come from earlier owners.
         self._own_values: defaultdict[str, dict[str | None, set[str]]] = defaultdict(dict)
-        self._last_checks: dict[str, _Comparison] = {}  # by tag, even if its owner has changed
+        self._last_checks: dict[str, _Comparison] = {}  # by tag, for `is_set` of all its owners
         self._checks: dict[AdvertisementState, Call] = {}  # pending ones
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._waiters: Waiters[Mapping[AdvertisementState, SerfError]] = Waiters()
