@@ -8,7 +8,7 @@ import time
 def follow_events():
     from app import on_clear_cache, serf
 
-    from txserf import AuthenticationError
+    from txserf import AuthenticationError, Closed
 
     while True:
         try:
@@ -20,6 +20,8 @@ def follow_events():
             return
         except AuthenticationError:  # a refused RPC key ends the stream, and txserf logs it
             time.sleep(5)
+        except Closed:  # the worker exits before it has reached an agent
+            return
 
 
 def post_worker_init(worker):

@@ -44,3 +44,15 @@ def test_a_worker_subscribes_again_after_its_agent_has_refused_it(
         server.wait_for_output("cleared the cache after 'subscribing'")
         assert holds_in_time(clear_cache), server.output
         assert server.terminate() == 0
+
+
+def test_a_worker_that_has_never_reached_its_agent_exits_quietly(
+    tmp_path: Path, agent: Agent
+) -> None:
+    agent.kill()
+    shutil.copytree(APPLICATIONS / "flask", tmp_path, dirs_exist_ok=True)
+    argv = ["gunicorn", "--bind=127.0.0.1:0", "app:app"]
+    with run_program(*argv, folder=tmp_path, agents=[agent]) as server:
+        server.wait_for_output("cannot connect")
+        assert server.terminate() == 0
+    assert "Traceback" not in server.output
