@@ -286,6 +286,33 @@ class OwnershipTests(AdvertiseCase):
             advertisement.withdraw().addErrback(lambda failure: failure.trap(Disconnected))
         self.assertTrue(self.wait_for(waiting).check(Closed))
 
+    def test_a_tag_that_is_being_withdrawn_does_not_count_for_a_new_advertisement(self) -> None:
+        old = self.serf.advertise({"load": "1"})
+        self.wait_for(old.when_set())
+        old.withdraw()
+        earlier = self.serf.advertise({"load": "2"})
+        self.serf.advertise({"load": "3"})
+        self.assertFalse(earlier.is_set)
+
+    def test_an_answer_that_arrives_during_a_withdrawal_does_not_count_later(self) -> None:
+        self.delay_answers(1.0)
+        self.serf.advertise({"load": "1"})
+        self.clock.pump([0.1] * 5)
+        self.wait_for(self.serf.advertise({"load": "2"}).withdraw())
+        earlier = self.serf.advertise({"load": "3"})
+        self.serf.advertise({"load": "4"})
+        self.assertFalse(earlier.is_set)
+
+    def test_a_withdrawal_does_not_repeat_that_of_another_advertisement(self) -> None:
+        role = self.serf.advertise({"role": "web"})
+        zone = self.serf.advertise({"zone": "a"})
+        self.wait_for(zone.when_set())
+        self.cluster.agents["n1"].pause()
+        self.assertTrue(self.wait_for(role.withdraw(), within=12).check(RequestTimeout))
+        self.cluster.agents["n1"].resume()
+        self.wait_for(zone.withdraw())
+        self.assertEqual(self.visible_tags(), {"role": "web"})
+
     def test_close_repeats_a_withdrawal_that_has_failed(self) -> None:
         self.wait_for(self.serf.advertise({"state": "starting"}).when_set())
         ready = self.serf.advertise({"state": "ready"})
@@ -529,6 +556,19 @@ class ClosingTests(AdvertiseCase):
         self.cluster.agents["n1"].pause()
         self.assertIsNone(self.wait_for(self.serf.close(), within=1.2))
         self.assertIn("the advertised tags may still be set: no answer within 1.0 s", log.text)
+
+    def test_close_repeats_its_failed_withdrawal_only_after_a_reconnect(self) -> None:
+        log = SerfLog(self)
+        self.wait_for(self.serf.advertise({"role": "web"}).when_set())
+        self.cluster.agents["n1"].pause()
+        self.wait_for(gatherResults([self.serf.close(), self.serf.close()]))
+        self.assertEqual(log.text.count("may still be set"), 1)
+
+        self.cluster.agents["n1"].resume()
+        self.serf.startService()
+        self.assertEqual(self.visible_tags(), {"role": "web"})
+        self.wait_for(self.serf.close())
+        self.assertEqual(self.visible_tags(), {})
 
     def test_close_does_not_warn_if_the_tags_are_gone_before_the_answer(self) -> None:
         log = SerfLog(self)

@@ -104,7 +104,7 @@ class ServiceEndpoint:
 
         It first waits until the view is ready. It tries every member at most once, for
         ``constant.CONNECT_TIMEOUT`` seconds. After a failed attempt, that member is tried last for
-        ten seconds. An unreachable member causes one warning, until it has worked again.
+        ten seconds. A member that had to be skipped causes one warning, until it has worked again.
 
         :returns: a Deferred of the protocol, which you can cancel. It fails with `NoMember` if no
             member is alive and has the tags, and with `ConnectError` if none of them could be

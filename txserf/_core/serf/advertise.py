@@ -79,9 +79,8 @@ class Advertisement:
 
     def withdraw(self) -> Deferred[None]:
         """
-        Delete the tags that this advertisement still owns, unless their values were replaced.
+        Delete the tags that still have the advertised value, unless a later call has named them.
 
-        A tag stays if a later advertisement of this `Serf` has taken it over.
         An agent with a tags file can lose the change, so txserf reads the tags back and repeats it.
         The withdrawal continues if you stop waiting, and `Serf.close` gives the agent a second.
 
@@ -143,7 +142,7 @@ class Advertiser:
         self._checks: dict[AdvertisementState, Call] = {}  # pending ones
         self._withdrawals: dict[Call, set[tuple[str, str]]] = {}  # pending ones, with their tags
         self._waiters: Waiters[Mapping[AdvertisementState, SerfError]] = Waiters()
-        self._is_closed = False  # until the next `add`
+        self._closed_on: int | None = None  # the connection's number at `close`, until an `add`
         self._closing: Deferred[None] = succeed(None)  # all calls of `close` share one wait
         self._shutdown_trigger = ShutdownTrigger(self.close)
 
@@ -162,7 +161,7 @@ class Advertiser:
 
     def add(self, tags: Mapping[str, str]) -> Advertisement:
         """Start advertising *tags*."""
-        self._is_closed = False
+        self._closed_on = None
         self._shutdown_trigger.add_to(self._session.clock)
         state = AdvertisementState(dict(tags))
         for tag in tags:
@@ -231,7 +230,8 @@ class Advertiser:
             for tag in sorted(result.replaced - advertisement.last_check.replaced):
                 _log.warn(REPLACED_WARNING, tag=tag)
         advertisement.last_check = result
-        self._last_checks.update(dict.fromkeys(result.wanted, result))
+        for tag in result.wanted.keys() & self._owners_for(advertisement):  # not withdrawn by now
+            self._last_checks[tag] = result
 
     def _record_own_value(self, tag: str, value: str, current: str | None) -> None:
         """Remember *value*, and forget our other values of *tag*, except for its *current* one."""
@@ -316,11 +316,9 @@ class Advertiser:
             if advertisement in self._checks:  # a stuck check would use up the withdrawal's time
                 self._checks[advertisement].result.cancel()
         self._wake_waiters(errors={})
-        if self._advertisements:
-            return self._delete_tags(set(advertisements))
-
-        self._watcher.unsubscribe(self._subscriber)
-        return self._delete_tags(set(self._owners.values()))  # also repeats failed withdrawals
+        if not self._advertisements:
+            self._watcher.unsubscribe(self._subscriber)
+        return self._delete_tags(set(advertisements))
 
     def _delete_tags(self, owners: set[AdvertisementState]) -> Deferred[None]:
         """Delete the tags of *owners* that have our values, even if the Deferred is cancelled."""
@@ -339,12 +337,13 @@ class Advertiser:
             for tag in self._tags_of(owners):
                 del self._owners[tag]
                 self._own_values.pop(tag, None)
-                self._last_checks.pop(tag, None)
 
         def forget_call(result: object) -> object:
             del self._withdrawals[call]
             return result
 
+        for tag in self._tags_of(owners):
+            self._last_checks.pop(tag, None)
         call = self._change_tags(compute_values)
         self._withdrawals[call] = ours
         call.result.addCallback(forget_tags).addBoth(forget_call)
@@ -369,9 +368,10 @@ class Advertiser:
         A call never finishes before an earlier one. Otherwise, a program that closes its `Serf`
         during the shutdown would only sometimes end before the reactor.
         """
-        if self._owners and not self._is_closed:  # this also repeats a withdrawal that has failed
-            self._is_closed = True
-            self.withdraw(*self._advertisements).addErrback(_log_deletion_failure)
+        # This also repeats failed withdrawals, but only once on each connection.
+        if self._owners and self._closed_on != self._session.factory.connections:
+            self._closed_on = self._session.factory.connections
+            self.withdraw(*self._owners.values()).addErrback(_log_deletion_failure)
         if self._closing.called:
             self._closing = Deferred.fromCoroutine(self._end_withdrawals())
         return shield(self._closing).addCallback(self._remove_shutdown_trigger)
