@@ -253,8 +253,8 @@ class Router(Generic[T]):
         :param report_status: answer a query with ``txserf-error: REASON`` if a handler fails, and
             with ``ok`` if a script succeeds without output. See :ref:`report-status`.
         :param concurrency: how many events may be handled at the same time. With 1, they are
-            handled as they arrive. Queries do not wait for events. The limit applies separately
-            to the queries that match exactly the same handlers.
+            handled as they arrive. Queries do not wait for events. For each handler of queries,
+            this is the number of queries at the same time.
         :param handler_timeout: seconds for each handler. After that, a script is killed with
             SIGKILL, and a function is cancelled and has two seconds to clean up. The default is
             `constant.HANDLER_TIMEOUT`.
