@@ -189,6 +189,17 @@ class FailureTests(SetupCase):
         self.fail_setup(self.a)
         self.assertEqual(self.next_delay(), 10)
 
+    def test_a_factory_that_retries_later_does_not_shorten_the_ten_seconds(self) -> None:
+        factory = self.start_with(raise_key_error, [self.a])
+
+        def retry_later(connector: Any, reason: Any) -> None:
+            self.clock.callLater(0.1, factory.retry, connector)
+
+        self.patch(factory, "clientConnectionLost", retry_later)
+        self.fail_setup(self.a)
+        self.clock.advance(0.1)
+        self.assertEqual(self.next_delay(), 10)
+
     def test_max_retries_ends_the_attempts_with_an_error_that_names_the_hook(self) -> None:
         factory = self.start_with(raise_key_error, [self.a])
         factory.maxRetries = 1

@@ -10,14 +10,25 @@ from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
+from twisted.application.internet import ClientService
+from twisted.internet.endpoints import TCP4ClientEndpoint
+from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import ClientFactory, Protocol, ReconnectingClientFactory
 from twisted.internet.testing import MemoryReactorClock
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.fakes import FakeAgent, Reactor
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
-from txserf import AuthenticationError, Closed, ConnectionLost, SerfClientFactory, SerfProtocol
+from txserf import (
+    AuthenticationError,
+    Closed,
+    ConnectionLost,
+    Host,
+    SerfClientFactory,
+    SerfProtocol,
+)
 from txserf._core.connection import connector as failover
 
 # What ``clientConnectionLost`` and ``clientConnectionFailed`` may do.
@@ -208,6 +219,13 @@ class HookTests(SynchronousTestCase):
         SerfProtocol(reactor=reactor).makeConnection(transport)
         self.assertIn(b"handshake", transport.write.call_args.args[0])
 
+    def test_with_a_memory_reactor_a_call_of_client_connection_lost_schedules_a_retry(self) -> None:
+        reactor = MemoryReactorClock()
+        factory = SerfClientFactory(reactor=reactor)
+        connector = reactor.connectTCP("127.0.0.1", 7400, factory)
+        factory.clientConnectionLost(connector, Failure(ConnectionDone()))
+        self.assertEqual(len(reactor.getDelayedCalls()), 1)
+
     def test_the_factory_of_a_protocol_can_be_a_mock(self) -> None:
         for factory in (mock.Mock(), mock.Mock(spec=SerfClientFactory)):
             with case(factory):
@@ -263,6 +281,53 @@ class HookTests(SynchronousTestCase):
         reactor.advance(0)
         self.assertEqual(len(reactor.connectors), 2)
 
+    def test_a_hook_that_retries_later_does_not_give_up_after_healthy_connections(self) -> None:
+        reactor = Reactor()
+
+        class Late(SerfClientFactory):
+            maxRetries = 3
+
+            def clientConnectionLost(self, connector: Any, reason: Any) -> None:
+                reactor.callLater(0.1, super().clientConnectionLost, connector, reason)
+
+        factory = Late("127.0.0.1:7373", reactor=reactor)
+        factory.start()
+        for _ in range(8):
+            agent = reactor.connectors[-1].accept()
+            agent.answer_handshake()
+            reactor.advance(2)
+            agent.lose()
+            reactor.pump([0.1, 2])
+            self.assertEqual(repr(factory), "<Late: 127.0.0.1:7373, trying>")
+        self.assertEqual(factory.connections, 8)
+
+    def test_disconnect_fails_the_waiters_although_a_hook_has_raised(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory(reactor=reactor)
+        self.patch(factory, "clientConnectionLost", mock.Mock(side_effect=ZeroDivisionError))
+        agent = reactor.connectTCP("127.0.0.1", 7400, factory).accept()
+        agent.answer_handshake()
+        self.assertRaises(ZeroDivisionError, agent.lose)
+
+        connected = factory.when_connected()
+        factory.disconnect()
+        self.failureResultOf(connected, Closed)
+        self.failureResultOf(factory.when_connected(), Closed)
+
+    def test_build_protocol_reads_the_key_of_the_new_host_after_a_change_of_hosts(self) -> None:
+        reactor = Reactor()
+        factory: Any = SerfClientFactory("10.0.0.1", auth_key="old", reactor=reactor)
+        factory.protocol = lambda: SerfProtocol(auth_key=factory.auth_key)
+        TCP4ClientEndpoint(reactor, "10.0.0.1", 7373).connect(factory)
+        agent = reactor.connectors[-1].accept()
+        agent.answer_handshake()
+        agent.lose()
+
+        factory.hosts = (Host("10.0.0.2", auth_key="new"),)
+        TCP4ClientEndpoint(reactor, "10.0.0.2", 7373).connect(factory)
+        _, auth = reactor.connectors[-1].accept().answer_handshake()
+        self.assertEqual(auth.body, {"AuthKey": "new"})
+
     def test_the_connected_host_is_not_that_of_a_later_connector(self) -> None:
         reactor = Reactor()
         factory = SerfClientFactory(reactor=reactor)
@@ -272,6 +337,19 @@ class HookTests(SynchronousTestCase):
 
         assert factory.connected_host is not None
         self.assertEqual(factory.connected_host.port, 7400)
+
+    def test_a_connection_becomes_ready_although_a_second_connector_is_refused(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory(reactor=reactor)
+        connected = factory.when_connected()
+        first = reactor.connectTCP("127.0.0.1", 7400, factory)
+        second = reactor.connectTCP("127.0.0.1", 7401, factory)
+        agent = first.accept()
+        second.refuse()
+        agent.answer_handshake()
+
+        self.assertIs(self.successResultOf(connected), agent.protocol)
+        self.assertIs(factory.open_connection, agent.protocol)
 
     def test_a_factory_keeps_only_one_of_several_connectors(self) -> None:
         reactor = Reactor()
@@ -315,6 +393,15 @@ class AttributeTests(SynchronousTestCase):
         for name in names:
             self.assertEqual(getattr(protocol, name), "mine", name)
             self.assertEqual(getattr(protocol.factory, name), "mine", name)
+
+    def test_a_subclass_may_call_start_from_its_own_connect_method(self) -> None:
+        class Mine(SerfClientFactory):
+            def _connect(self) -> None:
+                self.start()
+
+        reactor = Reactor()
+        Mine("127.0.0.1", reactor=reactor)._connect()
+        self.assertEqual(len(reactor.connectors), 1)
 
     def test_the_repr_of_a_factory_names_the_subclass(self) -> None:
         class Mine(SerfClientFactory):
@@ -388,6 +475,21 @@ class MissingSuperTests(SynchronousTestCase):
                     self.failureResultOf(call, ConnectionLost)
                     self.assertIn(self.MESSAGE, log.texts, way)
                     reactor.advance(1)
+
+    def test_under_a_client_service_nothing_hangs_without_a_call_of_connection_lost(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory(reactor=reactor)
+        factory.protocol = Forgetful
+        endpoint = TCP4ClientEndpoint(reactor, "127.0.0.1", 7373)
+        ClientService(endpoint, factory, clock=reactor).startService()
+        agent = reactor.connectors[-1].accept()
+        agent.answer_handshake()
+        protocol = self.successResultOf(factory.when_connected())
+        call, closed = protocol.members(), protocol.when_closed()
+
+        agent.lose()
+        self.failureResultOf(call, ConnectionLost)
+        self.assertIsInstance(self.successResultOf(closed), ConnectionLost)
 
 
 class StartFactoryTests(SynchronousTestCase):
