@@ -11,6 +11,7 @@ from unittest import mock
 from twisted.application.internet import ClientService
 from twisted.internet.address import HostnameAddress, IPv4Address, IPv6Address, UNIXAddress
 from twisted.internet.defer import CancelledError
+from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.logger import LogLevel, formatEvent
 
 from tests.core.connection.factory_case import FactoryCase
@@ -535,6 +536,35 @@ class ClientServiceTests(FactoryCase):
         self.a.connect(factory)
         self.a.accept_and_handshake()
         self.successResultOf(factory.when_connected())
+
+    def test_a_refused_key_is_logged_if_the_factory_is_reused_after_a_disconnect(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory(auth_key="s3cret", reactor=reactor)
+        endpoint = TCP4ClientEndpoint(reactor, "127.0.0.1", 7373)
+        endpoint.connect(factory)
+        agent = reactor.connectors[-1].accept()
+        agent.answer_handshake()
+        factory.disconnect()
+        agent.finish_closing()
+        reactor.advance(0)
+
+        log = Log(self)
+        ClientService(endpoint, factory, clock=reactor).startService()
+        agent = reactor.connectors[-1].accept()
+        agent.answer_handshake("Invalid authentication token")
+        agent.finish_closing()
+        self.assertIn("refused the RPC key", "".join(log.texts))
+
+    def test_start_connects_to_the_hosts_from_the_errback_of_an_endpoint(self) -> None:
+        reactor = Reactor()
+        factory = SerfClientFactory("10.0.0.1,10.0.0.2", reactor=reactor)
+        connecting = TCP4ClientEndpoint(reactor, "127.0.0.1", 7373).connect(factory)
+        connecting.addErrback(lambda _: factory.start())
+        reactor.connectors[0].refuse()
+
+        dialled = [connector.host for connector in reactor.connectors]
+        self.assertEqual(dialled, ["127.0.0.1", "10.0.0.1"])
+        self.assertEqual(repr(factory), "<SerfClientFactory: 10.0.0.1:7373,10.0.0.2:7373, trying>")
 
 
 class ConnectTCPTests(FactoryCase):
