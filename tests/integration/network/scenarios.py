@@ -93,6 +93,24 @@ def death_in_partition(lab: Lab) -> None:
     assert n1.log("program.log").count("is gone") == 1, n1.log("program.log")
 
 
+def jobs_in_partition(lab: Lab) -> None:
+    """The manual's program gives up its jobs before its agent has reported the first failure."""
+    n1, *_ = lab.start_cluster(5)
+    n1.rpc("tags", {"Tags": {"role": "worker"}})  # The only worker owns every job.
+    program = documented_program("docs/cluster.rst", "def owns").replace("127.0.0.1", n1.address)
+    # Let the program ask again and again, and also print the number of live members.
+    loop = """while True:
+            print(await owns("job-42"), len(view.select()))
+            await deferLater(reactor, 0.5)"""
+    program = program.replace('print(await owns("job-42"))', loop)
+    program = program.replace("import react", "import deferLater, react")
+    n1.spawn("program.log", sys.executable, "-uc", program)
+    wait_until(lambda: ["True", "5"] in n1.rows("program.log"))
+
+    lab.partition([n1])
+    wait_until(lambda: n1.rows("program.log")[-3:] == [["False", "5"]] * 3)
+
+
 def dead_machines(lab: Lab) -> None:
     """A call and a stream get past four machines that drop all packets, and later past a fifth."""
     *dead, live, last = lab.start_cluster(6)
@@ -229,6 +247,7 @@ SCENARIOS = {
         member_handlers,
         isolated_agent,
         death_in_partition,
+        jobs_in_partition,
         dead_machines,
         late_events,
         lonely_agent,

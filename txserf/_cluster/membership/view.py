@@ -227,9 +227,9 @@ class ClusterView(Service):
         """
         Return a `Ring` of the members that match. It decides which one owns a key.
 
-        The ring does not change with the view. For a few seconds after a member has joined or
-        failed, two nodes may both believe that they own a key. A node that is `isolated`, or knows
-        only itself, :ref:`can own every key <ring>`.
+        The ring does not change with the view. Two nodes can both own a key for up to 30 seconds
+        after a change. Others take over the keys of a node that is cut off about 20 seconds before
+        it is `isolated`, so :ref:`also check its health score <ring>`.
 
         :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :raises InvalidRequest: for an invalid argument.
@@ -248,9 +248,9 @@ class ClusterView(Service):
         """
         Whether the agent reaches no other member, so that it is probably cut off from the cluster.
 
-        Such an agent reports that the others fail, one by one, and the view shows them as failed.
-        This is true from the first of these changes. With only one other member, a failure is more
-        probable, and this is false.
+        Such an agent reports the others as failed, one by one. This is true from the first report,
+        which takes about 27 seconds with four to nine nodes. With only one other member, a failure
+        is more probable, and this is false.
 
         It is also true after a restart of the agent, until the agent lists a peer again. But it is
         false if its only peer had already failed, or if the agent has known only itself since your
