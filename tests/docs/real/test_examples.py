@@ -8,7 +8,7 @@ import re
 import runpy
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -22,9 +22,13 @@ from twisted.python.failure import Failure
 
 import txserf
 from tests.docs.real.web_server_process import WebProcess
+from tests.helpers.agent_proxy import Proxy
 from tests.helpers.agents import HANG_TIMEOUT, Agent, holds_in_time
+from tests.helpers.faults import Direction
 from tests.helpers.in_reactor import Waitable, in_reactor, reactor
-from tests.helpers.paths import ROOT
+from tests.helpers.paths import APPLICATIONS, ROOT
+from tests.helpers.program import run_program
+from tests.helpers.real_fixtures import Listen
 from txserf.embedded import EmbeddedCluster
 
 EXAMPLES = sorted(path.name for path in (ROOT / "examples").glob("*.py"))
@@ -349,6 +353,40 @@ async def test_the_config_push_ignores_an_event_that_was_overtaken(agent: Agent)
         await serf.event("config", "new")
         old, new = await anext(events), await anext(events)
         assert await is_outdated(serf, old, new.as_dict()["ltime"])
+
+
+class RecordingProxy(Proxy):
+    """Records what the clients send to the agent."""
+
+    def __init__(self, agent: Agent) -> None:
+        super().__init__(agent)
+        self.requests = bytearray()
+
+    def reader(self, direction: Direction) -> Callable[[bytes], object]:
+        if direction is Direction.UP:
+            return self.requests.extend
+        return super().reader(direction)
+
+
+@in_reactor
+async def test_the_draining_service_repeats_the_gossip_after_its_withdrawal(
+    agent: Agent, listen: Listen, tmp_path: Path
+) -> None:
+    proxy = RecordingProxy(agent)
+    source = (APPLICATIONS / "draining.tac").read_text()
+    source = source.replace("txserf.Serf()", f"txserf.Serf({listen(proxy)!r})")
+    source = source.replace("tcp:8080", "tcp:0:interface=127.0.0.1")
+    source = source.replace("PAUSE = 3", "PAUSE = 1000")  # for a busy machine
+    (tmp_path / "draining.tac").write_text(source)
+
+    def has_sent_two_changes() -> bool:
+        return proxy.requests.count(b"DeleteTags") == 2
+
+    with run_program("twistd", "-ny", "draining.tac", folder=tmp_path, agents=[]) as program:
+        assert await deferToThread(holds_in_time, lambda: "http=" in agent.serf("members"))
+        proxy.requests.clear()
+        program.process.terminate()
+        assert await deferToThread(holds_in_time, has_sent_two_changes), program.output
 
 
 @in_reactor
