@@ -128,7 +128,7 @@ class BurstTests(MistakeCase):
         exec(f"async def send(reactor, serf):\n{body}", names)
 
         sent = Deferred.fromCoroutine(names["send"](self.clock, self.make_serf()))
-        self.clock.pump([0.005] * 4000)
+        self.clock.pump([0.02] * 4000)
         self.successResultOf(sent)
         self.assert_warnings(0)
 

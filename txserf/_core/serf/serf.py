@@ -425,8 +425,9 @@ class Serf(Service):
         """
         Change tags of the agent's node. Other tags stay as they are.
 
-        Changes take effect in :ref:`the order of the calls <order-of-calls>`. A later `members` or
-        `event` can overtake a change, so wait for the result first if they depend on it.
+        Changes take effect in :ref:`the order of the calls <order-of-calls>`. A later `members` can
+        overtake a change, so wait for the result first. Other nodes can see the change up to 30
+        seconds later. A call without arguments :ref:`repeats the gossip <late-gossip>`.
 
         :param tags: tags and their values.
         :param delete: tags to delete. A tag that is also in *tags* is set.
@@ -452,8 +453,8 @@ class Serf(Service):
         does not change it back. `Advertisement.withdraw` and `close` delete the tags that still
         have the advertised value.
 
-        If several programs advertise the same tag and one of them ends, the tag is missing for a
-        second or two, until another program sets it again.
+        If several programs advertise the same tag and one of them ends, the tag is missing until
+        another program sets it again, a second or two later.
 
         You can call this method for every new value. Each call takes its tags over from the earlier
         ones, so only the latest `Advertisement` of a tag can withdraw it. You need that object only
@@ -497,8 +498,7 @@ class Serf(Service):
         :param payload: the payload; str is sent as UTF-8. Name and payload together can have about
             480 bytes by default, because Serf's own fields count toward its limit of 512.
         :param coalesce: whether agents may deliver only one of several events with this name that
-            are sent within a second. If you send them all through the same agent, the last one is
-            delivered.
+            arrive within a second. An older event can still follow, so check the LTime.
         :returns: a Deferred of None, which fires when the agent has accepted the event. It fails
             with `RpcError` if the event is too large.
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 async def event(context: CommandContext, name: str, payload: str | None, coalesce: bool) -> None:
     """
     Send a user event to all members. To reach only some of them, or to see who has received it, use
-    txserf query. Events can get lost, or arrive in a different order.
+    txserf query. Events can get lost, or arrive out of order, even with --coalesce.
 
     If PAYLOAD is -, it is read from standard input.
     """
