@@ -453,8 +453,8 @@ class Serf(Service):
         does not change it back. `Advertisement.withdraw` and `close` delete the tags that still
         have the advertised value.
 
-        If several programs advertise the same tag and one of them ends, the tag is missing until
-        another program sets it again, a second or two later.
+        If several programs advertise the same tag and one of them ends, the tag is missing for a
+        second or two, until another program sets it again.
 
         You can call this method for every new value. Each call takes its tags over from the earlier
         ones, so only the latest `Advertisement` of a tag can withdraw it. You need that object only

@@ -2,8 +2,7 @@
 The warning about more user events than gossip can deliver.
 
 An agent discards an event that arrives after one that is 512 LTimes newer, and gossip sends the
-newest first. Of 700 events in a loop, other nodes received 512. Below the limit here, small events
-are lost only if gossip misses a node.
+newest first. Of 700 events in a loop, other nodes received 512.
 """
 
 from __future__ import annotations
