@@ -1,7 +1,7 @@
 """
 Celery tasks that list members and send events. Every ``deploy`` event starts a task per worker.
 
-    celery -A tasks --broker URL worker --concurrency 1    # so that deploys run in order
+    celery -A tasks --broker URL worker --concurrency 1    # so that deploys run one at a time
 
 Name only the local agent, because the tag ``celery=ready`` belongs to this machine. Start the
 agents with ``-snapshot``, or they can replay old events.

@@ -30,7 +30,7 @@ class Ring(Generic[M]):
     get new owners. If a member was added, it takes over some keys, and all other keys keep their
     owners.
 
-    A ring is not a lock. Two nodes can both own a key for up to 30 seconds after a change, and for
+    A ring is not a lock. Two nodes can both own a key for about 30 seconds after a change, and for
     as long as one of them is cut off. See :ref:`ring`.
 
     :param members: `Member` objects, or the names of members. `owner` and `owners` return these

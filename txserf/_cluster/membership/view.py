@@ -227,9 +227,9 @@ class ClusterView(Service):
         """
         Return a `Ring` of the members that match. It decides which one owns a key.
 
-        The ring does not change with the view. Two nodes can both own a key for up to 30 seconds
-        after a change. Others take over the keys of a node that is cut off about 20 seconds before
-        it is `isolated`, so :ref:`also check its health score <ring>`.
+        The ring does not change with the view. Two nodes can both own a key for about 30 seconds
+        after a change. If a node is cut off, others take its keys about 20 seconds before
+        `isolated` is true, so :ref:`also check its health score <ring>`.
 
         :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :raises InvalidRequest: for an invalid argument.
