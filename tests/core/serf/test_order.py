@@ -45,6 +45,14 @@ class OrderTests(SerfCase):
             with case(index):
                 self.successResultOf(call)
 
+    def test_a_call_without_arguments_is_sent_even_if_the_merge_changes_nothing(self) -> None:
+        self.serf.set_tags({"a": "1"})
+        self.serf.set_tags()
+        repeat = self.serf.set_tags()
+        self.answer_tags()
+        self.assertEqual(self.answer_tags({"a": "1"}), {"Tags": {}, "DeleteTags": []})
+        self.successResultOf(repeat)
+
     def test_a_change_waits_five_seconds_for_a_cancelled_one_that_was_sent(self) -> None:
         cancelled = self.serf.set_tags({"state": "busy"})
         agent = self.accept_only_attempt()

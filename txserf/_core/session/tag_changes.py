@@ -87,7 +87,7 @@ async def _send_changes(
             withdrawn = {tag: node_tags[tag] for tag in values["DeleteTags"] if tag in node_tags}
 
     error = ""
-    if is_plain or values != _NO_CHANGE:
+    if is_plain or values != _NO_CHANGE or any(map(_only_repeats_gossip, changes)):
         for change in changes:
             change.connection = connection.multiplexer
         error = await _send_tags(connection, values, changes[0].seq)
@@ -99,6 +99,11 @@ async def _send_changes(
     for change in changes:
         if not change.done:
             change.reply_received(TAGS_TOO_LARGE if change in refused else error, None)
+
+
+def _only_repeats_gossip(change: Exchange) -> bool:
+    """Return whether *change* is a waiting ``set_tags()`` without arguments."""
+    return change.compute_values is None and not change.done and not any(change.values.values())
 
 
 async def _repeat_lost_withdrawal(
