@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 @click.option(
     "--coalesce",
     is_flag=True,
-    help="Deliver only one of several events with this name: the last, if one agent sends them.",
+    help="Deliver only one of several events with this name that arrive within a second.",
 )
 async def event(context: CommandContext, name: str, payload: str | None, coalesce: bool) -> None:
     """
