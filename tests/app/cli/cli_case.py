@@ -94,6 +94,11 @@ class CliCase(SynchronousTestCase):
         steps = [0.05] * round(seconds / 0.05)
         self.clock.pump([0.0, *steps, 0.0])
 
+    def cut_off(self, name: str) -> None:
+        """Let a member miss queries while it still counts as alive."""
+        self.cluster.failure_detection = 1000
+        self.cluster.partition([name])
+
     def set_stdin(self, data: bytes) -> None:
         self.patch(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
 

@@ -44,6 +44,10 @@ class AdvertiseTests(CliCase):
             seen.append("http" in self.agent.tags)
         return seen
 
+    def test_a_comma_between_tags_gives_a_warning(self) -> None:
+        command = self.advertise("role=web,zone=a")
+        self.assertIn("with spaces: http=80 role=web zone=a\n", command.errors)
+
     def test_one_success_sets_the_tags_and_two_failures_in_a_row_withdraw_them(self) -> None:
         self.advertise()
         self.assertEqual(self.has_tag_after(False, True, False, True), [False, True, True, True])

@@ -92,6 +92,23 @@ class TagsTests(CliCase):
         self.assertEqual(self.run_command("tags", "-o", "json").json, {"node": "n1", "tags": tags})
         self.assertEqual(self.run_command("tags", "delete", "role").lines, ["n1: zone=a"])
 
+    def test_commas_between_tags_are_stored_with_a_warning(self) -> None:
+        for words, advice in (
+            (["role=web,zone=a"], "role=web zone=a"),
+            (["role=web,", "zone=a"], "role=web zone=a"),
+            (["role=web, zone=a"], "role=web zone=a"),
+            (["role=web,db,my.note=a b"], "role=web,db 'my.note=a b'"),
+        ):
+            with case(words):
+                command = self.start("tags", "set", *words, "-o", "json")
+                self.assertEqual(command.exit_code(within=1), 0)
+                self.assertEqual(command.json["tags"]["role"], words[0].removeprefix("role="))
+                self.assertIn(f"with spaces: {advice}\n", command.errors)
+
+    def test_a_list_in_a_value_gives_no_warning(self) -> None:
+        command = self.run_command("tags", "set", "ports=80,443", "url=/?x=1,2&y=3", "sum=YQ==")
+        self.assertEqual(command.errors, "")
+
     def test_a_selector_does_not_delete_the_tag_of_the_own_node(self) -> None:
         self.run_command("tags", "set", "drain=yes")
         for word in ("n2", "role=web", "n.*", "n2,n3", "10.0.0.12:7373"):

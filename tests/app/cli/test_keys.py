@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import base64
+from unittest import mock
+
+from twisted.internet.defer import fail, succeed
 
 from tests.app.cli.cli_case import CliCase, StartedCommand
 from tests.helpers.loop_cases import case
+from txserf import KeyReply, KeyringError, Member, Serf
 from txserf.embedded import EmbeddedCluster
 
 
@@ -44,11 +48,62 @@ class KeysTests(CliCase):
 
     def test_a_live_member_that_does_not_answer_stops_a_rotation_with_advice(self) -> None:
         self.run_command("keys", "install", self.new_key, within=5)
-        self.cluster.failure_detection = 1000
-        self.cluster.partition(["n1"], ["n2"])
+        self.cut_off("n2")
         command = self.start("keys", "use", self.new_key)
         self.assertEqual(command.exit_code(within=10), 1)
         self.assertIn("1/2 nodes reported success; run 'txserf reachability'", command.errors)
+        self.assertIn("repeat this command", command.errors)
+        self.assertEqual(command.errors.count("asking again"), 2)
+
+    def test_a_request_that_misses_a_member_twice_still_succeeds(self) -> None:
+        for words in (
+            ["list"],
+            ["install", self.new_key],
+            ["use", self.new_key, "--yes"],
+            ["remove", self.old_key],
+        ):
+            with case(words[0]):
+                self.cut_off("n2")
+                command = self.start("keys", *words, "--timeout", "2")
+                self.advance(2)  # an attempt takes 1.6 s
+                self.cluster.heal()
+                self.assertEqual(command.exit_code(within=5), 0)
+                self.assertEqual(command.errors.count("reported success; asking again\n"), 2)
+
+    def test_a_refused_request_is_not_sent_again(self) -> None:
+        self.cut_off("n2")
+        for refuser, key in (("a node", self.old_key), ("the agent", "not base64")):
+            with case(refuser):
+                command = self.start("keys", "remove", key)
+                self.assertEqual(command.exit_code(within=10), 1)
+                self.assertNotIn("asking again", command.errors)
+
+    def test_a_member_that_fails_during_any_attempt_is_named(self) -> None:
+        for seconds in (1, 2, 4):
+            with case(seconds):
+                self.cluster.failure_detection = seconds
+                self.cluster.fail("n2")
+                command = self.start("keys", "install", self.new_key)
+                self.assertEqual(command.exit_code(within=10), 1)
+                self.assertRegex(command.errors, "no longer alive: n2; repeat .* keyring file")
+                self.cluster.recover("n2")
+                self.advance(10)
+
+    def test_a_retry_that_succeeds_without_the_silent_member_is_a_failure(self) -> None:
+        """The embedded cluster cannot fail a member in the moment between two requests."""
+        both = [Member.new("n1", "127.0.0.1"), Member.new("n2", "127.0.0.2")]
+        for at_the_end, text in ((both[:1], "no longer alive: n2"), (both, "briefly down")):
+            silence = KeyringError(reply=KeyReply(nodes=2, responses=1))
+            replies = [fail(silence), succeed(KeyReply(nodes=1, responses=1))]
+            lists = map(succeed, [both, both, at_the_end])
+            with (
+                case(text),
+                mock.patch.object(Serf, "list_keys", side_effect=replies),
+                mock.patch.object(Serf, "members", side_effect=lists),
+            ):
+                command = self.start("keys")
+                self.assertEqual(command.exit_code(within=1), 1)
+                self.assertIn(text, command.errors)
 
     def test_a_missing_or_unexpected_key_is_a_usage_error(self) -> None:
         self.assertEqual(self.start("keys", "install").exit_code(within=0.2), 2)

@@ -6,11 +6,6 @@ from tests.app.cli.cli_case import CliCase
 
 
 class ReachabilityTests(CliCase):
-    def cut_off(self, name: str) -> None:
-        """Let a member miss queries while it still counts as alive."""
-        self.cluster.failure_detection = 1000
-        self.cluster.partition([name], sorted(self.cluster.agents.keys() - {name}))
-
     def test_it_ends_as_soon_as_all_live_members_have_acknowledged(self) -> None:
         self.cluster.fail("n3")
         self.advance(10)
@@ -21,8 +16,25 @@ class ReachabilityTests(CliCase):
         self.cut_off("n3")
         command = self.start("reachability", "-o", "json")
         self.assertEqual(command.exit_code(within=10), 3)
-        self.assertEqual(command.json, {"acks": ["n1", "n2"], "missing": ["n3"]})
-        self.assertRegex(command.errors, "^txserf: no ack from n3; .*UDP.* on these members\n$")
+        self.assertEqual(command.json, {"acks": ["n1", "n2"], "missing": ["n3"], "missed_once": []})
+        self.assertRegex(command.errors, "\ntxserf: no ack from n3; .*UDP.* on these members\n$")
+
+    def test_a_member_that_misses_only_the_first_ping_is_reachable_but_named(self) -> None:
+        self.cut_off("n3")
+        command = self.start("reachability", "-o", "json")
+        self.advance(1)
+        self.cluster.partition(["n2"])  # n2 has acknowledged already
+        self.assertEqual(command.exit_code(within=10), 0)
+        self.assertEqual(command.errors, "txserf: pinging n3 again\n")
+        result = {"acks": ["n1", "n2", "n3"], "missing": [], "missed_once": ["n3"]}
+        self.assertEqual(command.json, result)
+
+    def test_the_timeout_applies_to_each_ping(self) -> None:
+        self.cut_off("n3")
+        command = self.start("reachability", "--timeout", "20")
+        self.advance(39)
+        self.assertFalse(command.has_ended)
+        self.assertEqual(command.exit_code(within=2), 3)
 
     def test_the_agent_itself_is_suspected_if_nobody_else_acknowledges(self) -> None:
         self.cut_off("n1")

@@ -114,9 +114,30 @@ class CommandContext:
         if reason is not None:
             raise ConnectError(f"the agent went down; {reason}")
 
+    def check_one_agent(self) -> None:
+        """Refuse to change the node of whichever agent answers first."""
+        if len(self.serf.hosts) > 1:
+            raise click.UsageError("this command changes one node; name one agent with --agent")
+
     async def get_member(self, name: str) -> Member:
         """Return the member with this name, or raise `SerfError`."""
         members = {member.name: member for member in await self.serf.members()}
         if name not in members:
             raise SerfError(f"there is no member {name!r}{did_you_mean(name, members)}")
         return members[name]
+
+    async def get_live_names(self) -> set[str]:
+        return {member.name for member in await self.serf.members(status="alive")}
+
+    async def find_unreachable(self, names: set[str], timeout: float | None) -> set[str]:
+        """Send the ping of ``serf reachability``, and return the *names* that send no ack."""
+        missing = set(names)
+        ping = self.serf.query("_serf_ping", timeout=timeout)
+        try:
+            async for ack in ping:
+                missing.discard(ack.node)
+                if not missing:
+                    break
+        finally:
+            ping.cancel()
+        return missing

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+import shlex
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -17,6 +19,9 @@ from txserf._app.cli.completion import complete_cluster, complete_selector
 #: The values of ``--output`` that every command accepts.
 BASIC_FORMATS = ("table", "text", "json", "jsonl")
 ALL_FORMATS = (*BASIC_FORMATS, "names", "hosts", "ansible", "prometheus")
+
+# Matches the comma in "role=web,zone=a" and in "role=web,", but not in "ports=80,443".
+_COMMA_BETWEEN_TAGS = re.compile(r",\s*(?=[\w.:/-]+=|$)")
 
 
 def _number_parser(
@@ -51,6 +56,23 @@ def read_payload(argument: str | None) -> bytes:
         except OSError as error:  # as under nohup
             raise click.ClickException(f"cannot read standard input: {error.strerror}") from None
     return os.fsencode(argument or "")
+
+
+def parse_tags(name: str, items: Sequence[str], warn: Callable[[str], None]) -> dict[str, str]:
+    """Parse the TAG=VALUE arguments of the command *name*, and warn if commas separate them."""
+    parsed: dict[str, str] = {}
+    for item in items:
+        key, equals, value = item.partition("=")
+        if not key or not equals:
+            raise click.UsageError(f"{name} needs TAG=VALUE, not {item!r}")
+        if key in parsed:
+            raise click.UsageError(f"{name}: {key!r} is given twice, but a tag has one value")
+        parsed[key] = value
+
+    if any(_COMMA_BETWEEN_TAGS.search(value) for value in parsed.values()):
+        words = [word for item in items for word in _COMMA_BETWEEN_TAGS.split(item) if word]
+        warn(f"a comma becomes part of the value; separate tags with spaces: {shlex.join(words)}")
+    return parsed
 
 
 def select_argument(function: Callable[..., Any]) -> Callable[..., Any]:

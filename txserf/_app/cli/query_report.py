@@ -17,7 +17,8 @@ class QueryReport:
     """
     The acks and answers of one query, or of all its batches. It stays valid after an interruption.
 
-    :ivar asked: the members that may have received the query.
+    :ivar asked: the members that may have received the query. A retry lists them again.
+    :ivar acks: the members that have acknowledged the query.
     :ivar answers: the answers by member, without failures.
     :ivar errors: the reasons of the failures by member.
     """
@@ -26,7 +27,7 @@ class QueryReport:
         self.asked: list[str] = []
         self.answers: dict[str, str] = {}
         self.errors: dict[str, str] = {}
-        self._acks: set[str] = set()
+        self.acks: set[str] = set()
         self._down: dict[str, str] = {}  # "failed" or "left", for missing members
         self._waited = 0.0  # seconds, for the last query
         self._serf = serf
@@ -37,7 +38,7 @@ class QueryReport:
     def missing(self) -> list[str]:
         """The members that were asked, but have not answered."""
         known = self.answers.keys() | self.errors.keys()
-        return [name for name in self.asked if name not in known]
+        return [name for name in dict.fromkeys(self.asked) if name not in known]
 
     @property
     def _unknown(self) -> list[str]:
@@ -57,7 +58,7 @@ class QueryReport:
         try:
             async for record in query:
                 if isinstance(record, Ack):
-                    self._acks.add(record.node)
+                    self.acks.add(record.node)
                     continue
                 self._add_answer(record)
                 if limit and len(self.answers) == limit:
@@ -100,7 +101,7 @@ class QueryReport:
 
     def as_dict(self) -> dict[str, object]:
         return {
-            "acks": sorted(self._acks),
+            "acks": sorted(self.acks),
             "answers": self.answers,
             "errors": self.errors,
             "missing": self.missing,
@@ -118,8 +119,8 @@ class QueryReport:
 
     def problems(self) -> list[str]:
         """Say who has failed and who has not answered."""
-        silent = [name for name in self._unknown if name in self._acks]
-        unreached = [name for name in self._unknown if name not in self._acks]
+        silent = [name for name in self._unknown if name in self.acks]
+        unreached = [name for name in self._unknown if name not in self.acks]
 
         problems = []
         if self.errors:

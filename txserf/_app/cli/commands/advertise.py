@@ -6,9 +6,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from txserf._app.cli.commands.agent import check_one_agent, parse_tags
 from txserf._app.cli.commands.decorator import command
-from txserf._app.cli.options import INTERVAL, only_value
+from txserf._app.cli.options import INTERVAL, only_value, parse_tags
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
@@ -47,8 +46,8 @@ async def advertise(
     from txserf._app.cli.health_check import advertise_while_healthy
     from txserf._support.processes import require_posix
 
-    tags = parse_tags("advertise", items)
-    check_one_agent(context)
+    tags = parse_tags("advertise", items, warn=context.log.write)
+    context.check_one_agent()
     if check is not None:
         require_posix()
         if not check.strip():

@@ -12,6 +12,7 @@ import click
 
 from txserf._app.cli.commands.decorator import command
 from txserf._app.cli.completion import complete_member
+from txserf._app.cli.options import parse_tags
 from txserf._support.text import printable
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ async def join(context: CommandContext, address: tuple[str, ...], replay: bool) 
     """
     from txserf.errors import JoinError
 
-    check_one_agent(context)
+    context.check_one_agent()
 
     node = (await context.serf.me()).name
     try:
@@ -88,7 +89,7 @@ async def leave(context: CommandContext) -> None:
     Make the agent leave its cluster and exit. To remove another node, run this command there, or
     name its agent with --agent.
     """
-    check_one_agent(context)
+    context.check_one_agent()
     node = (await context.serf.me()).name
     await context.serf.leave()
     context.output.write_result({"node": node, "left": True}, f"{printable(node)} has left")
@@ -133,12 +134,12 @@ async def tags(context: CommandContext, action: str | None, item: tuple[str, ...
     if action == "set":
         if not item:
             raise click.UsageError("tags set needs TAG=VALUE")
-        check_one_agent(context)
-        await context.serf.set_tags(parse_tags("tags set", item))
+        context.check_one_agent()
+        await context.serf.set_tags(parse_tags("tags set", item, warn=context.log.write))
     elif action == "delete":
         if not item:
             raise click.UsageError("tags delete needs TAG")
-        check_one_agent(context)
+        context.check_one_agent()
         await _refuse_mistakes(context, item)
         await context.serf.set_tags(delete=item)
 
@@ -175,22 +176,3 @@ def _refers_to_tag(item: str, tags: Mapping[str, str]) -> bool:
         for tag, value in tags.items()
         for part in parts
     )
-
-
-def parse_tags(name: str, items: tuple[str, ...]) -> dict[str, str]:
-    """Parse the TAG=VALUE arguments of the command *name*."""
-    parsed: dict[str, str] = {}
-    for item in items:
-        key, equals, value = item.partition("=")
-        if not key or not equals:
-            raise click.UsageError(f"{name} needs TAG=VALUE, not {item!r}")
-        if key in parsed:
-            raise click.UsageError(f"{name}: {key!r} is given twice, but a tag has one value")
-        parsed[key] = value
-    return parsed
-
-
-def check_one_agent(context: CommandContext) -> None:
-    """Refuse to change the node of whichever agent answers first."""
-    if len(context.serf.hosts) > 1:
-        raise click.UsageError("this command changes one node; name one agent with --agent")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import click
@@ -13,6 +14,8 @@ from txserf._support.text import printable, short_list, shorten
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
     from txserf._core.rpc.model import KeyReply
+
+_MAX_ATTEMPTS = 3
 
 
 @command("keys", "keys install - <gossip.key")
@@ -27,8 +30,10 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
     To replace a gossip key, install the new one, use it, and remove the old one. The last two steps
     are refused while a member is failed. Agents need -keyring-file, or they forget these changes
     when they restart.
+
+    If a node does not answer, txserf asks up to three times. --timeout applies to every attempt.
     """
-    from txserf.errors import KeyringError, SerfError
+    from txserf.errors import KeyringError
 
     if action == "list" and key is not None:
         raise click.UsageError("keys list takes no KEY")
@@ -47,12 +52,15 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
         if error.reply is not None:
             messages += shorten(_node_messages(error.reply))
             if error.reply.responses < error.reply.nodes:
-                messages.append("run 'txserf reachability' to see who does not answer")
-        raise SerfError("; ".join(messages)) from None
+                messages.append(
+                    "run 'txserf reachability' and 'txserf members failed' to see who is silent, "
+                    "and repeat this command when all members answer"
+                )
+        raise click.ClickException("; ".join(messages)) from None
 
 
 async def _list_keys(context: CommandContext) -> None:
-    reply = await context.serf.list_keys()
+    reply = await _send_with_retries(context, context.serf.list_keys)
     if context.output.is_json:
         context.output.write_json({"keys": reply.keys, "nodes": reply.nodes}, sort_keys=True)
     else:
@@ -61,11 +69,9 @@ async def _list_keys(context: CommandContext) -> None:
 
 
 async def _change_keyring(context: CommandContext, action: str, key: str, *, force: bool) -> None:
-    from txserf.errors import SerfError
-
     members = await context.serf.members()
     if len(members) == 1 and len(context.serf.hosts) > 1 and not force:
-        raise SerfError(
+        raise click.ClickException(
             f"keys {action} would reach only {members[0].name}, which knows no other member; "
             "let it join its cluster, or add --yes"
         )
@@ -74,7 +80,7 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
     failed = [member.name for member in members if member.status == "failed"]
     left = [member.name for member in members if member.status in ("leaving", "left")]
     if failed and action != "install" and not force:
-        raise SerfError(
+        raise click.ClickException(
             f"keys {action} could lock out failed members: {short_list(failed)}; "
             "start them, remove them with force-leave, or add --yes"
         )
@@ -82,11 +88,11 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
         await _check_installed_everywhere(context, key)
 
     if action == "install":
-        reply = await context.serf.install_key(key)
+        reply = await _send_with_retries(context, lambda: context.serf.install_key(key))
     elif action == "use":
-        reply = await context.serf.use_key(key)
+        reply = await _send_with_retries(context, lambda: context.serf.use_key(key))
     else:
-        reply = await context.serf.remove_key(key)
+        reply = await _send_with_retries(context, lambda: context.serf.remove_key(key))
 
     result = {
         "nodes": reply.nodes,
@@ -110,14 +116,49 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
 
 async def _check_installed_everywhere(context: CommandContext, key: str) -> None:
     """Refuse a gossip key that a member lacks, because it was down when the key was installed."""
-    from txserf.errors import SerfError
-
-    reply = await context.serf.list_keys()
+    reply = await _send_with_retries(context, context.serf.list_keys)
     count = reply.keys.get(key, 0)
     if 0 < count < reply.nodes:  # agents themselves refuse a key that nobody has
-        raise SerfError(
+        raise click.ClickException(
             f"only {count} of {reply.nodes} nodes have this gossip key; "
             "run 'txserf keys install' again, or add --yes"
+        )
+
+
+async def _send_with_retries(
+    context: CommandContext, send: Callable[[], Awaitable[KeyReply]]
+) -> KeyReply:
+    """Send a request again if a node was silent and none has refused: gossip can miss a node."""
+    from txserf.errors import KeyringError
+
+    alive_at_first = await context.get_live_names()
+    for attempt in range(1, _MAX_ATTEMPTS + 1):
+        try:
+            reply = await send()
+            break
+        except KeyringError as error:
+            if not error.reply or error.reply.errors or error.reply.responses == error.reply.nodes:
+                raise
+            problem = f"{error.command}: {error.message}"
+            await _check_still_alive(context, alive_at_first, problem)
+            if attempt == _MAX_ATTEMPTS:
+                raise
+            context.log.write(f"{problem}; asking again")
+
+    # Agents count only live members, so a retry also succeeds if the silent member has failed.
+    if attempt > 1:
+        await _check_still_alive(context, alive_at_first, problem)
+        if reply.nodes < len(alive_at_first):
+            raise click.ClickException(f"{problem}; a member was briefly down; repeat this command")
+    return reply
+
+
+async def _check_still_alive(context: CommandContext, names: set[str], problem: str) -> None:
+    if gone := names - await context.get_live_names():
+        raise click.ClickException(
+            f"{problem}; no longer alive: {short_list(sorted(gone))}; "
+            "repeat this command when all members are back; "
+            "if a member cannot rejoin, restart it with the keyring file of a live member"
         )
 
 

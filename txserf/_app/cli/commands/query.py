@@ -21,6 +21,7 @@ from txserf._support.text import printable, short_list
 
 if TYPE_CHECKING:
     from txserf._app.cli.context import CommandContext
+    from txserf._app.cli.query_report import QueryReport
     from txserf._app.cli.selector import Selector
     from txserf._core.rpc.model import Member
     from txserf._core.serf.query import Query
@@ -32,7 +33,7 @@ _RELAY_FACTOR = 2
 
 @command(
     "query load",
-    "query deploy role=web --payload v2 --batch 1 --timeout 90",
+    "query deploy role=web --payload v2 --batch 1 --retry --timeout 90",
     formats=(*BASIC_FORMATS, "names"),
 )
 @click.argument("name")
@@ -54,6 +55,12 @@ _RELAY_FACTOR = 2
     help="Ask N members at a time, with --timeout for each batch. "
     "Stop after a failure or a missing answer.",
 )
+@click.option(
+    "--retry",
+    is_flag=True,
+    help="With --batch, ask a live member once more if it never acknowledged the query. "
+    "Its handler can then run twice. --timeout applies to every attempt.",
+)
 async def query(
     context: CommandContext,
     name: str,
@@ -61,6 +68,7 @@ async def query(
     payload: str | None,
     expect: str,
     batch: int | None,
+    retry: bool,
 ) -> None:
     """
     Send a query to all or some members, and show their answers. The exit code is 3 if a member
@@ -72,6 +80,8 @@ async def query(
     required = _parse_expect(expect)
     if batch is not None and required is not None:
         raise click.UsageError("--batch needs an answer from every member; leave out --expect")
+    if retry and batch is None:
+        raise click.UsageError("--retry needs --batch")
     if context.timeout == 0:
         raise click.UsageError("--timeout must be above 0, because every query has a time limit")
 
@@ -84,7 +94,7 @@ async def query(
         nodes, tags = selector.query_filters(members)
         await _ask_all(context, send(nodes=nodes, tags=tags), names, required)
     else:
-        await _ask_in_batches(context, send, names, skipped, batch)
+        await _ask_in_batches(context, send, names, skipped, batch, retry)
 
 
 def _parse_expect(expect: str) -> int | None:
@@ -172,6 +182,7 @@ async def _ask_in_batches(
     names: Sequence[str],
     skipped: list[str],
     size: int,
+    retry: bool,
 ) -> None:
     from txserf._app.cli.query_report import QueryReport
     from txserf.errors import QueryError
@@ -186,6 +197,10 @@ async def _ask_in_batches(
             progress = f"batch {number} of {len(batches)}"
             context.log.write(f"{progress}: {', '.join(batch)}")
             await report.collect(send(nodes=batch, relay_factor=_RELAY_FACTOR), batch)
+            missing = report.missing
+            if retry and missing and await _may_retry(context, report):
+                context.log.write(f"{progress}: asking {', '.join(missing)} again")
+                await report.collect(send(nodes=missing, relay_factor=_RELAY_FACTOR), missing)
             if problems := report.problems():
                 raise IncompleteResult(f"stopped after {progress}: {'; '.join(problems)}")
     except QueryError as error:
@@ -200,3 +215,15 @@ async def _ask_in_batches(
                 context.log.write(f"{outcome.replace('_', ' ')}: {', '.join(group)}")
         if context.output.is_json:
             context.output.write_json({"type": "summary", **report.as_dict(), **groups})
+
+
+async def _may_retry(context: CommandContext, report: QueryReport) -> bool:
+    """Return whether a batch's only problem is that gossip seems to have missed healthy members."""
+    missing = set(report.missing)
+    not_alive = missing - await context.get_live_names()
+    if report.errors or not_alive or missing & report.acks:
+        return False
+
+    # Ping first. A frozen agent could wake up and answer the second query before the first one,
+    # which would then run during the next batch.
+    return not await context.find_unreachable(missing, timeout=None)

@@ -14,18 +14,22 @@ if TYPE_CHECKING:
 @command("reachability", "reachability --timeout 10 -o json")
 async def reachability(context: CommandContext) -> None:
     """
-    Check that queries reach all live members. If a member does not acknowledge a ping, it is named,
-    and the exit code is 3.
+    Check that queries reach all live members. If a member misses two pings, it is named, and the
+    exit code is 3. --timeout applies to every attempt.
 
     A member whose UDP port is blocked stays alive, because agents also check each other over TCP.
     But it misses all queries.
     """
     own_name = (await context.serf.me()).name
-    alive = {member.name for member in await context.serf.members(status="alive")}
-    missing = await _ping(context, alive)
+    alive = await context.get_live_names()
+    missing = missed_first = await context.find_unreachable(alive, context.timeout)
+    if missed_first:  # gossip can miss a healthy node
+        context.log.write(f"pinging {short_list(sorted(missed_first))} again")
+        missing = await context.find_unreachable(missed_first, context.timeout)
+    missed_once = missed_first - missing
     acks = alive - missing
 
-    result = {"acks": sorted(acks), "missing": sorted(missing)}
+    result = {"acks": sorted(acks), "missing": sorted(missing), "missed_once": sorted(missed_once)}
     summary = f"{len(acks)} of {len(alive)} live members acknowledged the ping"
     context.output.write_result(result, summary)
     if not missing:
@@ -39,17 +43,3 @@ async def reachability(context: CommandContext) -> None:
         f"no ack from {short_list(sorted(missing))}; "
         f"check the firewall (UDP on the gossip port) and the advertised address, {where}"
     )
-
-
-async def _ping(context: CommandContext, names: set[str]) -> set[str]:
-    """Send the query of ``serf reachability``, and return the *names* that send no ack."""
-    missing = set(names)
-    ping = context.serf.query("_serf_ping", timeout=context.timeout)
-    try:
-        async for ack in ping:
-            missing.discard(ack.node)
-            if not missing:
-                break
-    finally:
-        ping.cancel()
-    return missing
