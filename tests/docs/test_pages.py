@@ -278,7 +278,7 @@ def test_every_block_has_a_language() -> None:
 def test_relative_links_and_pictures_exist(page: str) -> None:
     """Sphinx checks those of the other pages."""
     text = (ROOT / page).read_text()
-    targets = re.findall(r"<([^:>]+)>`_", text) + re.findall(r"image:: (\S+)", text)
+    targets = re.findall(r"<([^:>#]+)(?:#\S+)?>`_", text) + re.findall(r"image:: (\S+)", text)
     assert targets
     assert [target for target in targets if not (ROOT / target).exists()] == []
 
