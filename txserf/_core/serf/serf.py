@@ -426,8 +426,8 @@ class Serf(Service):
         Change tags of the agent's node. Other tags stay as they are.
 
         Changes take effect in :ref:`the order of the calls <order-of-calls>`. Wait for the result
-        before you call `members`, which can overtake a change. Gossip can miss a node for about 30
-        seconds. A call without arguments :ref:`repeats the gossip <late-gossip>`.
+        before you call `members`, which can overtake a change. Gossip can miss a node for 30
+        seconds or more. A call without arguments :ref:`repeats the gossip <late-gossip>`.
 
         :param tags: tags and their values.
         :param delete: tags to delete. A tag that is also in *tags* is set.
