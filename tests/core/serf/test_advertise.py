@@ -145,6 +145,19 @@ class AdvertisementTests(AdvertiseCase):
         self.assertFalse(advertisement.is_set)
         self.assertEqual(self.visible_tags(), {})
 
+    def test_a_check_that_changes_nothing_is_sent_only_with_a_repeat_of_the_gossip(self) -> None:
+        self.wait_for(self.serf.set_tags({"role": "web"}))
+        broadcast = mock.AsyncMock()
+        self.patch(member_commands, "_wait_for_broadcast", broadcast)
+
+        self.serf.advertise({"role": "web"})
+        self.clock.pump([0.1] * 50)
+        self.assertEqual(broadcast.call_count, 0)
+
+        self.serf.advertise({"role": "web"})
+        self.wait_for(self.serf.set_tags())
+        self.assertEqual(broadcast.call_count, 1)
+
     def test_a_broadcast_that_times_out_is_not_a_refusal(self) -> None:
         async def time_out(process: object) -> None:
             raise CommandError("timeout waiting for update broadcast")

@@ -45,13 +45,18 @@ class OrderTests(SerfCase):
             with case(index):
                 self.successResultOf(call)
 
-    def test_a_call_without_arguments_is_sent_even_if_the_merge_changes_nothing(self) -> None:
+    def test_a_call_without_arguments_is_not_sent_if_it_is_cancelled_during_a_merge(self) -> None:
         self.serf.set_tags({"a": "1"})
-        self.serf.set_tags()
         repeat = self.serf.set_tags()
+        refused = self.serf.set_tags({"b": "x" * 200})
         self.answer_tags()
-        self.assertEqual(self.answer_tags({"a": "1"}), {"Tags": {}, "DeleteTags": []})
-        self.successResultOf(repeat)
+        agent = self.accept_only_attempt()
+        repeat.cancel()
+        agent.reply(agent.expect_request("stats").seq, {"tags": {"a": "x" * 400}})
+        self.assertTrue(agent.closed_by_client)
+        agent.finish_closing()
+        self.failureResultOf(repeat, CancelledError)
+        self.failureResultOf(refused, RpcError)
 
     def test_a_change_waits_five_seconds_for_a_cancelled_one_that_was_sent(self) -> None:
         cancelled = self.serf.set_tags({"state": "busy"})
