@@ -53,7 +53,7 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
             messages += shorten(_node_messages(error.reply))
             if error.reply.responses < error.reply.nodes:
                 messages.append(
-                    "run 'txserf reachability' and 'txserf members failed' to see who is silent, "
+                    "run 'txserf reachability' and 'txserf members failed' to see who is missing, "
                     "and repeat this command when all members answer"
                 )
         raise click.ClickException("; ".join(messages)) from None
@@ -87,12 +87,9 @@ async def _change_keyring(context: CommandContext, action: str, key: str, *, for
     if action == "use" and not force:
         await _check_installed_everywhere(context, key)
 
-    if action == "install":
-        reply = await _send_with_retries(context, lambda: context.serf.install_key(key))
-    elif action == "use":
-        reply = await _send_with_retries(context, lambda: context.serf.use_key(key))
-    else:
-        reply = await _send_with_retries(context, lambda: context.serf.remove_key(key))
+    serf = context.serf
+    methods = {"install": serf.install_key, "use": serf.use_key, "remove": serf.remove_key}
+    reply = await _send_with_retries(context, lambda: methods[action](key))
 
     result = {
         "nodes": reply.nodes,
@@ -128,7 +125,7 @@ async def _check_installed_everywhere(context: CommandContext, key: str) -> None
 async def _send_with_retries(
     context: CommandContext, send: Callable[[], Awaitable[KeyReply]]
 ) -> KeyReply:
-    """Send a request again if a node was silent and none has refused: gossip can miss a node."""
+    """Send a request about gossip keys, and retry if gossip seems to have missed a node."""
     from txserf.errors import KeyringError
 
     alive_at_first = await context.get_live_names()
@@ -137,7 +134,8 @@ async def _send_with_retries(
             reply = await send()
             break
         except KeyringError as error:
-            if not error.reply or error.reply.errors or error.reply.responses == error.reply.nodes:
+            has_silent_node = error.reply and error.reply.responses < error.reply.nodes
+            if not has_silent_node or error.reply.errors:
                 raise
             problem = f"{error.command}: {error.message}"
             await _check_still_alive(context, alive_at_first, problem)
@@ -148,7 +146,7 @@ async def _send_with_retries(
     # Agents count only live members, so a retry also succeeds if the silent member has failed.
     if attempt > 1:
         await _check_still_alive(context, alive_at_first, problem)
-        if reply.nodes < len(alive_at_first):
+        if reply.nodes < len(alive_at_first):  # all are alive now, but the agent counted fewer
             raise click.ClickException(f"{problem}; a member was briefly down; repeat this command")
     return reply
 

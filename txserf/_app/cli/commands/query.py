@@ -224,6 +224,6 @@ async def _may_retry(context: CommandContext, report: QueryReport) -> bool:
     if report.errors or not_alive or missing & report.acks:
         return False
 
-    # Ping first. A frozen agent could wake up and answer the second query before the first one,
-    # which would then run during the next batch.
+    # A frozen agent could wake up, answer the retry, and run the original query during the next
+    # batch. The ack of a ping shows that the agent is not frozen.
     return not await context.find_unreachable(missing, timeout=None)
