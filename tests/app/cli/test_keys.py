@@ -52,7 +52,7 @@ class KeysTests(CliCase):
         command = self.start("keys", "use", self.new_key)
         self.assertEqual(command.exit_code(within=10), 1)
         self.assertIn("1/2 nodes reported success; run 'txserf reachability'", command.errors)
-        self.assertIn("repeat this command", command.errors)
+        self.assertRegex(command.errors, "repeat this command .* keyring file")
         self.assertEqual(command.errors.count("asking again"), 2)
 
     def test_a_request_that_misses_a_member_twice_still_succeeds(self) -> None:

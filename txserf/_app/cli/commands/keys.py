@@ -16,6 +16,10 @@ if TYPE_CHECKING:
     from txserf._core.rpc.model import KeyReply
 
 _MAX_ATTEMPTS = 3
+_MISSING_MEMBER_ADVICE = (
+    "repeat this command when all members answer; "
+    "if a member cannot rejoin, restart it with the keyring file of a live member"
+)
 
 
 @command("keys", "keys install - <gossip.key")
@@ -31,7 +35,8 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
     are refused while a member is failed. Agents need -keyring-file, or they forget these changes
     when they restart.
 
-    If a node does not answer, txserf asks up to three times. --timeout applies to every attempt.
+    If a node does not answer, txserf asks up to three times. --timeout applies to every attempt,
+    and must be longer than the agent waits for the nodes: 3.2 s, or more with over nine nodes.
     """
     from txserf.errors import KeyringError
 
@@ -53,8 +58,8 @@ async def keys(context: CommandContext, action: str, key: str | None, yes: bool)
             messages += shorten(_node_messages(error.reply))
             if error.reply.responses < error.reply.nodes:
                 messages.append(
-                    "run 'txserf reachability' and 'txserf members failed' to see who is missing, "
-                    "and repeat this command when all members answer"
+                    "run 'txserf reachability' and 'txserf members failed' to see who is missing; "
+                    f"{_MISSING_MEMBER_ADVICE}"
                 )
         raise click.ClickException("; ".join(messages)) from None
 
@@ -154,9 +159,7 @@ async def _send_with_retries(
 async def _check_still_alive(context: CommandContext, names: set[str], problem: str) -> None:
     if gone := names - await context.get_live_names():
         raise click.ClickException(
-            f"{problem}; no longer alive: {short_list(sorted(gone))}; "
-            "repeat this command when all members are back; "
-            "if a member cannot rejoin, restart it with the keyring file of a live member"
+            f"{problem}; no longer alive: {short_list(sorted(gone))}; {_MISSING_MEMBER_ADVICE}"
         )
 
 
