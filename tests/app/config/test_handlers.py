@@ -60,6 +60,28 @@ class HandlerTests(AppCase):
             "--handler 'deploy=true': 'deploy' is not an event type; use *, user", message
         )
 
+    def test_an_interpreter_that_is_separated_from_its_arguments_is_refused(self) -> None:
+        for specs in (
+            ["python3", "job.py"],
+            ["/usr/bin/env", "python3.12", "job.py", "--env=prod"],
+            ["user:deploy=/bin/sh", "job.py"],
+            ["user:new release= bash ", "job.py"],
+        ):
+            with case(specs):
+                message = self.error_message(*specs)
+                self.assertIn("would execute payloads", message)
+                self.assertIn("as one string, or write '*=job.py'", message)
+
+    def test_a_deliberate_shell_and_a_whole_command_are_valid(self) -> None:
+        for specs in (
+            ["logger", "query:sh=bash"],
+            ["query:sh=bash", "*=logger"],
+            ["query:job=sh job.sh", "logger"],
+            ["query:job=publish", "logger"],
+        ):
+            with case(specs):
+                self.assertEqual(self.labels(*specs), ["logger"])
+
     def test_a_script_is_found_in_the_rundir(self) -> None:
         (self.folder / "deploy.sh").touch(mode=0o755)
         self.assertEqual(self.labels("user=./deploy.sh now"), ["./deploy.sh now"])
