@@ -59,6 +59,18 @@ class RenderTests(TemplateCase):
         self.assertIn("nobody", str(self.start_template().error))
         self.assertEqual(self.file.read_text(), "old")
 
+    def test_a_missing_tag_fails_inside_a_list_tuple_or_dict(self) -> None:
+        self.file.write_text("old")
+        for source in (
+            "{{ select() | map(attribute='tags.url') | list }}",
+            "{{ (agent.name, agent.tags.url) }}",
+            "{{ {'urls': [agent.tags.url]} | pprint }}",
+        ):
+            with case(source):
+                self.source.write_text(source)
+                self.assertIn("has no attribute 'url'", str(self.start_template().error))
+                self.assertEqual(self.file.read_text(), "old")
+
     def test_the_result_of_a_filter_can_be_used_twice(self) -> None:
         self.source.write_text(
             "{% set names = members | reverse %}{{ names | join }} {{ names | join }}"
