@@ -21,6 +21,7 @@ from txserf.errors import (
     ConnectError,
     ConnectionLost,
     Disconnected,
+    InvalidRequest,
     RequestTimeout,
 )
 
@@ -469,7 +470,10 @@ class ContextTests(ClientCase):
         with self.assertRaises(KeyError), self.make_client() as client:
             client.tags(Tags={"drain": "yes"})
             raise KeyError
-        self.assertEqual(self.successResultOf(client.request()), [])
+        self.assertRaises(InvalidRequest, client.request)
+
+        client.members().request()
+        self.hosts[0].accept_and_handshake().expect_request("members")
 
     def test_async_with_does_not_hide_an_exception(self) -> None:
         async def main() -> None:

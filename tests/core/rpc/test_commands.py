@@ -57,7 +57,7 @@ INVALID: dict[Kind, list[tuple[Any, str]]] = {
     arguments.UINT8: [(256, "must be from 0 to 255, not 256"), ("1", "must be int, not str")],
     arguments.UINT64: [(-1, f"{_UINT64} -1"), (2**64, f"{_UINT64} {2**64}")],
     arguments.NANOSECONDS: [
-        (2.5, "must be a timedelta, such as timedelta(seconds=2.5), not float"),
+        (2e9, "must be a timedelta, such as timedelta(seconds=2.5), not float"),
         (2**63, f"{_INT64} {2**63}"),
         (timedelta(seconds=-1), f"{_INT64} -1000000000"),
         (
