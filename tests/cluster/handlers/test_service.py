@@ -37,6 +37,15 @@ from txserf.handlers import Observer
 
 
 class LifecycleTests(RouterCase):
+    def test_starting_also_starts_a_serf_that_was_closed(self) -> None:
+        self.router.user_event()(self.received.append)
+        self.serf.close()
+        self.advance(1.0)
+
+        self.bind()
+        self.send("deploy")
+        self.assertEqual(self.received_names(), ["deploy"])
+
     def test_stopping_drains_the_queue(self) -> None:
         pending = self.add_slow_handler()
         service = self.bind()
