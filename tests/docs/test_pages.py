@@ -700,6 +700,48 @@ def test_the_first_query_of_the_guide_gets_an_answer(
     assert "'n1' answered" in output
 
 
+# The answer "14" waits at a named pipe, so that the test can stall the agent at that moment.
+_HOLD_ONE_ANSWER = """
+from pathlib import Path
+import txserf
+
+txserf.constant.DEFAULT_TIMEOUT = 2
+respond = txserf.Client.respond
+
+def hold_and_respond(client, *, ID, Payload):
+    if Payload == "14":
+        print("holding the answer")
+        Path("pipe").read_text()
+    return respond(client, ID=ID, Payload=Payload)
+
+txserf.Client.respond = hold_and_respond
+"""
+
+
+def test_the_documented_client_keeps_answering_after_an_empty_payload_and_a_stall(
+    tmp_path: Path, agent: Agent
+) -> None:
+    responder = with_addresses([agent, agent], documented_program("docs/client.rst", "on_query"))
+    code = PRELUDE + _HOLD_ONE_ANSWER + re.sub(r".*stats\(\).*", "", responder)  # as the page says
+    os.mkfifo(tmp_path / "pipe")
+
+    def ask(payload: str) -> str:
+        return agent.serf("query", "-timeout=1s", "double", payload)
+
+    with run_program(sys.executable, "-uc", code, folder=tmp_path, agents=[]) as program:
+        assert holds_in_time(lambda: ": not a number" in ask("")), program.output
+
+        ask("7")
+        program.wait_for_output("holding the answer")
+        agent.pause()
+        (tmp_path / "pipe").write_text("")
+        program.wait_for_output("the answer may be lost")
+        agent.resume()
+
+        assert holds_in_time(lambda: ": 42" in ask("21")), program.output
+        assert program.terminate() == 0
+
+
 @pytest.mark.subprocess
 def test_the_quickstart_prints_what_it_shows_from_its_first_block_to_its_last(
     tmp_path: Path,
@@ -757,4 +799,5 @@ def test_the_guides_select_nodes_and_answer_queries_on_the_demo(tmp_path: Path) 
             with case(block.location):
                 terminals.save("answer.py", PRELUDE + block.code)
                 output = terminals.run("python3 answer.py")
-                assert re.search(r"'web-01':? b'v2'", output), output
+                answer = "42" if block.location.startswith("docs/client.rst") else "v2"
+                assert re.search(f"'web-01':? b'{answer}'", output), output
