@@ -85,10 +85,10 @@ class ParsingTests(CommandLineCase):
     def test_run_and_demo_have_all_options_of_the_service(self) -> None:
         captured = self.capture_service_options()
         self.run_main(
-            "-a", "h", "run", "--handler", "user:a=b", "--handler", "c", "--script-rpc-auth"
+            "-a", "h", "run", "--handler", "user:a=b", "--handler", "*=c", "--script-rpc-auth"
         )
         options = [captured[-1][name] for name in ("agent", "handler", "script_rpc_auth")]
-        self.assertEqual(options, ["h", ("user:a=b", "c"), True])
+        self.assertEqual(options, ["h", ("user:a=b", "*=c"), True])
 
         self.run_main("demo", "--http", "9100")
         self.assertEqual([captured[-1][name] for name in ("embedded", "http")], [30, "9100"])

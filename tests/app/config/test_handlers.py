@@ -60,25 +60,19 @@ class HandlerTests(AppCase):
             "--handler 'deploy=true': 'deploy' is not an event type; use *, user", message
         )
 
-    def test_an_interpreter_that_is_separated_from_its_arguments_is_refused(self) -> None:
+    def test_a_handler_after_the_first_needs_a_filter(self) -> None:
         for specs in (
-            ["python3", "job.py"],
-            ["/usr/bin/env", "python3.12", "job.py", "--env=prod"],
-            ["user:deploy=/bin/sh", "job.py"],
-            ["user:new release= bash ", "job.py"],
+            ["python3 -u", "job.py"],
+            ["sudo bash", "job.py"],
+            ["user:deploy=sqlite3", "job.py"],
+            ["query:load=uptime", "user:deploy=timeout 50", "job.py", "--env=prod"],
         ):
             with case(specs):
                 message = self.error_message(*specs)
-                self.assertIn("would execute payloads", message)
-                self.assertIn("as one string, or write '*=job.py'", message)
+                self.assertRegex(message, r"'job.py' .* executes payloads.* one string.* \*=")
 
-    def test_a_deliberate_shell_and_a_whole_command_are_valid(self) -> None:
-        for specs in (
-            ["logger", "query:sh=bash"],
-            ["query:sh=bash", "*=logger"],
-            ["query:job=sh job.sh", "logger"],
-            ["query:job=publish", "logger"],
-        ):
+    def test_the_first_handler_needs_no_filter_and_a_deliberate_shell_is_valid(self) -> None:
+        for specs in (["logger", "query:sh=bash"], ["query:sh=bash", "*=logger"]):
             with case(specs):
                 self.assertEqual(self.labels(*specs), ["logger"])
 

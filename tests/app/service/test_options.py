@@ -100,7 +100,7 @@ class UsageTests(OptionsCase):
 
 class OptionsTests(OptionsCase):
     def test_handlers_keep_their_order(self) -> None:
-        router = self.load_options("--handler", "user:a=one", "--handler", "two").config.router
+        router = self.load_options("--handler", "one", "--handler", "user:a=two").config.router
         self.assertEqual(routes_of(router).scripts, ["one", "two"])
 
     def test_script_rpc_auth_applies_to_all_scripts(self) -> None:

@@ -170,7 +170,7 @@ SETTINGS = (
         "handler",
         _SCRIPTS,
         "Run a script when events arrive: SCRIPT for all events, or FILTER=SCRIPT such as "
-        "user:deploy=./deploy.sh. You can give several.",
+        "user:deploy=./deploy.sh. You can give several, but all after the first need a filter.",
         default=(),
         reloadable=True,
     ),
