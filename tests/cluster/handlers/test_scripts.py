@@ -59,8 +59,8 @@ class SpecTests(SynchronousTestCase):
         cases = {
             "./all.sh": ("*", "./all.sh"),
             "*=env A=1 x.sh": ("*", "env A=1 x.sh"),
-            "=x": ("*", "x"),
-            "user:=x": ("user", "x"),
+            "user=x": ("user", "x"),
+            "user:a:=x": ("user:a:", "x"),
             "user:a:b=x": ("user:a:b", "x"),
             "query:load,member-join,user:a b=x y": ("query:load,member-join,user:a b", "x y"),
             "users": ("*", "users"),
@@ -85,6 +85,12 @@ class SpecTests(SynchronousTestCase):
             with case(spec):
                 error = self.assertRaises(InvalidRequest, Router().add_script, spec)
                 self.assertIn(repr(spec), str(error))
+
+    def test_an_empty_filter_or_name_does_not_select_all_events(self) -> None:
+        for spec in ("=x", "user:=x", "query:=x", "user:,query:load=x", "member-join,query:=x"):
+            with case(spec):
+                error = self.assertRaises(InvalidRequest, Router().add_script, spec)
+                self.assertIn("is empty; fill it in, or write *, user or query", str(error))
 
     def test_a_blank_around_a_name_is_refused(self) -> None:
         for spec in ("user:flush = x", "query: load=x", "user:a\t,query=x", "user: =x"):

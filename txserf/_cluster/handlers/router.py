@@ -209,8 +209,8 @@ class Router(Generic[T]):
         :param rpc_auth: whether the script receives the RPC key in ``$SERF_RPC_AUTH``. The
             agent's address is in ``$SERF_RPC_ADDR``. If txserf does not connect by plain
             TCP, see :ref:`what a script receives <script-environment>`.
-        :raises InvalidRequest: if the filter contains an unknown event type or a blank around a
-            name, or if the ``=`` or the script is missing.
+        :raises InvalidRequest: if the filter or one of its names is empty, if it contains an
+            unknown event type or a blank around a name, or if the ``=`` or the script is missing.
         """
         try:
             require_posix()
