@@ -61,9 +61,20 @@ class EndpointTests(SynchronousTestCase):
 
     def test_endpoints_and_hosts_keep_their_order(self) -> None:
         self.assertEqual(
-            labels("a, unix:/run/serf.sock ,serf://b:1,tls:c:2,[::1]:7374"),
-            ["a:7373", "unix:/run/serf.sock", "b:1", "tls:c:2", "[::1]:7374"],
+            labels("a, unix:/run/serf.sock ,serf://b:1,tcp:c:2,[::1]:7374"),
+            ["a:7373", "unix:/run/serf.sock", "b:1", "tcp:c:2", "[::1]:7374"],
         )
+
+    def test_a_host_after_a_tls_endpoint_does_not_receive_the_key_as_plain_text(self) -> None:
+        for text in ("tls:a:1,b:1", "TLS:a:1, b", "c,tls:a:1,serf://b?AuthKey=s3cret"):
+            with case(text):
+                message = self.error_message(text)
+                self.assertIn("repeat tls: and its options, or write tcp:HOST:PORT", message)
+                self.assertNotIn("s3cret", message)
+
+    def test_a_list_may_mix_agents_with_and_without_tls_on_purpose(self) -> None:
+        entries = ["a:1", "tls:b:1", "tls:c:1", "tcp:d:1", "e:1"]
+        self.assertEqual(labels(",".join(entries)), entries)
 
     def test_a_backslash_escapes_a_comma(self) -> None:
         self.assertEqual(labels(r"unix:/run/a\,b\,c,d"), ["unix:/run/a,b,c", "d:7373"])
