@@ -225,20 +225,42 @@ class OptionsTests(OptionsCase):
             with case(arguments):
                 self.assertIn(message, self.error_message(*arguments.split()))
 
+    def token_options(self, text: str) -> list[str]:
+        """Write a token file, and return the options that use it."""
+        (self.folder / "token").touch(0o600)
+        return ["--http", "9100", "--http-token-file", self.write_file(f"{text}\n", "token")]
+
     def test_the_token_of_the_site_is_read_from_a_file(self) -> None:
-        path = self.folder / "token"
-        path.write_text("t0ken\n")
-        path.chmod(0o600)
-        options = self.load_options("--http", "9100", "--http-token-file", "token")
-        self.assertEqual(options.config.http_token, b"t0ken")
-        self.assertNotIn("t0ken", repr(options) + repr(options.config))
         self.assertIsNone(self.load_options("--http", "9100").config.http_token)
-        for unsendable in ("t0ken \n", "\tt0ken\n", " \n"):
-            with case(unsendable):
-                path.write_text(unsendable)
-                message = self.error_message("--http", "9100", "--http-token-file", "token")
-                self.assertIn("begins or ends with a blank", message)
-                self.assertNotIn("t0ken", message)
+        for token in ("t0ken-of-16-char", "t0ken-._~+/ABCDEFG=="):
+            with case(token):
+                options = self.load_options(*self.token_options(token))
+                self.assertEqual(options.config.http_token, token.encode())
+                self.assertNotIn("t0ken", repr(options) + repr(options.config))
+
+    def test_a_placeholder_or_a_comment_does_not_become_the_token(self) -> None:
+        for text in (
+            "null",
+            "t0ken-of-15-chr",
+            "${TXSERF_HTTP_TOKEN}",
+            "# put the t0ken here",
+            "TXSERF_HTTP_TOKEN=t0ken",
+            "t0ken-before-a-blank ",
+        ):
+            with case(text):
+                message = self.error_message(*self.token_options(text))
+                self.assertIn("create one with: openssl rand", message)
+                self.assertNotIn(text, message)
+
+    def test_an_allowed_host_is_a_name_of_the_server_and_not_a_list_of_clients(self) -> None:
+        options = ["--http", "9100", "--http-allowed-host"]
+        for name in ("n1", "Ops.example.", "ops.example:8443", "my_app", "10.0.0.1.example"):
+            with case(name):
+                config = self.load_options(*options, name).config
+                self.assertEqual(config.http_allowed_host, (name,))
+        for text in ("10.0.0.0/24", "10.0.0.2", "10.0.0.2:80", "fd00::1", "10.0.*", "a,b", ""):
+            with case(text):
+                self.assertIn("only a firewall or a proxy", self.error_message(*options, text))
 
     def test_reprs_hide_the_key(self) -> None:
         options = Options()

@@ -184,10 +184,13 @@ class ReloadTests(ReloadCase):
     def test_a_reload_with_a_mistake_changes_nothing(self) -> None:
         reloader = self.start_reloader("http = 9100")
         previous = self.options.context.config
-        Path("token").write_text("t0ken")
+        Path("token").write_text("a-valid-long-token")
         mistakes = [
             'handler = ["./missing.sh"]',
             'template = [{source = "missing.j2", destination = "out"}]',
+            'handler = ["python3 -u", "job.py"]',
+            'handler = ["user:=true"]',
+            'http-allowed-host = ["10.0.0.0/24"]',
             "unknown = 1",
         ]
         for mistake in mistakes:
@@ -266,11 +269,11 @@ class SecretTests(ReloadCase):
     def setUp(self) -> None:
         super().setUp()
         Path("key").write_text("old")
-        Path("token").write_text("old")
+        Path("token").write_text("the-old-long-token")
         lines = ['auth-key-file = "key"', "http = 9100", 'http-token-file = "token"']
         self.reload = self.start_reloader(*lines).reload
         Path("key").write_text("new")
-        Path("token").write_text("new")
+        Path("token").write_text("the-new-long-token")
 
     def secrets(self) -> tuple[str | None, bytes | None]:
         return self.serf.factory.hosts[0].auth_key, self.options.context.config.http_token
@@ -288,13 +291,13 @@ class SecretTests(ReloadCase):
 
     def test_the_key_and_the_token_are_read_again(self) -> None:
         self.reload()
-        self.assertEqual(self.secrets(), ("new", b"new"))
+        self.assertEqual(self.secrets(), ("new", b"the-new-long-token"))
         self.assertEqual(self.templates.serf.factory.hosts, self.serf.hosts)
 
     def test_unreadable_secrets_keep_their_old_values(self) -> None:
         self.deny_access()
         self.reload()
-        self.assertEqual(self.secrets(), ("old", b"old"))
+        self.assertEqual(self.secrets(), ("old", b"the-old-long-token"))
         self.assert_logged("cannot read", times=2)
         self.assert_logged("reloaded")
 
@@ -302,6 +305,12 @@ class SecretTests(ReloadCase):
         Path("token").unlink()
         self.reload()
         self.assertIsNone(self.options.context.config.http_token)
+
+    def test_a_placeholder_in_the_token_file_revokes_the_token(self) -> None:
+        Path("token").write_text("null")
+        self.reload()
+        self.assertIsNone(self.options.context.config.http_token)
+        self.assert_logged("actions over HTTP are now off")
 
     def test_emptying_an_unreadable_token_file_revokes_the_token(self) -> None:
         Path("token").write_text("")

@@ -245,8 +245,8 @@ SETTINGS = (
     Setting(
         "http-allowed-host",
         _NAMES,
-        "Accept HTTP requests for this host name, in addition to IP addresses and localhost. "
-        "You can give several.",
+        "Accept HTTP requests for this name of the server, in addition to IP addresses and "
+        "localhost. This does not restrict who can connect. You can give several.",
         default=(),
         reloadable=True,
     ),
