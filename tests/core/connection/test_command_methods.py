@@ -79,6 +79,15 @@ class CommandMethodTests(ProtocolCase):
                 unset = {"Timeout": 0} if name == "query" else {}
                 self.assertEqual(request.body, given | unset)
 
+    def test_a_payload_may_be_none_as_in_a_record(self) -> None:
+        protocol, agent = self.connect()
+        for name in ("event", "query", "respond"):
+            with case(name):
+                call_method(protocol, name, **REQUIRED[name], Payload=None)
+                (request,) = agent.read_requests()
+                assert request.body is not None
+                self.assertIsNone(request.body["Payload"])
+
     def test_every_timeout_takes_effect(self) -> None:
         calls = [(name, REQUIRED.get(each.name, {})) for name, each in COMMANDS_BY_METHOD.items()]
         for name, given in [*calls, ("members", {"Status": "alive"})]:

@@ -223,6 +223,8 @@ class BadInputTests(SerfCase):
                 lambda: serf.members(status="live"),
             ),
             ("timeout", lambda: serf.members(timeout="1")),
+            ("payload must be bytes or str, not None", lambda: serf.event("e", None)),
+            ("payload must be bytes or str, not None", lambda: serf.query("q", None)),
             ("addresses", lambda: serf.join("n1")),
             ("key must not be empty", lambda: serf.remove_key("")),
             ("node", lambda: serf.rtt("n1", 2)),

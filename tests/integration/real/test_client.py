@@ -63,6 +63,24 @@ async def test_a_watch_receives_events_until_its_callback_stops_it(
     assert (await client.members().request()).is_success
 
 
+@in_reactor
+async def test_a_watch_can_forward_an_empty_payload(new_client: NewClient, agent: Agent) -> None:
+    client = new_client(agent.rpc)
+    recorder = ResponseRecorder()
+
+    async def forward(response: Response) -> None:
+        if response.body["Name"] == "out":
+            raise txserf.StopReceiveData
+        await client.event(Name="out", Payload=response.body["Payload"]).request()
+
+    watch = client.stream(Type="user").add_callback(recorder, forward).watch()
+    await round_trip(client)
+    await client.event(Name="in").request()
+    await watch
+    received = [(record["Name"], record["Payload"]) for record in recorder.records]
+    assert received == [("in", None), ("out", None)]
+
+
 # -- ways to connect
 
 
