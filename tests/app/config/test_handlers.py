@@ -116,6 +116,7 @@ class ApplicationTests(AppCase):
             "import txserf_nowhere": "No module named 'txserf_nowhere'",
             "def (:": "(txserf_test_app.py, line 1)",
             "raise SystemExit(3)": "SystemExit: 3",
+            "raise SystemExit(0)": "if it calls react(), put that call below 'if __name__",
             "def __getattr__(name):\n    raise SystemExit(3)": "cannot read router: SystemExit: 3",
         }
         for text, message in cases.items():

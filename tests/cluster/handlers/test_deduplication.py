@@ -167,7 +167,7 @@ class DuplicateTests(RouterCase):
         first.stopService()
         state.unlink()  # the lock holds anyway
         second = Router().bind(self.serf, state=link)
-        with self.assertRaisesRegex(SerfError, "link: it is already used by another program"):
+        with self.assertRaisesRegex(SerfError, "link: it is already used .*; stop that program"):
             second.startService()
         deploying.callback(None)
         second.startService()
@@ -363,7 +363,7 @@ class FileTests(DeduplicatorCase):
 
     def test_a_foreign_file_is_rejected_and_not_modified(self) -> None:
         self.path.write_text("{}")
-        self.assertRaisesRegex(SerfError, "not a state file", self.restart)
+        self.assertRaisesRegex(SerfError, "not a state file.* delete this one", self.restart)
         self.assertEqual(self.path.read_text(), "{}")
 
         self.path.unlink()
