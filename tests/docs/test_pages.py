@@ -265,6 +265,16 @@ def test_a_program_that_asks_for_its_own_node_has_one_host() -> None:
         assert block.marker != "run: body", block.location  # its serf has two hosts
 
 
+def test_a_filter_for_joins_also_selects_updates() -> None:
+    """Agents report only the update if a member changes a tag just after joining."""
+    files = [*PAGES, *ROOT.glob("examples/**/*.py"), *ROOT.glob("txserf/**/*.py")]
+    text = "".join(file.read_text() for file in files)
+    lists = re.findall(r"[\w:-]+(?:,[\w:-]+)+", text)
+    for_joins = [each for each in lists if "member-join" in each]
+    assert for_joins
+    assert [each for each in for_joins if "member-update" not in each] == []
+
+
 def test_every_block_has_a_language() -> None:
     # The README is read by tools that do not know Sphinx's directives.
     for page in MANUAL:

@@ -50,7 +50,7 @@ class EventFilter:
 
 def parse_filter(text: str) -> tuple[EventFilter, ...]:
     """
-    Parse a filter, such as ``user:deploy,member-join``.
+    Parse a filter, such as ``user:deploy,member-failed``.
 
     :returns: the elements, in order. The filter selects an event if any of them matches.
     :raises InvalidRequest: if an element is not an event type. An empty text is not valid either,
