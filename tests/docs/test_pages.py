@@ -752,6 +752,41 @@ def test_the_documented_client_keeps_answering_after_an_empty_payload_and_a_stal
         assert program.terminate() == 0
 
 
+def test_the_documented_service_survives_a_bad_payload_and_a_restart_and_a_reload_of_its_agent(
+    tmp_path: Path, agent: Agent
+) -> None:
+    code = with_addresses([agent, agent], documented_program("docs/client.rst", "Application("))
+    (tmp_path / "doubler.tac").write_text(PRELUDE + code)
+
+    def ask(payload: str) -> str:
+        return agent.serf("query", "-timeout=1s", "double", payload)
+
+    def tags() -> object:
+        return json.loads(agent.serf("info", "-format=json"))["tags"]
+
+    def works() -> bool:
+        return tags() == {"doubler": "yes"} and ": 42" in ask("21")
+
+    with run_program("twistd", "-ny", "doubler.tac", folder=tmp_path, agents=[]) as service:
+        assert holds_in_time(works), service.output
+
+        ask("not a number")
+        service.wait_for_output("ValueError")
+        assert holds_in_time(works), service.output
+
+        agent.restart()
+        assert holds_in_time(works), service.output
+
+        agent.serf("tags", "-set", "reloaded=no")  # `works` is false until the reload deletes it
+        assert agent.process is not None
+        agent.process.send_signal(signal.SIGHUP)
+        assert holds_in_time(works), service.output
+
+        service.process.terminate()
+        assert service.process.wait(HANG_TIMEOUT) == -signal.SIGTERM, service.output
+        assert tags() == {}
+
+
 @pytest.mark.subprocess
 def test_the_quickstart_prints_what_it_shows_from_its_first_block_to_its_last(
     tmp_path: Path,
