@@ -65,11 +65,12 @@ class HandlerTests(AppCase):
             ["python3 -u", "job.py"],
             ["sudo bash", "job.py"],
             ["user:deploy=sqlite3", "job.py"],
+            ["user:deploy=python3", "job.py --env=prod"],
             ["query:load=uptime", "user:deploy=timeout 50", "job.py", "--env=prod"],
         ):
             with case(specs):
                 message = self.error_message(*specs)
-                self.assertRegex(message, r"'job.py' .* executes payloads.* one string.* \*=")
+                self.assertRegex(message, r"'job.py.* one string.* executes payloads.* \*=")
 
     def test_the_first_handler_needs_no_filter_and_a_deliberate_shell_is_valid(self) -> None:
         for specs in (["logger", "query:sh=bash"], ["query:sh=bash", "*=logger"]):
