@@ -232,7 +232,7 @@ class OptionsTests(OptionsCase):
 
     def test_the_token_of_the_site_is_read_from_a_file(self) -> None:
         self.assertIsNone(self.load_options("--http", "9100").config.http_token)
-        for token in ("t0ken-of-16-char", "t0ken-._~+/ABCDEFG=="):
+        for token in ("t0ken-of-16-char", "t0ken-._~+/ABC=="):
             with case(token):
                 options = self.load_options(*self.token_options(token))
                 self.assertEqual(options.config.http_token, token.encode())
