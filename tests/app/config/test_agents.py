@@ -69,7 +69,7 @@ class EndpointTests(SynchronousTestCase):
         for text in ("tls:a:1,b:1", "TLS:a:1, b", "c,tls:a:1,serf://b?AuthKey=s3cret"):
             with case(text):
                 message = self.error_message(text)
-                self.assertRegex(message, "repeat tls: and its options, .* write tcp:HOST:PORT")
+                self.assertRegex(message, "repeat tls: and its options; .* write tcp:HOST:PORT")
                 self.assertNotIn("s3cret", message)
 
     def test_a_list_may_mix_agents_with_and_without_tls_on_purpose(self) -> None:

@@ -363,7 +363,7 @@ class FileTests(DeduplicatorCase):
 
     def test_a_foreign_file_is_rejected_and_not_modified(self) -> None:
         self.path.write_text("{}")
-        self.assertRaisesRegex(SerfError, "not a state file.* delete this one", self.restart)
+        self.assertRaisesRegex(SerfError, "not a state file.* delete it if", self.restart)
         self.assertEqual(self.path.read_text(), "{}")
 
         self.path.unlink()
