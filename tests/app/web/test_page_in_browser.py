@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from tests.app.web.browser import Browser, Page
 from tests.app.web.served_page import TOKEN, PageServer, row_of, running_browser, wait_for_status
 from tests.helpers.in_reactor import in_reactor, wait_for
 from txserf._core.rpc import codec
-from txserf._core.rpc.model import MemberEvent, QueryEvent
+from txserf._core.rpc.model import Member, MemberEvent, QueryEvent
 from txserf._core.serf.serf import Serf
 from txserf.embedded import EmbeddedCluster
 
@@ -466,6 +466,28 @@ async def test_a_lost_tag_is_named_in_events_list_and_details_also_after_a_reloa
         await open_details(page, "web2")
         await page.wait_for_text("#details-status", "ago: lost http=8080")
         await page.wait_for_text("#details-feed", "web2 lost http=8080")
+
+    await check(live_page)
+    await check(await server.open())
+
+
+@pytest.mark.parametrize(("address", "port"), [("192.0.2.9", 7946), ("192.0.2.2", 7000)])
+@in_reactor
+async def test_a_new_address_or_port_is_shown_as_a_join_also_after_a_reload(
+    serve: Serve, monkeypatch: pytest.MonkeyPatch, address: str, port: int
+) -> None:
+    server = serve()
+    live_page = await server.open()
+    await live_page.wait_for_text("#headline", "All 3 alive")
+    n1, _, n3 = await server.serf.members()
+    moved = Member.new("n2", address=address, port=port)
+    monkeypatch.setattr(server.serf, "members", lambda: succeed([n1, moved, n3]))
+
+    async def check(page: Page) -> None:
+        await page.wait_for_text("#feed", "n2 joined")
+        await page.wait_until(f"{row_of('n2')}.textContent.includes('joined')")
+        await open_details(page, "n2")
+        await page.wait_for_text("#details-facts", f"{address}:{port}")
 
     await check(live_page)
     await check(await server.open())

@@ -46,6 +46,29 @@ async def test_a_lone_agent_can_repeat_an_event_after_its_restart(
     assert [event.ltime for event in recorder.events] == [1, 1]
 
 
+@in_reactor
+async def test_a_new_port_during_a_restart_of_the_agent_is_a_join_as_for_its_own_script(
+    new_harness: NewHarness, tmp_path: Path
+) -> None:
+    joins = tmp_path / "joins"
+    recorder = EventRecorder()
+    with cluster(1, event_handlers=[f"member-join=cut -f 1 >>{joins}"]) as (agent,):
+        harness = new_harness(agent)
+        harness.router.member_event()(recorder)
+        with second_agent(agent, tmp_path):
+            assert holds_in_time(lambda: joins.exists() and "n2" in joins.read_text())
+            await harness.start()
+            agent.kill()
+
+        agent.start()
+        with second_agent(agent, tmp_path) as moved:
+            assert holds_in_time(lambda: joins.read_text().count("n2") == 2)
+            (event,) = await recorder.wait_for(1)
+
+    assert event.kind == "join"
+    assert [f"{member.address}:{member.port}" for member in event.members] == [moved.bind]
+
+
 # -- reloads
 
 
