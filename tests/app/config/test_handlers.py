@@ -70,7 +70,14 @@ class HandlerTests(AppCase):
         ):
             with case(specs):
                 message = self.error_message(*specs)
-                self.assertRegex(message, r"'job.py.* one string.* executes payloads.* \*=")
+                self.assertRegex(message, r"'job.py.* one string.* executes payloads")
+
+    def test_a_later_misspelled_filter_lists_the_event_types_and_no_wildcard(self) -> None:
+        for spec in ("deploy=./job.sh", "member-fail=./job.sh"):
+            with case(spec):
+                message = self.error_message("query:uptime=uptime", spec)
+                self.assertIn("one of user, query, member-join, member-leave, member-fail", message)
+                self.assertNotIn("*", message)
 
     def test_the_first_handler_needs_no_filter_and_a_deliberate_shell_is_valid(self) -> None:
         for specs in (["logger", "query:sh=bash"], ["query:sh=bash", "*=logger"]):
