@@ -34,7 +34,7 @@ class SendEventTests(CliCase):
     def test_a_tag_as_payload_is_refused_on_a_terminal(self) -> None:
         self.cluster.add("web1", {"role": "web"})
         self.advance(3)
-        command = self.start("event", "deploy", "role=web", out=Terminal())
+        command = self.start("event", "deploy", "role=web", "-o", "text", out=Terminal())
         self.assertEqual(command.exit_code(within=0.2), 2)
         self.assertEqual(command.output, "")
         self.assertIn("write 'query' instead of 'event'", command.errors)

@@ -106,6 +106,16 @@ class MembersTests(CliCase):
         self.assertIn(display_width(command.lines[5]), (79, 80))
         self.assertIn("ö字" * 50, self.run_command("members").output)
 
+    def test_text_is_the_same_on_a_terminal_as_in_a_pipe(self) -> None:
+        self.cluster.add("db1", {"description": "x" * 80, "role": "db"})
+        self.advance(3)
+        self.patch(os, "environ", {"TERM": "xterm"})
+        for words in (["members"], ["members", "--watch", "--timeout", "0.1"], ["show", "db1"]):
+            with case(words):
+                command = self.start(*words, "-o", "text", out=Terminal())
+                self.assertEqual(command.exit_code(within=0.2), 0)
+                self.assertEqual(command.output, self.run_command(*words).output)
+
     def test_an_invalid_pattern_is_a_usage_error(self) -> None:
         for word, expected in (("(", "'('"), ("role=[", "tag 'role': '['")):
             with case(word):

@@ -34,7 +34,7 @@ async def event(context: CommandContext, name: str, payload: str | None, coalesc
     data = read_payload(payload)  # before connecting, as in the command query
 
     # Other commands select members by tags, so a person could reach all nodes by mistake.
-    is_interactive = context.output.console.is_terminal
+    is_interactive = context.output.is_terminal
     if is_interactive and payload and await _is_existing_tag(context.serf, payload):
         raise click.UsageError(
             "an event reaches all members; "
