@@ -253,11 +253,11 @@ class OptionsTests(OptionsCase):
                 self.assertNotIn(text, message)
 
     def test_an_allowed_host_is_a_name_of_the_server_and_not_a_list_of_clients(self) -> None:
-        options = ["--http", "9100", "--http-allowed-host"]
-        for name in ("n1", "Ops.example.", "ops.example:8443", "my_app", "10.0.0.1.example"):
+        options = ["--http", "9100", "--http-allowed-host", "first", "--http-allowed-host"]
+        for name in ("n1", "Ops.example.", "a-b.c-1:8443", "1-a", "my_app", "10.0.0.1.example"):
             with case(name):
                 config = self.load_options(*options, name).config
-                self.assertEqual(config.http_allowed_host, (name,))
+                self.assertEqual(config.http_allowed_host, ("first", name))
         for text in ("10.0.0.0/24", "10.0.0.2", "10.0.0.2:80", "fd00::1", "10.0.*", "a,b", ""):
             with case(text):
                 self.assertIn("only a firewall or a proxy", self.error_message(*options, text))

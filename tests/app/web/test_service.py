@@ -101,7 +101,7 @@ class ServiceTests(SynchronousTestCase):
 
 class RequestValidationTests(WebCase):
     def test_the_host_must_be_an_ip_address_localhost_or_allowed(self) -> None:
-        self.allowed_hosts = ("Ops.example",)
+        self.allowed_hosts = ("first", "Ops.example")
         for address in ("127.0.0.1", "10.0.0.1"):
             for host in ("LOCALHOST:9100", "10.0.0.2", "[::1]:9100", "ops.example.:443"):
                 with case(address, host):

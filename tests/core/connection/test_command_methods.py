@@ -88,6 +88,10 @@ class CommandMethodTests(ProtocolCase):
                 assert request.body is not None
                 self.assertIsNone(request.body["Payload"])
 
+        arguments = {"Name": "deploy", "Payload": None}
+        protocol.call("event", arguments)
+        self.assertIsNone(arguments["Payload"], "the caller's dict was changed")
+
     def test_every_timeout_takes_effect(self) -> None:
         calls = [(name, REQUIRED.get(each.name, {})) for name, each in COMMANDS_BY_METHOD.items()]
         for name, given in [*calls, ("members", {"Status": "alive"})]:

@@ -41,7 +41,10 @@ INVALID: dict[Kind, list[tuple[Any, str]]] = {
     arguments.TEXT: [(b"k", "must be str, not bytes"), (None, "must be str, not None")],
     arguments.PATTERN: [(1, "must be str, not int")],
     arguments.FILLED_TEXT: [("", "must not be empty"), (b"n", "must be str, not bytes")],
-    arguments.PAYLOAD: [(7, "must be bytes or str, not int")],
+    arguments.PAYLOAD: [
+        (7, "must be bytes or str, not int"),
+        (0, "must be bytes or str, not int"),
+    ],
     arguments.FLAG: [(1, "must be bool, not int"), (None, "must be bool, not None")],
     arguments.TEXTS: [
         ("a:1", "must be a list of str, not str"),
