@@ -133,7 +133,7 @@ class ClusterMonitor(Service):
             self.history.record_change(change.old, change.new)
 
         if self.has_members:
-            # Unlisted members get a reap too, because the page deletes its rows at that event.
+            # Unlike a router, pass no `skip_reap`, because the page needs a reap to delete a row.
             for event in member_events(changes):
                 self._event_received(event)
         else:  # the first members are not news
