@@ -76,7 +76,7 @@ class HandlerTests(AppCase):
         for spec in ("deploy=./job.sh", "member-fail=./job.sh"):
             with case(spec):
                 message = self.error_message("query:uptime=uptime", spec)
-                self.assertIn("one of user, query, member-join, member-leave, member-fail", message)
+                self.assertIn("user, query, member-join, member-leave, member-failed", message)
                 self.assertNotIn("*", message)
 
     def test_the_first_handler_needs_no_filter_and_a_deliberate_shell_is_valid(self) -> None:

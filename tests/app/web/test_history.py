@@ -10,6 +10,7 @@ from unittest import mock
 from tests.app.web.web_case import TOKEN, ActionCase, MemoryClient
 from tests.helpers.log import Log
 from tests.helpers.loop_cases import case
+from txserf import Host
 from txserf._app.web import server, sse
 from txserf._app.web.history import History
 from txserf._core.rpc.model import Answer, Member, MemberEvent, UserEvent
@@ -59,6 +60,18 @@ class HistoryTests(EventCase):
         self.assertEqual(self.last_change("n4")["type"], "member-join")
 
         self.assertIsNone(self.last_change("n4")["before"])
+
+    def test_a_member_that_a_restarted_agent_has_forgotten_is_reaped_for_the_page(self) -> None:
+        self.nodes.fail("n3")
+        self.run_for(20.0)
+        client = self.subscribe()
+
+        restarted = self.cluster(2).agents["n1"]  # which has never known n3
+        self.serf.factory.hosts = (Host(endpoint=restarted.endpoint()),)
+        self.nodes.fail("n1")
+        self.run_for(65.0)
+        (reap,) = [data for _, data in client.events if data["type"] == "member-reap"]
+        self.assertEqual([member["name"] for member in reap["members"]], ["n3"])
 
     def test_members_history_and_events_say_which_tags_have_changed(self) -> None:
         self.set_tags("n2", role="web", version="1")
