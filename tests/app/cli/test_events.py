@@ -34,11 +34,13 @@ class SendEventTests(CliCase):
     def test_a_tag_as_payload_is_refused_on_a_terminal(self) -> None:
         self.cluster.add("web1", {"role": "web"})
         self.advance(3)
-        command = self.start("event", "deploy", "role=web", "-o", "text", out=Terminal())
-        self.assertEqual(command.exit_code(within=0.2), 2)
-        self.assertEqual(command.output, "")
-        self.assertIn("write 'query' instead of 'event'", command.errors)
-        self.assertIn("write - in its place and pass it on standard input", command.errors)
+        for options in ([], ["-o", "text"]):
+            with case(options):
+                command = self.start("event", "deploy", "role=web", *options, out=Terminal())
+                self.assertEqual(command.exit_code(within=0.2), 2)
+                self.assertEqual(command.output, "")
+                self.assertIn("write 'query' instead of 'event'", command.errors)
+                self.assertIn("write - in its place and pass it on standard input", command.errors)
 
         command = self.start("event", "deploy", "version=2", out=Terminal())
         self.assertEqual(command.exit_code(within=0.2), 0)

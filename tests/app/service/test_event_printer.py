@@ -28,7 +28,7 @@ class EventPrinterTests(SerfCase):
         self.assertIn("gap of ", lines[-1])
         printer.stopService()
 
-    def test_a_member_that_a_restarted_agent_has_forgotten_fails_but_is_skip_reap(self) -> None:
+    def test_a_member_that_a_restarted_agent_has_forgotten_fails_but_is_not_reaped(self) -> None:
         lines: list[str] = []
         printer = EventPrinter(self.serf, lines.append, as_text)
         printer.startService()

@@ -42,7 +42,7 @@ async def watch_members(context: CommandContext, select: Sequence[str]) -> None:
 
     view = ClusterView(context.serf)
     try:
-        if output.format == "table" and output.console.can_redraw:
+        if output.console.can_redraw:
             await context.run_until_timeout(_redraw_table(context, view, selector))
         else:
             await context.run_until_timeout(_print_changes(output, view, selector))
