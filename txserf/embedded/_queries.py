@@ -7,6 +7,7 @@ from functools import partial
 from math import ceil, log10
 
 from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.python.failure import Failure
 
 from txserf._core.rpc import arguments
 from txserf._core.rpc.codec import as_bytes
@@ -21,7 +22,7 @@ from txserf.embedded._query_messages import QueryMessage, ReplySender, ResponseP
 _TIMEOUT_MULTIPLIER = 16
 
 #: The result of a function for `EmbeddedAgent.handle_query`. None means no answer.
-QueryAnswer = bytes | str | None
+QueryAnswer = bytes | str | Failure | None
 QueryHandler = Callable[[QueryEvent], QueryAnswer | Awaitable[QueryAnswer]]
 
 #: Called with the type of a record (``ack``, ``response`` or ``done``), its node and its payload.

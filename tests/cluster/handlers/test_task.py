@@ -70,6 +70,19 @@ class OutcomeTests(RouterCase):
         self.advance(4)
         self.assert_logged(": ok", times=2)
 
+    def test_a_handler_that_returns_a_failure_has_failed_with_that_error(self) -> None:
+        @self.router.user_event()
+        @self.router.query()
+        def verify(event: object) -> Failure:
+            return Failure(ValueError("bad signature"))
+
+        self.bind(report_status=True)
+        self.send("deploy")
+        self.assertEqual(self.query("deploy").errors, {"n1": "ValueError"})
+        self.assert_logged(" s: failed", times=2)
+        self.assert_logged("which is ignored", times=0)
+        self.assertEqual(len(self.flushLoggedErrors(ValueError)), 2)
+
     def test_the_observer_receives_outcomes_and_durations(self) -> None:
         @self.router.user_event("a")
         def immediate(event: UserEvent) -> None: ...

@@ -11,6 +11,7 @@ from twisted.application.internet import ClientService
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.endpoints import connectProtocol
 from twisted.internet.task import Clock, deferLater
+from twisted.python.failure import Failure
 from twisted.web.client import Agent
 
 from tests.core.connection.factory_case import FactoryCase
@@ -146,6 +147,12 @@ class FailureTests(SetupCase):
         agent.finish_closing()
         self.assertNoResult(connected)
         self.assertEqual(self.attempts, [1, 1, 0])
+
+    def test_a_hook_that_returns_a_failure_drops_the_connection(self) -> None:
+        connected = self.start_with(lambda protocol: Failure(KeyError())).when_connected()
+        self.assertTrue(self.a.accept_and_handshake().closed_by_client)
+        self.assertNoResult(connected)
+        self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
 
     def test_a_hook_with_a_bare_yield_drops_the_connection(self) -> None:
         def subscribe_with_yield(protocol: SerfProtocol) -> Any:
