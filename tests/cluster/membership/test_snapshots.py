@@ -53,6 +53,16 @@ class ReconnectTests(ViewCase):
         self.run_for(4.0)
         self.assertEqual(list(view.members), ["n4"])
 
+    def test_a_view_starts_again_after_it_has_removed_unlisted_members(self) -> None:
+        view = self.view_after_agent_restart()
+        self.run_for(61.0)
+        view.stopService()
+        self.set_tags("n4", role="web")
+
+        view.startService()
+        self.wait_until_ready(view)
+        self.assertEqual(view.members, self.read_members())
+
     def test_a_grace_of_none_is_a_minute(self) -> None:
         view = self.view_after_agent_restart(grace=None)
         self.run_for(57.0)
