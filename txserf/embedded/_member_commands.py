@@ -10,7 +10,13 @@ import ipaddress
 import re
 from collections.abc import Iterable, Mapping, Sequence
 
-from txserf._core.rpc.tags import BROADCAST_TIMED_OUT, TAGS_TOO_LARGE, changed_tags, tags_fit
+from txserf._core.rpc.tags import (
+    BROADCAST_TIMED_OUT,
+    BROADCAST_TIMEOUT,
+    TAGS_TOO_LARGE,
+    changed_tags,
+    tags_fit,
+)
 from txserf.embedded._agent_process import AgentProcess
 from txserf.embedded._errors import CommandError
 from txserf.embedded._network import GOSSIP_INTERVAL
@@ -21,9 +27,6 @@ _TCP_TIMEOUT = 1.0
 
 # Seconds for which a leaving agent waits, so that all nodes learn about it.
 _LEAVE_PROPAGATE_DELAY = 1.0
-
-# Seconds until a broadcast counts as failed.
-_BROADCAST_TIMEOUT = 5.0
 
 _ADDRESS = re.compile(r"(?:[^/]+/)?(?P<host>\[.*\]|[^:]*)(?::(?P<port>\d{1,5}))?")
 
@@ -143,7 +146,7 @@ async def set_tags(process: AgentProcess, added: Mapping[str, str], deleted: Ite
     process.host.incarnation += 1
     if process.state is not NodeState.ALIVE:
         # The other nodes ignore a node that is leaving.
-        await process.scheduler.sleep(_BROADCAST_TIMEOUT)
+        await process.scheduler.sleep(BROADCAST_TIMEOUT)
         raise CommandError(BROADCAST_TIMED_OUT)
 
     process.broadcast_alive()

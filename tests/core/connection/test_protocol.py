@@ -677,6 +677,31 @@ class HeartbeatTests(ProtocolCase):
             "within 120.0 s", self.finish_closing(self.protocol, self.agent, ConnectionLost)
         )
 
+    def test_any_number_of_tags_adds_five_seconds_to_the_timeout(self) -> None:
+        protocol, agent = self.connect(heartbeat=3, connect_timeout=2)
+        changes = [protocol.tags({"load": "1"}) for _ in range(3)]
+        self.advance(3 + 2 + 4.5)
+        self.assertFalse(agent.closed_by_client)
+
+        self.advance(0.5)
+        agent.finish_closing()
+        for change in changes:
+            self.assertIn("heartbeat within 7.0 s", str(self.error_of(change, ConnectionLost)))
+
+    def test_the_connection_survives_a_long_queue_of_tags(self) -> None:
+        changes = [self.protocol.tags({"load": "1"}) for _ in range(40)]
+        for request in self.agent.read_requests():
+            self.advance(5.5)
+            self.agent.reply(request.seq)
+        self.assertFalse(self.agent.closed_by_client)
+        self.successResultOf(changes[-1])
+
+    def test_tags_do_not_shorten_the_time_for_another_slow_command(self) -> None:
+        self.protocol.call("join", {"Existing": ["a"]})
+        self.protocol.tags({"load": "1"})
+        self.advance(140)
+        self.assertFalse(self.agent.closed_by_client)
+
     def test_timeouts_trigger_one_check_even_without_heartbeats(self) -> None:
         for heartbeat in (30.0, math.inf):
             with case(heartbeat):
