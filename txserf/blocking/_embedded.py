@@ -23,6 +23,7 @@ from txserf.blocking._proxy import (
 from txserf.blocking._query_event import QueryEvent
 from txserf.blocking._workers import WorkerPool
 from txserf.embedded._failure_detector import DEFAULT_FAILURE_DETECTION
+from txserf.embedded._queries import QueryAnswer
 
 
 class _EmbeddedEndpoint(Endpoint):
@@ -73,9 +74,7 @@ class EmbeddedAgent:
         """Also accept connections on a free TCP port of 127.0.0.1."""
         return ListeningPort(self._proxy.call(embedded.EmbeddedAgent.listen))
 
-    def handle_query(
-        self, name: str, function: Callable[[QueryEvent], bytes | str | None] | None
-    ) -> None:
+    def handle_query(self, name: str, function: Callable[[QueryEvent], QueryAnswer] | None) -> None:
         """Let a function answer all queries with this name, in a worker thread. None removes it."""
         handler = None
         if function is not None:
