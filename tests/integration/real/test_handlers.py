@@ -14,7 +14,7 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
-from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time
+from tests.helpers.agents import HANG_TIMEOUT, Agent, cluster, holds_in_time, serf_binary
 from tests.helpers.in_reactor import in_reactor, reactor
 from tests.helpers.router_harness import EventRecorder, NewHarness
 from tests.helpers.time_control import ControlTime
@@ -67,6 +67,32 @@ async def test_a_new_port_during_a_restart_of_the_agent_is_a_join_as_for_its_own
 
     assert event.kind == "join"
     assert [f"{member.address}:{member.port}" for member in event.members] == [moved.bind]
+
+
+@in_reactor
+async def test_a_script_runs_again_when_a_restarted_agent_has_rejoined(
+    new_harness: NewHarness, tmp_path: Path
+) -> None:
+    saved = tmp_path / "members"
+    saved.touch()
+
+    async def wait_until_saved(count: int) -> None:
+        assert await deferToThread(holds_in_time, lambda: saved.read_text().count("alive") == count)
+
+    with cluster(2) as (agent, peer):
+        harness = new_harness(agent)
+        harness.router.add_script(f"member-join,member-update={serf_binary()} members >{saved}")
+        await harness.start()
+        await wait_until_saved(2)
+
+        peer.pause()  # so that it cannot bring the agent back too early
+        agent.restart()
+        agent.serf("tags", "-set", "version=2")
+        await wait_until_saved(1)
+
+        peer.resume()
+        agent.serf("join", peer.bind)
+        await wait_until_saved(2)
 
 
 # -- reloads

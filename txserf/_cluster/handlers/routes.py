@@ -122,7 +122,8 @@ class Routes:
         """
         Return the handlers of *event*, in the order in which they were added.
 
-        :param is_existing: whether it is the join of the members that exist at the start.
+        :param is_existing: whether it is a join of members that were in the cluster all along: at
+            the start, or when a restarted agent lists them again.
         """
         handlers = self.candidates(event)
         if is_existing:
