@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.helpers.code_blocks import documented_program
 from txserf.embedded import EmbeddedCluster
+from txserf.errors import AuthenticationError
 
 PROGRAM = documented_program("docs/reliability.rst", "is gone")
 
@@ -23,14 +24,18 @@ class MemberIsGoneTests(SynchronousTestCase):
         self.printed: list[str] = []
 
     def start_program(self, source: str = PROGRAM) -> None:
+        self.addCleanup(self.stop_program, self.launch(source))
+
+    def launch(self, source: str) -> Deferred[None]:
         source = source.replace('"127.0.0.1:7373"', "hosts, reactor=reactor")
         namespace: dict[str, Any] = {
             "hosts": [self.cluster.agents["n1"].endpoint()],
             "print": lambda *words, flush: self.printed.append(" ".join(words)),
         }
         exec(source.replace("react(main)", ""), namespace)
-        self.addCleanup(self.stop_program, Deferred.fromCoroutine(namespace["main"](self.clock)))
+        program: Deferred[None] = Deferred.fromCoroutine(namespace["main"](self.clock))
         self.run_for(5)
+        return program
 
     def stop_program(self, program: Deferred[None]) -> None:
         program.cancel()
@@ -111,3 +116,10 @@ class MemberIsGoneTests(SynchronousTestCase):
         self.start_program()
         self.run_for(60)
         self.assertEqual(self.printed, ["'n4' is gone", "'n5' is gone"])
+
+    def test_the_program_ends_if_its_agent_later_refuses_the_rpc_key(self) -> None:
+        program = self.launch(PROGRAM)
+        self.cluster.agents["n1"]._config.auth_key = "new"
+        self.cluster.restart("n1")
+        self.run_for(5)
+        self.failureResultOf(program, AuthenticationError)

@@ -73,6 +73,20 @@ class WatchTests(CliCase):
         self.assertIn("not connected", command.output.rpartition("\x1b[H")[2])
         self.failureResultOf(command.cancel(), CancelledError)
 
+    def test_a_later_refusal_of_the_rpc_key_ends_the_lines_and_the_table(self) -> None:
+        self.patch(os, "environ", {"TERM": "xterm", "NO_COLOR": "1"})
+        in_pipe = self.start("members", "--watch")
+        on_terminal = self.start("members", "--watch", out=Terminal())
+        self.advance(2)
+        for agent in self.cluster.agents.values():
+            agent._config.auth_key = "other"
+            agent.drop_connections()
+
+        for name, command in {"pipe": in_pipe, "terminal": on_terminal}.items():
+            with case(name):
+                self.assertEqual(command.exit_code(within=2), 1)
+                self.assertIn("RPC key", command.errors)
+
     def test_warnings_do_not_disturb_the_table(self) -> None:
         self.patch(os, "environ", {"TERM": "xterm", "NO_COLOR": "1"})
         for argv, message in ((["-o", "text"], "txserf: lost n1\n"), ([], "")):

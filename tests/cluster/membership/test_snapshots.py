@@ -144,6 +144,56 @@ class ReconnectTests(ViewCase):
         self.assertFalse(view.stale)
 
 
+class RefusedKeyTests(ViewCase):
+    """The agent of a ready view comes back with an RPC key."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.log = Log(self)
+        self.serf = self.new_serf("n1")
+        self.view = self.ready_view()
+
+    def restart_agent(self, auth_key: str) -> None:
+        self.nodes.agents["n1"]._config.auth_key = auth_key
+        self.nodes.restart("n1")
+        self.run_for(11.0)
+
+    def test_the_view_serves_its_last_members_and_logs_the_refusal(self) -> None:
+        self.restart_agent("new")
+        self.assertIs(self.successResultOf(self.view.when_ready()), self.view)
+        self.assertEqual(names_of(self.successResultOf(self.view.wait_for(3))), ["n1", "n2", "n3"])
+        self.assertTrue(self.view.stale)
+        (refusal,) = [text for text in self.log.texts if "cannot follow the members" in text]
+        self.assertIn("RPC key", refusal)
+
+    def test_the_view_follows_again_after_a_rollback(self) -> None:
+        self.restart_agent("new")
+        self.nodes.add("n4")
+        self.restart_agent("")
+        self.assertFalse(self.view.stale)
+        self.assertIn("n4", self.view.members)
+
+    def test_waits_for_a_change_fail_whether_they_began_before_or_after(self) -> None:
+        def wait() -> list[Deferred[Any]]:
+            return [self.view.wait_for(4), Deferred.fromCoroutine(anext(self.view.changes()))]
+
+        waiting = wait()
+        self.restart_agent("new")
+        waiting += wait()
+        self.run_for(11.0)
+        for deferred in waiting:
+            self.failureResultOf(deferred, AuthenticationError)
+
+    def test_the_view_is_not_ready_after_its_serf_was_closed_and_started_again(self) -> None:
+        self.restart_agent("new")
+        self.serf.close()
+        self.run_for(0.5)
+        self.serf.startService()
+        ready = self.view.when_ready()
+        self.run_for(0.5)
+        self.failureResultOf(ready, AuthenticationError)
+
+
 class FakeAgentTests(SerfCase):
     """Tests that send every reply of the agent by hand."""
 

@@ -31,7 +31,7 @@ class Ring(Generic[M]):
     owners.
 
     A ring is not a lock. Two nodes can both own a key for about 30 seconds after a change, and for
-    as long as one of them is cut off. See :ref:`ring`.
+    as long as one of them is cut off or has a :term:`stale` view. See :ref:`ring`.
 
     :param members: `Member` objects, or the names of members. `owner` and `owners` return these
         objects.

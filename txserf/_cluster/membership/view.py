@@ -57,8 +57,8 @@ class ClusterView(Service):
     starts its `Serf`. Stopping the view leaves the `Serf` running.
 
     The view reads all members every *resync* seconds and after a reconnect, and reports the
-    differences. While the agent is unreachable, the view keeps the last known members, and `stale`
-    is true.
+    differences. While the agent is unreachable or refuses the RPC key, the view keeps the last
+    known members, and `stale` is true.
 
     :param serf: the connection to the agent.
     :param status: include only members with this status. None: any.
@@ -101,7 +101,7 @@ class ClusterView(Service):
         self._parts = parts_of(serf)
         self._stopped = False  # unlike ``not running``, false before the first start
         self._keeps_members = False  # whether the members stay readable after `stopService`
-        self._ready = False  # whether the members were read since the last start or error
+        self._ready = False  # whether the members were read since the last start
         self._predicate_error_logged = False
         self._isolation = enable_isolation_failover(serf)
         self._join = JoinDetector()
@@ -228,8 +228,9 @@ class ClusterView(Service):
         Return a `Ring` of the members that match. It decides which one owns a key.
 
         The ring does not change with the view. Two nodes can both own a key for about 30 seconds
-        after a change. If a node is cut off, others take its keys about 20 seconds before
-        `isolated` is true, so :ref:`also check its health score <ring>`.
+        after a change, and for as long as a view is `stale`. If a node is cut off, others take its
+        keys about 20 seconds before `isolated` is true, so
+        :ref:`also check its health score <ring>`.
 
         :param status: selects members as in `select`. So do *tags* and *more_tags*.
         :raises InvalidRequest: for an invalid argument.
@@ -315,11 +316,13 @@ class ClusterView(Service):
         """
         Wait until the members are known.
 
+        From then on, it succeeds until the view stops or its `Serf` closes, even while `stale`.
+
         :param timeout: seconds. The default is the timeout of the `Serf`, and ``math.inf`` means no
             limit.
         :returns: a Deferred of this view, which you can cancel. It fails with `RequestTimeout`,
             which says why there is no connection, with `Disconnected` if the view or its `Serf` is
-            stopped, or with `AuthenticationError`.
+            stopped, or with `AuthenticationError` if the members are not known yet.
         """
         try:
             self._ensure_started()
@@ -355,8 +358,9 @@ class ClusterView(Service):
         :param timeout: seconds. By default, there is no limit once the view is ready; see
             `when_ready`.
         :returns: a Deferred of the list of members that match, which you can cancel. It fails with
-            `RequestTimeout` after *timeout* seconds, with the errors of `when_ready`, and with an
-            exception in a predicate.
+            `RequestTimeout` after *timeout* seconds, with the errors of `when_ready`, with
+            `AuthenticationError` if the RPC key is refused while it waits, and with an exception in
+            a predicate.
         :raises InvalidRequest: at the call, for an invalid argument.
         """
         matcher = MemberMatcher("wait_for", status, tags, more_tags)
@@ -504,7 +508,8 @@ class ClusterView(Service):
         self._members = Members(members)
 
     def _interrupted(self, reason: SerfError) -> Deferred[None]:
-        self._ready = False
+        if isinstance(reason, Closed):  # after a refused RPC key, the last members still count
+            self._ready = False
         return self._notifier.end_waiting(reason)
 
     def _includes(self, member: Member) -> bool:

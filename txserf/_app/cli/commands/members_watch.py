@@ -19,6 +19,7 @@ from txserf._app.formatting.console import CLEAR_SCREEN, Console, Styled
 from txserf._app.formatting.members import MEMBER_HEADER, member_row
 from txserf._cluster.membership.view import ClusterView
 from txserf._core.rpc.model import Member
+from txserf._core.session.state import SerfState
 
 # The table on a terminal is redrawn at most once in this many seconds.
 _REDRAW_INTERVAL = 0.25
@@ -96,7 +97,8 @@ async def _redraw_table(context: CommandContext, view: ClusterView, selector: Se
             drawn_state = state
 
         await deferLater(context.serf.clock, _REDRAW_INTERVAL)
-        await view.when_ready(math.inf)  # raises an error if the view has failed
+        if context.serf.state is SerfState.FAILED:
+            await context.serf.when_connected(math.inf)  # fails if the agent refuses the RPC key
 
 
 def _format_screen(console: Console, members: list[Member], connection_error: str | None) -> str:
