@@ -39,6 +39,19 @@ class RenderTests(TemplateCase):
         address = self.read_members()["n2"].address
         self.assertEqual(self.file.read_text(), f"{address} ['n1', 'n2', 'n3'] [] n1")
 
+    def test_agent_equals_its_member_although_the_view_lacks_its_newest_tags(self) -> None:
+        self.source.write_text("{{ select() | select('eq', agent) | join(attribute='name') }}")
+        view = self.ready_view(resync=60)
+        self.set_tags("n1", load="2")
+        self.start_template(view)
+        self.assertEqual(view.members["n1"].tags, {})
+        self.assertEqual(self.file.read_text(), "n1")
+
+    def test_agent_exists_although_the_view_leaves_it_out(self) -> None:
+        self.source.write_text("{{ members | list }} {{ agent.name }}")
+        self.start_template(self.new_view(tags={"role": "web"}))
+        self.assertEqual(self.file.read_text(), "[] n1")
+
     def test_a_template_reads_the_environment_without_the_rpc_key(self) -> None:
         environ = {"ZONE": "é", "SERF_RPC_AUTH": "k", "SERF_RPC_ADDR": "serf://a?AuthKey=k"}
         self.patch(os, "environ", environ)

@@ -51,7 +51,8 @@ class Template(Service):
         agent's own node) and ``env`` (the environment variables, without the RPC key). If it calls
         ``fail("reason")``, the old file stays, and `error` contains the reason. It can include
         templates from the same folder. It runs in Jinja2's sandbox, and blocks the reactor until it
-        is rendered.
+        is rendered. ``agent`` comes from the view if the view contains that member, so its tags can
+        be as old as the view's.
     :param destination: the name of the file to write. If this is a link, the link stays, and its
         target is replaced. The link must already exist, and belong to root or to the user of the
         process. The name must not end in ``.j2``, ``.jinja`` or ``.jinja2``.
